@@ -71,7 +71,7 @@ exec sleep 3000
 RESOURCE: Final = """<primitive id="writer" class="ocf" provider="test" type="Writer">
 <operations><op id="writer-m" name="monitor" interval="2s"/></operations></primitive>"""
 SYSTEMCTL: Final = """#!/bin/sh
-# What the page asks systemd for: two services, one of which may be a link to Unisono's.
+# What the page asks systemd for: two services, one of which a drop-in may point at Unisono.
 run() {
   name=$1; shift
   setsid "$@" >>/var/log/$name.out 2>&1 </dev/null &
@@ -80,7 +80,7 @@ run() {
 start() {
   case $1 in
   corosync)
-    if [ -L /etc/systemd/system/corosync.service ]; then run corosync unisonod -f
+    if [ -f /etc/systemd/system/corosync.service.d/unisono.conf ]; then run corosync unisonod -f
     else run corosync corosync -f
     fi ;;
   pacemaker) run pacemaker pacemakerd -f ;;

@@ -18,7 +18,6 @@ from unisono.daemons.fenced import main as fenced
 from unisono.fencing.settings import FencingSettings
 from unisono.linux.listen_socket import read_loopback
 from unisono.runtime.daemon import STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING
-from unisono.services.service import EXIT_KILLED
 
 PACKAGING = Path(__file__).resolve().parents[2] / "packaging"
 SCRIPT = PACKAGING / "init" / "unisono"
@@ -129,8 +128,11 @@ def test_unit_when_read_then_it_fits_the_daemon():
     assert float(service["WatchdogSec"]) > 0
     # Else SO_RCVBUFFORCE is refused, and the ring has the small buffers of the kernel's default.
     assert "CAP_NET_ADMIN" in service["CapabilityBoundingSet"].split()
-    # Who is killed from another node, or has an old config_version, would only disturb the others.
-    assert statuses_without_restart(service) == STATUSES_TO_MEND | {EXIT_KILLED}
+
+
+def test_ring_daemon_is_never_restarted_automatically():
+    """A restart stops sbd cleanly, so a node that its peers consider fenced would not be reset."""
+    assert read_unit("unisono.service")["Service"]["Restart"] == "no"
 
 
 CLIENT = """\
