@@ -9,7 +9,9 @@
 loaded when they are first used.
 """
 
-TYPE_CHECKING = False  # the agent for fencing loads this package, but has no time for typing
+from unisono.base.lazy import lazy_exports
+
+TYPE_CHECKING = False  # importing typing would slow down the fence agent
 if TYPE_CHECKING:
     from unisono import ais, blocking, replicated, sam
     from unisono.aio.group import Group
@@ -27,6 +29,39 @@ if TYPE_CHECKING:
     from unisono.client.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono.embedding.node import embedded
     from unisono.replication.state import Synced, Waiting
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "unisono.aio.group": ("Group",),
+            "unisono.aio.node": ("Node", "connect"),
+            "unisono.aio.replica": ("Replica", "replicate"),
+            "unisono.ais": (),
+            "unisono.base.errors": (
+                "ClusterError",
+                "CommitUnknown",
+                "ConnectionLost",
+                "CsError",
+                "UnisonoError",
+                "UsageError",
+                "WireError",
+            ),
+            "unisono.blocking": (),
+            "unisono.client.values": (
+                "Batch",
+                "Gap",
+                "Member",
+                "Message",
+                "Reason",
+                "Ring",
+                "View",
+            ),
+            "unisono.embedding.node": ("embedded",),
+            "unisono.replicated": (),
+            "unisono.replication.state": ("Synced", "Waiting"),
+            "unisono.sam": (),
+        },
+    )
 
 __all__ = [
     "Batch",
@@ -56,39 +91,3 @@ __all__ = [
     "replicated",
     "sam",
 ]
-
-_HOMES = {
-    "unisono.aio.group": ("Group",),
-    "unisono.aio.node": ("Node", "connect"),
-    "unisono.aio.replica": ("Replica", "replicate"),
-    "unisono.base.errors": (
-        "ClusterError",
-        "CommitUnknown",
-        "ConnectionLost",
-        "CsError",
-        "UnisonoError",
-        "UsageError",
-        "WireError",
-    ),
-    "unisono.client.values": ("Batch", "Gap", "Member", "Message", "Reason", "Ring", "View"),
-    "unisono.embedding.node": ("embedded",),
-    "unisono.replication.state": ("Synced", "Waiting"),
-}
-
-
-def __getattr__(name: str) -> object:
-    """Load a public name from its home; a daemon that imports us loads no client."""
-    from importlib import import_module
-
-    if name in ("ais", "blocking", "replicated", "sam"):
-        return import_module(f"unisono.{name}")
-    for home, names in _HOMES.items():
-        if name in names:
-            value = getattr(import_module(home), name)
-            globals()[name] = value
-            return value
-    raise AttributeError(f"module 'unisono' has no attribute {name!r}")
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})

@@ -7,21 +7,49 @@ Must not:    an event loop, a thread of its own, unless there are objects, locks
 See:         `session`, `group` and `node` are made from `unisono.aio` (make rewrite).
 """
 
-from unisono.base.errors import (
-    ClusterError,
-    CommitUnknown,
-    ConnectionLost,
-    UnisonoError,
-    UsageError,
-)
-from unisono.blocking.deadline import timeout
-from unisono.blocking.group import Group
-from unisono.blocking.object_node import Node, connect
-from unisono.client.values import Batch, Gap, Member, Message, Reason, Ring, View
+from typing import TYPE_CHECKING
 
-TYPE_CHECKING = False
+from unisono.base.lazy import lazy_exports
+
 if TYPE_CHECKING:
+    from unisono.base.errors import (
+        ClusterError,
+        CommitUnknown,
+        ConnectionLost,
+        UnisonoError,
+        UsageError,
+    )
+    from unisono.blocking.deadline import timeout
+    from unisono.blocking.group import Group
+    from unisono.blocking.object_node import Node, connect
+    from unisono.client.values import Batch, Gap, Member, Message, Reason, Ring, View
     from unisono.embedding.blocking_node import embedded
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "unisono.base.errors": (
+                "ClusterError",
+                "CommitUnknown",
+                "ConnectionLost",
+                "UnisonoError",
+                "UsageError",
+            ),
+            "unisono.blocking.deadline": ("timeout",),
+            "unisono.blocking.group": ("Group",),
+            "unisono.blocking.object_node": ("Node", "connect"),
+            "unisono.client.values": (
+                "Batch",
+                "Gap",
+                "Member",
+                "Message",
+                "Reason",
+                "Ring",
+                "View",
+            ),
+            "unisono.embedding.blocking_node": ("embedded",),
+        },
+    )
 
 __all__ = [
     "Batch",
@@ -42,12 +70,3 @@ __all__ = [
     "embedded",
     "timeout",
 ]
-
-
-def __getattr__(name: str) -> object:
-    """Load the member of a ring for those who want one."""
-    if name == "embedded":
-        from unisono.embedding.blocking_node import embedded
-
-        return embedded
-    raise AttributeError(f"module 'unisono.blocking' has no attribute {name!r}")

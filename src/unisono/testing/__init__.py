@@ -8,8 +8,22 @@ Invariants:  real client, real ring and services, virtual network and time: same
 Must not:    a socket, a thread, a moment's real waiting.
 """
 
-from unisono.testing.cluster import Cluster, PropertyBroken
-from unisono.testing.loop import Deadlock
-from unisono.testing.process import Process
+from typing import TYPE_CHECKING
+
+from unisono.base.lazy import lazy_exports
+
+if TYPE_CHECKING:
+    from unisono.testing.cluster import Cluster, PropertyBroken
+    from unisono.testing.loop import Deadlock
+    from unisono.testing.process import Process
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "unisono.testing.cluster": ("Cluster", "PropertyBroken"),
+            "unisono.testing.loop": ("Deadlock",),
+            "unisono.testing.process": ("Process",),
+        },
+    )
 
 __all__ = ["Cluster", "Deadlock", "Process", "PropertyBroken"]
