@@ -18,18 +18,18 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final, TypeVar
 
-from unisono.wire.ais.ckpt import (
+from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     OpenCheckpoint,
     Overwrite,
     SectionName,
 )
-from unisono.wire.ais.evt import OpenChannel, Publish
-from unisono.wire.ais.lck import Lock, Locked, LockMode, OpenResource, Unlock
-from unisono.wire.ais.messages import DONE_ANSWER, decode_message, encode_message
-from unisono.wire.ais.objects import Done, Opened
-from unisono.wire.ais.stream import (
+from unisono.ais._wire.evt import OpenChannel, Publish
+from unisono.ais._wire.lck import Lock, Locked, LockMode, OpenResource, Unlock
+from unisono.ais._wire.messages import DONE_ANSWER, decode_message, encode_message
+from unisono.ais._wire.objects import Done, Opened
+from unisono.ais._wire.stream import (
     HEADER,
     FrameKind,
     FrameReader,

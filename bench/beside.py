@@ -6,6 +6,7 @@ Invariants:  all builds have the same interpreter, libraries and libcpg program;
 """
 
 import sys
+import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -35,13 +36,13 @@ def _clients(directory: Path, kind: str, stack: ExitStack, **how: object) -> dic
     if not (directory / "src" / "unisono").is_dir():
         raise SystemExit(f"bench: {directory} is no checkout of Unisono")
     python = _python(directory)
-    is_former = not (directory / "src" / "unisono" / "daemons").is_dir()
-    program = "unisono.executive" if is_former else "unisono.daemons.unisonod"
+    project = tomllib.loads((directory / "pyproject.toml").read_text())["project"]
+    program = project["scripts"]["unisonod"].partition(".__main__")[0]
     DAEMONS[kind] = (*python, "-m", program, "-f", "-c", CONF_PATH)
     lab = stack.enter_context(form(3 * kind, **how))
     load = (
         *python,
-        str(directory / "bench" / ("native_load.py" if is_former else "stream_load.py")),
+        str(directory / "bench" / "stream_load.py"),
     )
     return {
         "libcpg": Client("libcpg", lab, (str(build(HERE / "cpg_load.c")),)),

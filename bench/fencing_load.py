@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from unisono.wire.fence_virt.protocol import (
+from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
     FAMILY_IPV4,
     STATUS,

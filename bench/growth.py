@@ -21,7 +21,7 @@ from bench.processes import processor_seconds
 from bench.ring import AS_SHIPPED, RESULTS, circumstances
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import encrypted_corosync, secure, status
-from unisono.base.errors import UnisonoError
+from unisono._base.errors import UnisonoError
 
 WAIT_SECONDS_MAX: Final = 150
 LOOK_SECONDS: Final = 0.05

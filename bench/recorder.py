@@ -31,10 +31,7 @@ from bench.ring import (
 )
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import secure
-from unisono.base.ids import NodeId
-from unisono.base.log_events import LogEvent
-from unisono.base.ring_interface import Log
-from unisono.config.settings import (
+from unisono._base.config.settings import (
     UDPU,
     LoggingSettings,
     NodeSettings,
@@ -42,10 +39,13 @@ from unisono.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono.daemons.unisonod.node import Node
-from unisono.logs.blackbox import Blackbox
-from unisono.logs.daemon_log import DaemonLog
-from unisono.runtime.instance import Instance
+from unisono._base.ids import NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.node import Node
+from unisono._runtime.blackbox.recorder import Blackbox
+from unisono._runtime.instance import Instance
+from unisono._runtime.logs.daemon_log import DaemonLog
 
 EVENT: Final = 5_000
 REPEATS: Final = 300

@@ -22,8 +22,8 @@ import pytest
 from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
 
-from tests import acceptance, requirements, selection
-from tests.cases import EXAMPLES
+from tests.support import acceptance, requirements, selection
+from tests.support.cases import EXAMPLES
 
 settings.register_profile("dev", deadline=None, max_examples=EXAMPLES)
 settings.register_profile(
@@ -39,17 +39,17 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.ge
 TESTS = Path(__file__).parent
 LONG_SECONDS_MAX = 600
 """When a long test, or one beside real daemons, hangs; on a slow machine it may take minutes."""
-WITH_DAEMONS = ("interop", "life")
+WITH_DAEMONS = ("interop", "system/life")
 REASON_CHARACTERS_MAX = 200
 SPREAD = (
-    "tests/ais_state/test_mutants.py",
-    "tests/fencing/",
+    "tests/ais/services/test_mutants.py",
+    "tests/fencing/core/",
     "tests/mutants/",
-    "tests/services/test_quorum_enumeration.py",
-    "tests/simulator/test_cuts.py",
-    "tests/simulator/test_run.py",
-    "tests/simulator/test_scenarios.py",
-    "tests/simulator/test_shrink.py",
+    "tests/engine/services/test_quorum_enumeration.py",
+    "tests/testing/simulator/test_cuts.py",
+    "tests/testing/simulator/test_run.py",
+    "tests/testing/simulator/test_scenarios.py",
+    "tests/testing/simulator/test_shrink.py",
 )
 """Where each test may run on any worker; those of any other file share addresses."""
 LONGEST = (
@@ -75,7 +75,9 @@ def anyio_backend() -> str:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--record", action="store_true", help="keep the results: tests/acceptance.py")
+    parser.addoption(
+        "--record", action="store_true", help="keep the results: tests/support/acceptance.py"
+    )
 
 
 LEFT_OUT: pytest.StashKey[Counter[str]] = pytest.StashKey()
@@ -112,7 +114,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @cache
 def _folder(path: Path) -> str:
     """That of `tests` in which a file is."""
-    return path.relative_to(TESTS).parts[0] if TESTS in path.parents else ""
+    return str(path.parent.relative_to(TESTS)) if TESTS in path.parents else ""
 
 
 @pytest.hookimpl(tryfirst=True)

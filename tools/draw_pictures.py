@@ -23,7 +23,7 @@ from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
-from unisono.cli.demo.daemons import await_members, make_daemons, private_directory
+from unisono._cli.demo.daemons import await_members, make_daemons, private_directory
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"

@@ -1,17 +1,17 @@
-"""docs/reference/ais-promises.md from tests/aisd/promises.py and the tests' names.
+"""docs/reference/ais-promises.md from tests/ais/daemon/promises.py and the tests' names.
 
 Usage: python -m tools.generate_ais_promises [--check]
 """
 
 import sys
 
-from tests.aisd.promises import PROMISES, Promise, find_tests
+from tests.ais.daemon.promises import PROMISES, Promise, find_tests
 from tools.pages import REFERENCE, finish, list_tests
 
 TARGET = REFERENCE / "ais-promises.md"
 
 HEAD = """\
-<!-- Written by tools/generate_ais_promises.py from tests/aisd/promises.py; do not edit. -->
+<!-- Written by tools/generate_ais_promises.py from tests/ais/daemon/promises.py; do not edit. -->
 # What the AIS services promise about users
 
 What users can rely on who share checkpoints, events, messages and locks with others whom they do

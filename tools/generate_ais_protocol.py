@@ -10,10 +10,10 @@ from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
-from unisono.wire.ais import ckpt, clm, evt, identity, lck, msg
-from unisono.wire.ais.messages import MESSAGES
-from unisono.wire.ais.objects import Answer
-from unisono.wire.ais.stream import VERSION, FrameKind, Goodbye, Hello, Welcome
+from unisono.ais._wire import ckpt, clm, evt, identity, lck, msg
+from unisono.ais._wire.messages import MESSAGES
+from unisono.ais._wire.objects import Answer
+from unisono.ais._wire.stream import VERSION, FrameKind, Goodbye, Hello, Welcome
 
 TARGET = REFERENCE / "ais-protocol.md"
 FRAMES = {
@@ -31,7 +31,7 @@ FLAGS = (
 )  # fmt: skip
 """Several of them are added up, in fields that are numbers."""
 HEAD = f"""\
-<!-- Written by tools/generate_ais_protocol.py from unisono.wire.ais; do not edit. -->
+<!-- Written by tools/generate_ais_protocol.py from unisono.ais._wire; do not edit. -->
 # Stream protocol of the AIS services
 
 Programs in other languages can use checkpoints, events, queues and locks without a library: they
@@ -81,7 +81,7 @@ MESSAGES_HEAD = """
 
 A message is its number in two bytes, then its record. [The replicated
 state](../explanation/ais.md) says which requests there are for what, and the docstrings in
-`unisono.wire.ais` what their fields mean.
+`unisono.ais._wire` what their fields mean.
 
 | number | message | fields |
 |---|---|---|

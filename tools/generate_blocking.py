@@ -17,8 +17,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FILES = {
-    "src/unisono": ("session.py", "rounds.py", "group.py", "node.py"),
-    "src/unisono/ais": (
+    "src/unisono/_client": ("session.py", "rounds.py", "group.py", "node.py"),
+    "src/unisono/ais/_client": (
         "session.py",
         "link.py",
         "notices.py",
@@ -40,7 +40,7 @@ NAMES = {
     "AsyncGenerator": "Generator",
     "AsyncIterator": "Iterator",
     "StopAsyncIteration": "StopIteration",
-    "aio": "blocking",
+    "aio": "sync",
 }
 WORDS = {
     "`async with unisono.": "`with unisono.blocking.",
@@ -132,7 +132,7 @@ def generate(package: str, name: str) -> str:
     source = renamed(without_keywords(without_sections((ROOT / path).read_text())))
     for asynchronous, blocking in WORDS.items():
         source = source.replace(asynchronous, blocking)
-    return formatted(HEADER.format(source=path) + source, ROOT / package / "blocking" / name)
+    return formatted(HEADER.format(source=path) + source, ROOT / package / "sync" / name)
 
 
 def main() -> int:
@@ -141,7 +141,7 @@ def main() -> int:
     check = parser.parse_args().check
     stale = []
     for package, name in [(package, name) for package, names in FILES.items() for name in names]:
-        target, wanted = ROOT / package / "blocking" / name, generate(package, name)
+        target, wanted = ROOT / package / "sync" / name, generate(package, name)
         if not target.exists() or target.read_text() != wanted:
             stale.append(str(target.relative_to(ROOT)))
             if not check:

@@ -7,10 +7,10 @@ import sys
 from collections.abc import Iterable, Iterator
 
 from tools.pages import REFERENCE, finish
-from unisono.ais_state.schema import SECTIONS as AIS_SECTIONS
-from unisono.config.directive import SectionRow, Status
-from unisono.config.schema import SECTIONS
-from unisono.fencing.schema import SECTIONS as FENCING_SECTIONS
+from unisono._base.config.directive import SectionRow, Status
+from unisono._base.config.schema import SECTIONS
+from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
+from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
 
 AIS_HEAD = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->

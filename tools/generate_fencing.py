@@ -7,12 +7,12 @@ import sys
 from typing import Final
 
 from tools.pages import ROOT, finish
-from unisono.fencing.backend import Outcome
-from unisono.fencing.decision import Decision, Host, Situation, Step, Word, decide
-from unisono.wire.fence_virt.protocol import OFF, REBOOT, STATUS
+from unisono._fencing.core.backend import Outcome
+from unisono._fencing.core.decision import Decision, Host, Situation, Step, Word, decide
+from unisono._fencing.wire.protocol import OFF, REBOOT, STATUS
 
 TARGET = ROOT / "docs" / "explanation" / "certainly-off.inc"
-HEAD = "<!-- Written by tools/generate_fencing.py from unisono.fencing.decision; do not edit. -->\n"
+HEAD = "<!-- Written by tools/generate_fencing.py from unisono._fencing.core.decision; do not edit. -->\n"
 
 HERE: Final = Host(1, "kvm1", Word.ABSENT)
 THERE: Final = Host(2, "kvm2", Word.ON, had_it=True)

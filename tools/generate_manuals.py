@@ -11,20 +11,20 @@ from importlib import import_module
 from typing import Final
 
 from tools.pages import ROOT, finish
-from unisono.ais_state.schema import SECTIONS as AIS_SECTIONS
-from unisono.cli.arguments import CommandParser
-from unisono.cli.main import COMMANDS, TOOLS
-from unisono.config.directive import SectionRow, Status
-from unisono.config.schema import SECTIONS
-from unisono.daemons.aisd import main as aisd
-from unisono.daemons.fenced import main as fenced
-from unisono.daemons.unisonod import main as daemon
-from unisono.fence_agent.manual import ABOUT as ABOUT_AGENT
-from unisono.fence_agent.manual import PARAMETERS, REBOOT_NOTE, STATUSES, default_of
-from unisono.fence_agent.options import ALL_KEYS, FLAGS, SWITCHES
-from unisono.fencing.schema import SECTIONS as FENCING_SECTIONS
-from unisono.simulator import main as simulator
-from unisono.simulator.fault_profiles import load_fault_profiles
+from unisono._base.config.directive import SectionRow, Status
+from unisono._base.config.schema import SECTIONS
+from unisono._cli.main import COMMANDS, TOOLS
+from unisono._engine.daemon import main as daemon
+from unisono._fencing.agent.manual import ABOUT as ABOUT_AGENT
+from unisono._fencing.agent.manual import PARAMETERS, REBOOT_NOTE, STATUSES, default_of
+from unisono._fencing.agent.options import ALL_KEYS, FLAGS, SWITCHES
+from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
+from unisono._fencing.daemon import main as fenced
+from unisono._runtime.cli_arguments import CommandParser
+from unisono.ais._daemon import main as aisd
+from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
+from unisono.testing._simulator import main as simulator
+from unisono.testing._simulator.fault_profiles import load_fault_profiles
 
 TARGET = ROOT / "packaging"
 INSTANCE: Final = (
@@ -153,7 +153,7 @@ def programs() -> Iterator[Program]:
             parser: argparse.ArgumentParser = simulator.build_parser()
             statuses: Mapping[int, str] = simulator.EXIT_STATUSES
         else:
-            made = import_module(f"unisono.cli.{command.module}").parser()
+            made = import_module(command.module, "unisono._cli").parser()
             assert isinstance(made, CommandParser)
             parser, statuses = made, made.statuses
         yield Program(f"unisono {name}", command.summary, parser, statuses)
@@ -264,7 +264,7 @@ def manual(program: Program) -> str:
         kinds = {kind.name: kind.summary for kind in load_fault_profiles()}
         parts.append(f".SH KINDS OF FAULTS\nValues of \\-\\-profile:\n{table(kinds)}")
     if program.name == "unisono link-tools":
-        modules = {name: f"unisono.cli.corosync.{module}" for name, module in TOOLS.items()}
+        modules = {name: f"unisono._cli.corosync.{module}" for name, module in TOOLS.items()}
         tools = {name: import_module(module).parser() for name, module in modules.items()}
         about = {name: " ".join(tool.description.split()) for name, tool in tools.items()}
         parts.append(f".SH TOOLS\n{table(about)}")

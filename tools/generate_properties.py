@@ -8,7 +8,7 @@ import re
 import sys
 
 from tools.pages import REFERENCE, ROOT, finish
-from unisono.simulator.checkers import Checker, all_checkers
+from unisono.testing._simulator.checkers import Checker, all_checkers
 
 TARGET = REFERENCE / "properties.md"
 CAUGHT = ROOT / "tests" / "mutants" / "results.json"
@@ -24,7 +24,7 @@ ICDCS 1994) and of the ring that provides them (Amir et al.: *The Totem Single-R
 Membership Protocol*, ACM TOCS 1995), the others those of the services above it and of the secure
 transport below it.
 
-The checkers are in `src/unisono/simulator/checkers`. To end a run is also the right of
+The checkers are in `src/unisono/testing/_simulator/checkers`. To end a run is also the right of
 four that need no file: an exception that escapes a machine, a livelock, a client that gets a wrong
 answer, and a message whose short way through the ring does not do the same as the long one.
 

@@ -1,17 +1,17 @@
-"""docs/reference/blackbox-requirements.md from tests/requirements.py and the tests' names.
+"""docs/reference/blackbox-requirements.md from tests/support/requirements.py and the tests' names.
 
 Usage: python -m tools.generate_requirements [--check]
 """
 
 import sys
 
-from tests.requirements import REQUIREMENTS, shown_by
+from tests.support.requirements import REQUIREMENTS, shown_by
 from tools.pages import REFERENCE, finish, list_tests
 
 TARGET = REFERENCE / "blackbox-requirements.md"
 
 HEAD = """\
-<!-- Written by tools/generate_requirements.py from tests/requirements.py; do not edit. -->
+<!-- Written by tools/generate_requirements.py from tests/support/requirements.py; do not edit. -->
 # Requirements of the blackbox
 
 What must never happen to a daemon because another one, or a tool, is started beside it, and what

@@ -11,6 +11,6 @@ for tool in tools/generate_blocking.py tools/draw_states.py tools/generate_!(blo
   "$bin/python" -m "${tool/\//.}"
 done
 if compgen -G "tests/scenarios/*.txt" >/dev/null; then
-  UNISONO_REWRITE=1 "$bin/pytest" -q -p no:randomly tests/simulator/test_scenarios.py -k when_run
+  UNISONO_REWRITE=1 "$bin/pytest" -q -p no:randomly tests/testing/simulator/test_scenarios.py -k when_run
 fi
 git --no-pager diff --stat 2>/dev/null || true

@@ -1,4 +1,4 @@
-<!-- Written by tools/generate_fencing.py from unisono.fencing.decision; do not edit. -->
+<!-- Written by tools/generate_fencing.py from unisono._fencing.core.decision; do not edit. -->
 | situation of the machine | request | what happens |
 |---|---|---|
 | it runs on `kvm2` | off | switched off on `kvm2`; then all are asked again |

@@ -1,4 +1,4 @@
-<!-- Written by tools/draw_states.py from unisono.totem.ring; do not edit. -->
+<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->
 
 | state | what happens | next state | action of the machine |
 |---|---|---|---|

@@ -9,15 +9,12 @@
 loaded when they are first used.
 """
 
-from unisono.base.lazy import lazy_exports
+from unisono._base.lazy import lazy_exports
 
 TYPE_CHECKING = False  # importing typing would slow down the fence agent
 if TYPE_CHECKING:
     from unisono import ais, blocking, replicated, sam
-    from unisono.aio.group import Group
-    from unisono.aio.node import Node, connect
-    from unisono.aio.replica import Replica, replicate
-    from unisono.base.errors import (
+    from unisono._base.errors import (
         ClusterError,
         CommitUnknown,
         ConnectionLost,
@@ -26,18 +23,21 @@ if TYPE_CHECKING:
         UsageError,
         WireError,
     )
-    from unisono.client.values import Batch, Gap, Member, Message, Reason, Ring, View
-    from unisono.embedding.node import embedded
-    from unisono.replication.state import Synced, Waiting
+    from unisono._base.values import Batch, Gap, Member, Message, Reason, Ring, View
+    from unisono._client.aio.group import Group
+    from unisono._client.aio.node import Node, connect
+    from unisono._engine.embedded.node import embedded
+    from unisono.replicated._aio.replica import Replica, replicate
+    from unisono.replicated._core.state import Synced, Waiting
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono.aio.group": ("Group",),
-            "unisono.aio.node": ("Node", "connect"),
-            "unisono.aio.replica": ("Replica", "replicate"),
+            "unisono._client.aio.group": ("Group",),
+            "unisono._client.aio.node": ("Node", "connect"),
+            "unisono.replicated._aio.replica": ("Replica", "replicate"),
             "unisono.ais": (),
-            "unisono.base.errors": (
+            "unisono._base.errors": (
                 "ClusterError",
                 "CommitUnknown",
                 "ConnectionLost",
@@ -47,7 +47,7 @@ else:
                 "WireError",
             ),
             "unisono.blocking": (),
-            "unisono.client.values": (
+            "unisono._base.values": (
                 "Batch",
                 "Gap",
                 "Member",
@@ -56,9 +56,9 @@ else:
                 "Ring",
                 "View",
             ),
-            "unisono.embedding.node": ("embedded",),
+            "unisono._engine.embedded.node": ("embedded",),
             "unisono.replicated": (),
-            "unisono.replication.state": ("Synced", "Waiting"),
+            "unisono.replicated._core.state": ("Synced", "Waiting"),
             "unisono.sam": (),
         },
     )

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono.base.ids import (
+from unisono._base.ids import (
     SEQ_BEFORE_FIRST,
     seq_add,
     seq_distance,

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.simulator.test_picture import BROWSER_OPTIONS
+from tests.testing.simulator.test_picture import BROWSER_OPTIONS
 
 SECONDS_MAX = 60.0
 LOOK_SECONDS = 0.1

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests import forked
 from tests.cli.scrapes import await_pair
+from tests.support import forked
 from unisono import ClusterError, blocking
-from unisono.cli.demo.daemons import Daemon, configuration, free_network, make_key
+from unisono._cli.demo.daemons import Daemon, configuration, free_network, make_key
 
 CONFIGURATION = Path(__file__).with_name("one-node.conf")
 START_SECONDS_MAX = 60.0
@@ -24,7 +24,7 @@ def instance(tmp_path: Path) -> Iterator[Path]:
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
     with (tmp_path / "log").open("wb") as log:
         daemon = forked.start(
-            *("-m", "unisono.daemons.unisonod", "-f", "-c", text, "--instance", directory),
+            *("-m", "unisono._engine.daemon", "-f", "-c", text, "--instance", directory),
             stdout=log,
             stderr=log,
         )

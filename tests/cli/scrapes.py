@@ -16,8 +16,8 @@ from prometheus_client.openmetrics.parser import (
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 from prometheus_client.samples import Sample
 
-from tests import forked
-from unisono.logs.metric_table import SECTIONS, measure_status
+from tests.support import forked
+from unisono._client.metrics.metric_table import SECTIONS, measure_status
 
 __all__ = ["NAMES", "OPENMETRICS", "SECONDS_MAX", "Served", "Values", "ask_status", "await_pair",
            "command", "expected_of", "once", "parse_openmetrics", "parse_text", "read_values",
@@ -30,7 +30,7 @@ Values = dict[tuple[str, ...], float]
 
 
 def command(*arguments: str | Path) -> list[str]:
-    return ["-m", "unisono.cli.main", "metrics", *map(str, arguments)]
+    return ["-m", "unisono._cli.main", "metrics", *map(str, arguments)]
 
 
 def once(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
@@ -112,7 +112,7 @@ def served_at(listen: str, instance: Path, ending: int = signal.SIGTERM) -> Iter
 
 
 def ask_status(directory: Path) -> dict:
-    asked = ["-m", "unisono.cli.main", "status", "--json", "--seconds", "0"]
+    asked = ["-m", "unisono._cli.main", "status", "--json", "--seconds", "0"]
     answer = forked.run(*asked, "--instance", directory)
     return json.loads(answer.stdout) if answer.stdout else {}
 

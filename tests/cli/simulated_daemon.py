@@ -5,12 +5,12 @@ import socket
 from collections import deque
 from dataclasses import dataclass, field
 
-from unisono.base.errors import ClusterError, ConnectionLost, CsError
-from unisono.base.ids import NodeId, Pid, RingId, RingSeq
-from unisono.client.key_map import TYPE_NAMES
-from unisono.ipc.endpoint import Endpoint
-from unisono.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
-from unisono.wire.ipc.votequorum import InfoFlag
+from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
+from unisono._base.wire.ipc.votequorum import InfoFlag
+from unisono._client.key_map import TYPE_NAMES
+from unisono._linux.qb.endpoint import Endpoint
 
 LINE = re.compile(r"(\S+) \((\w+)\) = (.*)")
 NODES = (1, 2, 3)

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.cluster import Threaded, in_thread
+from tests.ais.client.cluster import Threaded, in_thread
 from unisono import ais
-from unisono.ais_state.audit import AuditLog
-from unisono.cli.ais import audit
-from unisono.cli.ais.audit import parse_line
-from unisono.cli.ais.command import run
+from unisono.ais._cli import audit
+from unisono.ais._cli.audit import parse_line
+from unisono.ais._cli.command import run
+from unisono.ais._services.audit import AuditLog
 
 
 @pytest.fixture

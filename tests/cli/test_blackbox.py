@@ -10,15 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from unisono.base.errors import UnisonoError
-from unisono.base.limits import BLACKBOX_LAST_WORDS_BYTES
-from unisono.cli.blackbox import describe, newest_dump, request_dump, run
-from unisono.linux.process_identity import boot_id, start_ticks
-from unisono.logs.blackbox_format import WITHOUT_A_WORD
-from unisono.wire.blackbox.dump_file import DIED, REQUESTED, encode_dump
-from unisono.wire.blackbox.entry import PRIORITIES, Entry
-from unisono.wire.blackbox.libqb import decode_libqb, encode_libqb
-from unisono.wire.blackbox.ring import (
+from unisono._base.errors import UnisonoError
+from unisono._base.limits import BLACKBOX_LAST_WORDS_BYTES
+from unisono._cli.blackbox import describe, newest_dump, request_dump, run
+from unisono._linux.process_identity import boot_id, start_ticks
+from unisono._runtime.blackbox.formatting import WITHOUT_A_WORD
+from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
+from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
+from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb
+from unisono._runtime.blackbox.wire.ring import (
     CELL_BYTES,
     CELL_LAYOUT,
     KIND_EVENT,

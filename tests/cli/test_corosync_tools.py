@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from tests.cli.simulated_daemon import SimulatedDaemon, read_keys
-from unisono.base.errors import CsError
-from unisono.cli.corosync import links
-from unisono.cli.main import TOOLS
-from unisono.client import service
-from unisono.client.key_map import KeyMap
-from unisono.wire.ipc import cfg, cmap, cpg, votequorum
+from unisono._base.errors import CsError
+from unisono._base.wire.ipc import cfg, cmap, cpg, votequorum
+from unisono._cli.corosync import links
+from unisono._cli.main import TOOLS
+from unisono._client import service
+from unisono._client.key_map import KeyMap
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "tools"
 KEYS = read_keys((VECTORS / "cmapctl-all.txt").read_text())
@@ -76,7 +76,7 @@ def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> 
 
     def run(daemon: SimulatedDaemon, command: list[str]) -> tuple[str, str, int]:
         monkeypatch.setattr(service, "connect", daemon.connect)
-        tool = import_module(f"unisono.cli.corosync.{TOOLS[command[0]]}")
+        tool = import_module(f"unisono._cli.corosync.{TOOLS[command[0]]}")
         try:
             status = tool.run(command[1:])
         except SystemExit as ended:
@@ -302,7 +302,7 @@ def test_links_when_made_twice_then_only_our_own_are_replaced(
 def test_tool_when_started_then_neither_loop_nor_cryptography_is_loaded() -> None:
     script = (
         "import sys; sys.argv = ['corosync-cmapctl', '-g', 'no.key', '--instance', '/nowhere'];"
-        "from unisono.cli.main import main; main();"
+        "from unisono._cli.main import main; main();"
         "print({'asyncio', 'cryptography', 'json', 'shutil', 'subprocess'} & set(sys.modules))"
     )
     answer = subprocess.run(

@@ -6,9 +6,9 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests import forked
+from tests.support import forked
 from unisono import blocking
-from unisono.cli.rates import rates
+from unisono._cli.rates import rates
 
 ROOT = Path(__file__).resolve().parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-steps.md"
@@ -21,7 +21,7 @@ def _run(instance: Path, *command: str | Path) -> "subprocess.CompletedProcess[s
 
 def test_status_of_a_daemon_shows_ring_groups_and_rates(instance: Path) -> None:
     with blocking.connect(instance) as node, node.group("orders"):
-        answer = _run(instance, "-m", "unisono.cli.main", "status", "--seconds", "0.5")
+        answer = _run(instance, "-m", "unisono._cli.main", "status", "--seconds", "0.5")
     assert (answer.returncode, answer.stderr) == (0, "")
     lines = answer.stdout.splitlines()
     assert any(line.split() == ["members", "only", "node", "1"] for line in lines)
@@ -30,7 +30,7 @@ def test_status_of_a_daemon_shows_ring_groups_and_rates(instance: Path) -> None:
 
 
 def test_status_as_json_is_what_the_daemon_says(instance: Path) -> None:
-    answer = _run(instance, "-m", "unisono.cli.main", "status", "--json", "--seconds", "0")
+    answer = _run(instance, "-m", "unisono._cli.main", "status", "--json", "--seconds", "0")
     assert json.loads(answer.stdout)["members"] == [1]
 
 

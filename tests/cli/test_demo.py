@@ -25,7 +25,7 @@ def _hear_interrupts() -> None:
 
 def _demo(folder: Path, *arguments: str | Path) -> "subprocess.Popen[str]":
     return subprocess.Popen(
-        [sys.executable, "-m", "unisono.cli.main", "demo", *arguments],
+        [sys.executable, "-m", "unisono._cli.main", "demo", *arguments],
         env={**os.environ, "TMPDIR": str(folder)},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -69,7 +69,7 @@ def test_demo_of_a_text_file_ends_with_equal_replicas(tmp_path: Path, kind: list
 def test_demo_on_80_columns_shows_what_happens_and_cuts_nothing(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
     ioctl(side, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
-    command = [sys.executable, "-m", "unisono.cli.main", "demo", "--seconds", "4"]
+    command = [sys.executable, "-m", "unisono._cli.main", "demo", "--seconds", "4"]
     environ = {**os.environ, "TMPDIR": str(tmp_path), "TERM": "xterm"}
     environ.pop("COLUMNS", None)
     output = b""
@@ -120,7 +120,7 @@ def test_demo_when_a_daemon_cannot_start_says_why_at_once(tmp_path: Path) -> Non
     refusing.write_text("#!/bin/sh\necho 'unisonod: this is the reason'\nexit 16\n")
     refusing.chmod(0o755)
     answer = subprocess.run(
-        [program, "-m", "unisono.cli.main", "demo", "--daemons"],
+        [program, "-m", "unisono._cli.main", "demo", "--daemons"],
         env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
         check=False,
         capture_output=True,

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from tests.knet.wires import CLEAR, Wires
-from unisono.base.errors import ClusterError, CsError
-from unisono.base.ids import Nanos
-from unisono.cli import doctor
-from unisono.cli.diagnosis import examine
-from unisono.cli.main import main
-from unisono.client.discovery import cpg_endpoint
+from tests.engine.net.knet.wires import CLEAR, Wires
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.ids import Nanos
+from unisono._cli import doctor
+from unisono._cli.diagnosis import examine
+from unisono._cli.main import main
+from unisono._client.discovery import cpg_endpoint
 
 LINK: dict[str, Any] = {
     "link": 0, "up": True, "one_way": False, "max_payload": 1472, "mtu": 1500,

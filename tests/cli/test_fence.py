@@ -8,19 +8,19 @@ from typing import TypeAlias
 
 import pytest
 
-from tests.fence_agent.daemon import Daemon, running_daemon
-from tests.fence_agent.host import KEY, MulticastHost, prove, running
-from unisono.cli.fence.command import parser
-from unisono.cli.fence.command import run as fence
-from unisono.fence_agent import options
-from unisono.linux.connection_attempts import ConnectionAttempts
-from unisono.wire.fence_virt.protocol import (
+from tests.fencing.agent.daemon import Daemon, running_daemon
+from tests.fencing.agent.host import KEY, MulticastHost, prove, running
+from unisono._fencing.agent import options
+from unisono._fencing.cli.command import parser
+from unisono._fencing.cli.command import run as fence
+from unisono._fencing.wire.protocol import (
     HOST_LIST,
     HOSTS_END,
     STATUS_OFF,
     SUCCESS,
     encode_host,
 )
+from unisono._linux.connection_attempts import ConnectionAttempts
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
 
@@ -34,8 +34,8 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
 @pytest.fixture
 def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
     """Call the command for that host; exit status, standard output and standard error."""
-    monkeypatch.setattr("unisono.fence_agent.multicast.QUIET_SECONDS", 0.02)
-    monkeypatch.setattr("unisono.cli.fence.check.ANOTHER_TRY_SECONDS", 0.3)
+    monkeypatch.setattr("unisono._fencing.agent.multicast.QUIET_SECONDS", 0.02)
+    monkeypatch.setattr("unisono._fencing.cli.check.ANOTHER_TRY_SECONDS", 0.3)
     monkeypatch.setitem(options._READERS, "timeout", lambda _key, text: float(text))
 
     def run(*words: str) -> tuple[int, str, str]:
@@ -79,7 +79,7 @@ def ask(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Callable[..., tuple[int, str, str]]]:
     """Call the command; the answers come from one host after the other."""
-    monkeypatch.setattr("unisono.fence_agent.multicast.QUIET_SECONDS", 0.02)
+    monkeypatch.setattr("unisono._fencing.agent.multicast.QUIET_SECONDS", 0.02)
     (tmp_path / "key").write_bytes(KEY)
     (tmp_path / "key").chmod(0o600)
 

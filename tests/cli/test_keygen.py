@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono.base.errors import ConfigError
-from unisono.cli.keygen import run
-from unisono.crypto.keys import derive
-from unisono.linux.key_file import read_key_file
+from unisono._base.crypto.keys import derive
+from unisono._base.errors import ConfigError
+from unisono._cli.keygen import run
+from unisono._linux.key_file import read_key_file
 
 CONFIG = "totem {\n    version: 2\n    cluster_name: demo\n}\n"
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from unisono.base.errors import CsError
-from unisono.cli import keyring
-from unisono.client.keyring import Said
-from unisono.wire.stream_protocol import Verb
+from unisono._base.errors import CsError
+from unisono._base.wire.stream_protocol import Verb
+from unisono._cli import keyring
+from unisono._client.keyring import Said
 
 
 @pytest.mark.parametrize(

@@ -9,16 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from tests import forked
-from unisono.base.errors import UsageError
-from unisono.cli import main as umbrella
-from unisono.cli.demo import source
-from unisono.cli.demo.view import CLEAR_LINE, CLEAR_REST, HIDE_CURSOR, View, bar
-from unisono.linux.command import EXIT_PIPE_CLOSED
+from tests.support import forked
+from unisono._base.errors import UsageError
+from unisono._cli import main as umbrella
+from unisono._cli.demo import source
+from unisono._cli.demo.view import CLEAR_LINE, CLEAR_REST, HIDE_CURSOR, View, bar
+from unisono._linux.command import EXIT_PIPE_CLOSED
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return forked.run("-m", "unisono.cli.main", *arguments)
+    return forked.run("-m", "unisono._cli.main", *arguments)
 
 
 def test_command_without_arguments_lists_all_commands() -> None:
@@ -57,8 +57,8 @@ def test_help_always_has_arguments_and_exit_statuses_in_80_columns(
 
 def test_version_is_printed_without_loading_the_loop() -> None:
     script = (
-        "import sys; from unisono.cli.main import main; status = main(['version']);"
-        "heavy = {'asyncio', 'unisono.aio', 'unisono.daemons.unisonod'} & set(sys.modules);"
+        "import sys; from unisono._cli.main import main; status = main(['version']);"
+        "heavy = {'asyncio', 'unisono._client.aio', 'unisono._engine.daemon'} & set(sys.modules);"
         "sys.exit(status or ','.join(heavy) or 0)"
     )
     answer = subprocess.run(
@@ -80,7 +80,7 @@ def test_output_when_nobody_reads_it_ends_quietly() -> None:
     os.close(read_end)
     try:
         answer = subprocess.run(
-            [sys.executable, "-m", "unisono.cli.main", "version"],
+            [sys.executable, "-m", "unisono._cli.main", "version"],
             check=False,
             stdout=write_end,
             stderr=subprocess.PIPE,

@@ -22,10 +22,10 @@ from tests.cli.scrapes import (
     read_values,
 )
 from unisono import blocking
-from unisono.cli.http_server import Refused, read_request
-from unisono.logs.exposition import expose
-from unisono.logs.metric_table import FAMILIES, measure_silence, measure_status
-from unisono.logs.metrics import Kind, find
+from unisono._cli.http_server import Refused, read_request
+from unisono._client.metrics.exposition import expose
+from unisono._client.metrics.metric_table import FAMILIES, measure_silence, measure_status
+from unisono._client.metrics.metrics import Kind, find
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -85,7 +85,7 @@ TYPES = {
 }
 ROW = re.compile(r"^\| `([^`]+)` \| ([^|]+) \| [^|]+ \| ([^|]*) ?\|$", re.MULTILINE)
 ELSEWHERE = ("with knet", "with more than about 10,000")
-"""Which rows other tests show: tests/unisonod/test_knet.py, tests/services/test_stream.py."""
+"""Which rows other tests show: tests/engine/daemon/test_knet.py, tests/engine/services/test_stream.py."""
 
 
 @pytest.mark.long

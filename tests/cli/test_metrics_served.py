@@ -23,13 +23,13 @@ from tests.cli.scrapes import (
     served_at,
 )
 from unisono import Message, blocking
-from unisono.base.limits import (
+from unisono._base.limits import (
     HTTP_REQUEST_BYTES_MAX,
     HTTP_REQUEST_SECONDS_MAX,
     HTTP_REQUESTS_MAX,
 )
-from unisono.cli.demo.daemons import Daemon, configuration, free_network, make_key
-from unisono.logs.metrics import Kind
+from unisono._cli.demo.daemons import Daemon, configuration, free_network, make_key
+from unisono._client.metrics.metrics import Kind
 
 FLOOD_MESSAGES = 50
 SCRAPE = b"GET /metrics HTTP/1.1\r\n"

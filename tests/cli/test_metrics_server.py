@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from unisono.base.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
-from unisono.cli import http_server as server_module
-from unisono.cli.http_server import Server
-from unisono.cli.metrics import status_cache as asking_module
-from unisono.cli.metrics.scrape import serve_scrapes
-from unisono.cli.metrics.status_cache import StatusCache
-from unisono.linux.listen_socket import Listener
-from unisono.logs.metric_table import measure_silence
+from unisono._base.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
+from unisono._cli import http_server as server_module
+from unisono._cli.http_server import Server
+from unisono._cli.metrics import status_cache as asking_module
+from unisono._cli.metrics.scrape import serve_scrapes
+from unisono._cli.metrics.status_cache import StatusCache
+from unisono._client.metrics.metric_table import measure_silence
+from unisono._linux.listen_socket import Listener
 
 SECONDS_MAX = 30
 GET = b"GET /metrics HTTP/1.1\r\n\r\n"

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from unisono.base.ids import NodeId, RingId, RingSeq
-from unisono.cli import reload
-from unisono.client import request
-from unisono.wire import stream_protocol
+from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.wire import stream_protocol
+from unisono._cli import reload
+from unisono._client import request
 
 
 @pytest.fixture

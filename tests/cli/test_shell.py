@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import forked
 from tests.client.fake_daemon import daemon_in_thread
+from tests.support import forked
 
 SECONDS_MAX = 40.0
 
@@ -29,7 +29,7 @@ def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     # A shell starts what runs in its background with SIGINT ignored, and that is inherited.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     with forked.start(
-        *("-m", "unisono.cli.main", *arguments),
+        *("-m", "unisono._cli.main", *arguments),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

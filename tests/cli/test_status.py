@@ -2,8 +2,8 @@
 
 import pytest
 
-from unisono.cli.rates import counters
-from unisono.cli.status import describe
+from unisono._cli.rates import counters
+from unisono._cli.status import describe
 
 
 def lines(**status: object) -> dict[str, str]:

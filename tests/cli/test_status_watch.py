@@ -13,13 +13,13 @@ from termios import TIOCSWINSZ
 import pytest
 from rich.console import Console
 
-from tests import forked
 from tests.cli.test_watch_history import peer, reply, watched
-from unisono.cli.watch.terminal import plain
+from tests.support import forked
+from unisono._cli.watch.terminal import plain
 
 SECONDS_MAX = 60
 COLUMNS, ROWS = 80, 24
-WATCH = ["-m", "unisono.cli.main", "status", "--watch", "--seconds", "0.1"]
+WATCH = ["-m", "unisono._cli.main", "status", "--watch", "--seconds", "0.1"]
 EVIL = "[bold]a[/bold]\x1b[2J\n\u202e"
 
 

@@ -14,14 +14,14 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests import forked
-from tests.cases import in_one_test
 from tests.cli.browser import opened
+from tests.support import forked
+from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono.cli.demo.daemons import await_members, make_daemons
-from unisono.cli.http_server import Refused, Request
-from unisono.cli.watch.history import History, Moment
-from unisono.cli.watch.page_server import is_loopback, serve_page
+from unisono._cli.demo.daemons import await_members, make_daemons
+from unisono._cli.http_server import Refused, Request
+from unisono._cli.watch.history import History, Moment
+from unisono._cli.watch.page_server import is_loopback, serve_page
 
 SECONDS_MAX = 60
 EVIL = "<img src=x onerror=document.title='caught'><b id=evil>&amp;\u202e\x1b[2J"
@@ -31,7 +31,7 @@ ANSWER = serve_page("secret", lambda: History(Moment(5.0, 0.0)).picture)
 @contextmanager
 def viewing(instance: Path, *arguments: str) -> Iterator[str]:
     """The first line that the command prints; it has to end well."""
-    command = ["-m", "unisono.cli.main", "view", "--instance", str(instance)]
+    command = ["-m", "unisono._cli.main", "view", "--instance", str(instance)]
     with forked.start(*command, *arguments, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout
@@ -105,7 +105,7 @@ async def test_picture_before_the_first_reply_then_served_as_not_known() -> None
 
 
 def test_style_when_shared_then_it_is_in_the_package() -> None:
-    assert (files("unisono") / "page" / "style.css").is_file()
+    assert (files("unisono") / "_base" / "style.css").is_file()
 
 
 def test_view_when_served_at_a_port_then_the_address_has_a_token(instance: Path) -> None:
@@ -124,7 +124,7 @@ def test_view_when_served_at_a_port_then_the_address_has_a_token(instance: Path)
 
 
 def test_view_when_asked_to_serve_other_machines_then_refused(instance: Path) -> None:
-    command = [sys.executable, "-m", "unisono.cli.main", "view", "--instance", str(instance)]
+    command = [sys.executable, "-m", "unisono._cli.main", "view", "--instance", str(instance)]
     answer = subprocess.run(
         [*command, "--listen", "0.0.0.0:0"], check=False, capture_output=True, text=True
     )

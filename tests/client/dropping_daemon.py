@@ -15,16 +15,16 @@ from pathlib import Path
 from typing import Final
 
 from tests.client.fake_daemon import Client, FakeDaemon
-from tests.ipc.local_cpg import LocalCpg, make_servers
-from unisono.base.ids import ClientId, Pid
-from unisono.base.ipc_interface import (
+from tests.engine.ipc.local_cpg import LocalCpg, make_servers
+from unisono._base.ids import ClientId, Pid
+from unisono._base.ipc_interface import (
     ClientConnected,
     ClientGone,
     ClientRequest,
     Credentials,
     Service,
 )
-from unisono.wire import stream_protocol
+from unisono._base.wire import stream_protocol
 
 FRAMES_MAX: Final = 8
 """A connection ends after at most so many frames or requests: greeting, joining, or sending."""

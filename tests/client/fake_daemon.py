@@ -13,13 +13,13 @@ from itertools import count
 from pathlib import Path
 from typing import Self, TypeVar
 
-from unisono.base.errors import CsError, WireError
-from unisono.base.ids import NodeId, Pid, RingId, RingSeq
-from unisono.client.values import Reason
-from unisono.linux.credentials import peer_credentials
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch
-from unisono.wire.stream_protocol import Member
+from unisono._base.errors import CsError, WireError
+from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.values import Reason
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch
+from unisono._base.wire.stream_protocol import Member
+from unisono._linux.credentials import peer_credentials
 
 RECEIVE_BYTES = 256 * 1024
 T = TypeVar("T")

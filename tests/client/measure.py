@@ -16,7 +16,7 @@ from pathlib import Path
 import unisono
 import unisono.blocking
 from tests.client.fake_daemon import FakeDaemon
-from unisono.client.values import Batch
+from unisono._base.values import Batch
 
 PAYLOAD = bytes(64)
 PINGS = 2_000
@@ -128,9 +128,9 @@ def report(name: str, times: list[float]) -> None:
 def in_memory(count: int) -> None:
     """The core alone: no socket, no loop."""
     from tests.client.test_stream_core import drain, feed, joined
-    from unisono.client.core import Added
-    from unisono.wire import stream_protocol
-    from unisono.wire.batch import encode_batch
+    from unisono._base.wire import stream_protocol
+    from unisono._base.wire.batch import encode_batch
+    from unisono._client.core import Added
 
     core, full = joined(), Added.FULL
     start = time.process_time()

@@ -14,13 +14,13 @@ import pytest
 from tests.client.fake_daemon import FakeDaemon, ThreadedDaemon, daemon_in_thread
 from tests.client.test_stream_core import ME, RING
 from unisono import blocking
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.base.limits import MESSAGE_BYTES_MAX
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.limits import MESSAGE_BYTES_MAX
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch, encode_batch
+from unisono._client.commits import Commits
+from unisono._client.sync.backend import StreamConnection
 from unisono.blocking import Batch, Gap, Message, Reason, View
-from unisono.blocking.backend import StreamConnection
-from unisono.client.commits import Commits
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch, encode_batch
 
 
 @pytest.fixture
@@ -296,7 +296,7 @@ def test_join_when_the_daemon_is_busy_or_silent_then_insists_or_times_out(
 def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
     daemon: ThreadedDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("client.core", "blocking.backend"):
+    for module in ("_client.core", "_client.sync.backend"):
         monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.1)
 
     def limit(fake: FakeDaemon) -> None:

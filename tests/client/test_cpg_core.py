@@ -6,17 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono.base.errors import ClusterError, CsError, UsageError, WireError
-from unisono.base.ids import NodeId, Pid, RingId, RingSeq
-from unisono.base.limits import (
+from unisono._base.errors import ClusterError, CsError, UsageError, WireError
+from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.limits import (
     CLIENT_UNSENT_BYTES_MAX,
     CPG_ATOMIC_BYTES_MAX,
     MESSAGE_BYTES_MAX,
 )
-from unisono.client.core import Added, State
-from unisono.client.cpg import CpgCore
-from unisono.client.values import Batch, Member, Reason, Ring, View
-from unisono.wire.ipc import cpg, qb
+from unisono._base.values import Batch, Member, Reason, Ring, View
+from unisono._base.wire.ipc import cpg, qb
+from unisono._client.core import Added, State
+from unisono._client.cpg import CpgCore
 
 ME = cpg.Member(NodeId(1), Pid(100))
 OTHER = cpg.Member(NodeId(2), Pid(200))

@@ -13,7 +13,7 @@ import pytest
 import unisono
 from tests.client.fake_daemon import FakeDaemon, ThreadedDaemon, daemon_in_thread
 from unisono import Gap, Message, blocking
-from unisono.client import forks
+from unisono._linux import forks
 
 PARENT_AND_CHILD = """
 import asyncio, os, sys, threading

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from unisono import aio, blocking
+from unisono import blocking
+from unisono._client import aio, sync
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = ROOT / "tools/generate_blocking.py"
@@ -35,7 +36,7 @@ def test_blocking_client_when_edited_or_its_source_is_then_check_fails(
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     generator = tmp_path / "tools" / GENERATOR.name
     assert run(generator, "--check").returncode == 0
-    edited = tmp_path / "src/unisono/blocking" / name
+    edited = tmp_path / "src/unisono/_client/sync" / name
     edited.write_text(edited.read_text() + "\nEXTRA = 1\n")
     done = run(generator, "--check")
     assert done.returncode == 1
@@ -63,7 +64,7 @@ def test_blocking_node_when_compared_then_has_objects_and_locks_as_well() -> Non
 def test_blocking_client_when_compared_then_has_the_same_methods_and_nothing_to_await(
     name: str,
 ) -> None:
-    ours, theirs = attrgetter(name)(blocking), attrgetter(name)(aio)
+    ours, theirs = attrgetter(name)(sync), attrgetter(name)(aio)
     assert names(theirs) - INSIDE - WITH_LOOP == names(ours)
     for each in vars(ours).values():
         assert not inspect.iscoroutinefunction(each)

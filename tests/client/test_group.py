@@ -10,16 +10,16 @@ import pytest
 import unisono
 from tests.client.fake_daemon import FakeDaemon
 from unisono import Gap, Member, Message, Reason, Ring, View
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.base.limits import (
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.limits import (
     CLIENT_INBOX_BYTES_MAX,
     CLIENT_UNSENT_BYTES_MAX,
     MESSAGE_BYTES_MAX,
 )
-from unisono.client.stream import StreamCore
-from unisono.client.values import Batch
-from unisono.wire import stream_protocol
-from unisono.wire.batch import encode_batch
+from unisono._base.values import Batch
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import encode_batch
+from unisono._client.stream import StreamCore
 
 
 @pytest.fixture
@@ -354,7 +354,7 @@ async def test_daemon_when_it_dies_then_what_came_before_is_given_first(
 async def test_daemon_when_it_dies_while_nothing_is_read_then_all_it_sent_comes_before_the_gap(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.aio.stream.CLIENT_INBOX_BYTES_MAX", 50)
+    monkeypatch.setattr("unisono._client.aio.stream.CLIENT_INBOX_BYTES_MAX", 50)
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await group.next(timeout=60)
         for number in range(20):
@@ -547,7 +547,7 @@ async def test_node_when_closed_then_its_groups_are_too(daemon: FakeDaemon) -> N
 async def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("client.core", "aio.stream"):
+    for module in ("_client.core", "_client.aio.stream"):
         monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.1)
     async with connect(daemon) as node, node.group("g") as group:
         daemon.echo_limit = 1_000_000

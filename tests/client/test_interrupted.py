@@ -16,10 +16,10 @@ import pytest
 from tests.client.test_blocking import joined_pair
 from tests.client.test_reconnect import dropping
 from unisono import blocking
-from unisono.base.errors import ClusterError, UsageError
-from unisono.client.values import Batch
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch, encode_batch
+from unisono._base.errors import ClusterError, UsageError
+from unisono._base.values import Batch
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch, encode_batch
 
 PACKAGE = str(Path(blocking.__file__).parents[1])
 PLACES_MAX = 1_000

@@ -12,9 +12,9 @@ import pytest
 
 import unisono
 from tests.client.fake_daemon import FakeDaemon
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.client.discovery import cpg_endpoint, find_instance, stream_endpoint
-from unisono.wire import stream_protocol
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.wire import stream_protocol
+from unisono._client.discovery import cpg_endpoint, find_instance, stream_endpoint
 
 
 async def test_node_when_opened_then_knows_id_protocol_and_status(tmp_path: Path) -> None:

@@ -11,13 +11,13 @@ import pytest
 
 import unisono
 import unisono.blocking
-from tests.ipc.local_cpg import LocalCpg, make_servers
+from tests.engine.ipc.local_cpg import LocalCpg, make_servers
 from unisono import Message, Ring, View
-from unisono.base.errors import ClusterError, CommitUnknown, ConnectionLost, CsError
-from unisono.base.ids import ClientId, NodeId, Pid, RingId, RingSeq
-from unisono.base.limits import MESSAGE_BYTES_MAX
-from unisono.client.values import Member, Reason
-from unisono.wire.ipc import cpg
+from unisono._base.errors import ClusterError, CommitUnknown, ConnectionLost, CsError
+from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
+from unisono._base.limits import MESSAGE_BYTES_MAX
+from unisono._base.values import Member, Reason
+from unisono._base.wire.ipc import cpg
 
 
 @pytest.fixture(params=["shm", "socket"])

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono.base.errors import WireError
-from unisono.base.limits import STREAM_FRAME_BYTES_MAX
-from unisono.client.receive_buffer import SMALL_BYTES, USUAL_BYTES, ReceiveBuffer
-from unisono.wire import stream_protocol
+from unisono._base.errors import WireError
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.wire import stream_protocol
+from unisono._client.receive_buffer import SMALL_BYTES, USUAL_BYTES, ReceiveBuffer
 
 CALM_READS = 100
 """More than enough for the space of large frames to be given back."""

@@ -9,15 +9,15 @@ from typing import TypeAlias
 import pytest
 
 from tests.client.test_stream_core import ME, OTHER, RING
-from unisono.aio.stream import StreamConnection
-from unisono.aio.waiters import Waiters
-from unisono.aio.watched_socket import WatchedSocket
-from unisono.base.errors import ClusterError, ConnectionLost, CsError
-from unisono.base.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX
-from unisono.client.core import State
-from unisono.client.values import Batch, View
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch, encode_batch
+from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX
+from unisono._base.values import Batch, View
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch, encode_batch
+from unisono._client.aio.stream import StreamConnection
+from unisono._client.aio.waiters import Waiters
+from unisono._client.aio.watched_socket import WatchedSocket
+from unisono._client.core import State
 
 Ends: TypeAlias = tuple[StreamConnection, socket.socket]
 LARGE = bytes(range(256)) * 400

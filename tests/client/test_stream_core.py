@@ -4,14 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
-from unisono.base.ids import NodeId, RingId, RingSeq
-from unisono.base.limits import BATCH_BYTES_MAX, CLIENT_ANSWERS_MAX, MESSAGE_BYTES_MAX
-from unisono.client.core import Added, OutgoingBatch, State
-from unisono.client.stream import StreamCore
-from unisono.client.values import Batch, Gap, Member, Reason, Ring, View
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch, encode_batch
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_ANSWERS_MAX, MESSAGE_BYTES_MAX
+from unisono._base.values import Batch, Gap, Member, Reason, Ring, View
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch, encode_batch
+from unisono._client.core import Added, OutgoingBatch, State
+from unisono._client.stream import StreamCore
 
 RING = RingId(NodeId(1), RingSeq(4))
 ME = stream_protocol.Member(NodeId(1), 100)

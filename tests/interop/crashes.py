@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from tests.interop.cpg_client import CpgClient
 from tests.interop.lab import Lab
-from unisono.wire.blackbox.dump import Dump, decode_dump
+from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
 
 CLIENT: Final = str(Path(__file__).with_name("crash_client.py"))
 STATE: Final = "/var/lib/corosync"

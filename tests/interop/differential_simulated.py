@@ -10,18 +10,18 @@ from typing import Any, Final
 from tests.interop.differential_client import DATA, MARK, payload
 from tests.interop.differential_scripts import PATIENCE
 from tests.interop.differential_stage import Event, Mark, Message, Ring, Sending, View
-from unisono.base.ids import MS, NodeId
-from unisono.base.ring_interface import ConfigurationChanged, Delivered
-from unisono.config.settings import RingSettings
-from unisono.services import ServiceManager
-from unisono.simulator import trace
-from unisono.simulator.checkers import Checker, group_checkers, ring_checkers
-from unisono.simulator.checkers.groups import GroupAgreement
-from unisono.simulator.clients import SimulatedClient, SimulatedIpc, engine_settings
-from unisono.simulator.cluster import Cluster, ring_settings
-from unisono.simulator.messages import key_of
-from unisono.simulator.network import DatagramKind, NetworkOptions, Rule
-from unisono.wire.service.header import GROUP_EXTENSION
+from unisono._base.config.settings import RingSettings
+from unisono._base.ids import MS, NodeId
+from unisono._base.ring_interface import ConfigurationChanged, Delivered
+from unisono._base.wire.service.header import GROUP_EXTENSION
+from unisono._engine.services import ServiceManager
+from unisono.testing._simulator import trace
+from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
+from unisono.testing._simulator.checkers.groups import GroupAgreement
+from unisono.testing._simulator.clients import SimulatedClient, SimulatedIpc, engine_settings
+from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.messages import key_of
+from unisono.testing._simulator.network import DatagramKind, NetworkOptions, Rule
 
 GROUP: Final = b"choir"
 TOKEN_MS: Final = 1_000

@@ -19,7 +19,7 @@ from tests.interop.netns import Network
 
 SECONDS_MAX: Final = 60
 KEY: Final = b"unisono-throwaway-test-key-0032!"
-OURS: Final = (sys.executable, "-m", "unisono.daemons.fenced")
+OURS: Final = (sys.executable, "-m", "unisono._fencing.daemon")
 THEIRS: Final = ("stdbuf", "-oL", "fence_virtd")
 """Its lines would stay in a buffer."""
 _READY: Final = re.compile(

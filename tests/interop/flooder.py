@@ -15,9 +15,9 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from tests.engine.net.ust.mutations import forgeries
 from tests.interop.attacker import UDP_SEGMENT, Address, Impostor
-from tests.ust.mutations import forgeries
-from unisono.wire.ust.header import HEADER_BYTES, Flag, PacketType
+from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType
 
 PORT = 5405
 SEGMENTS_MAX = 64

@@ -16,9 +16,9 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from tests.interop.attacker import Recorder, inside
-from unisono.base.errors import WireError
-from unisono.wire.ust.header import HEADER_BYTES, Flag, PacketType, decode_header
-from unisono.wire.ust.pieces import PIECE_HEADER_BYTES, decode_piece
+from unisono._base.errors import WireError
+from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType, decode_header
+from unisono._engine.net.ust.wire.pieces import PIECE_HEADER_BYTES, decode_piece
 
 SPOILED_PIECES: Final = 4
 _SOL_PACKET, _PACKET_QDISC_BYPASS = 263, 20

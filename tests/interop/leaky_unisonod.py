@@ -21,6 +21,6 @@ os.urandom = leaking
 sys.argv[1:2] = []
 
 # Only now: whoever imports os.urandom by name must get the leaking one.
-from unisono.daemons.unisonod.main import main  # noqa: E402  after the patch on purpose
+from unisono._engine.daemon.main import main  # noqa: E402  after the patch on purpose
 
 sys.exit(main())

@@ -19,7 +19,7 @@ DAEMON = 990
 HEAD = """
 from pathlib import Path
 from unisono.ais import blocking
-from unisono.client import discovery
+from unisono._client import discovery
 discovery.AIS_RUN_DIR = Path("/run/ais")
 """
 """Programs find their daemon as on a machine with one: its directory belongs to its user."""

@@ -1,6 +1,6 @@
 """Black boxes and Debian's qb-blackbox: requirement BB15, both directions, on the spot.
 
-The texts of what qb-blackbox gets wrong by itself (a doubled percent sign) stand in tests/wire.
+The texts of what qb-blackbox gets wrong by itself (a doubled percent sign) stand in tests/base/wire.
 """
 
 import os
@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.logs.test_crash_dumper import Dying, await_end
-from unisono.cli.blackbox import run
+from tests.runtime.logs.test_crash_dumper import Dying, await_end
+from unisono._cli.blackbox import run
 
 SOURCE = Path(__file__).parents[1] / "vectors" / "blackbox" / "entries.c"
 ENTRY = re.compile(r"(?:emerg|alert|crit|error|warning|notice|info|debug|trace) +\w{3} \d\d ")

@@ -20,10 +20,10 @@ from tests.interop.crashes import (
 from tests.interop.lab import PATIENT, Lab
 from tests.interop.rings import assert_load_ordered
 from tests.interop.secure_lab import secure
-from unisono.base.limits import MIB
-from unisono.base.log_events import LogEvent
-from unisono.cli.blackbox import request_dump
-from unisono.wire.blackbox.dump import decode_dump
+from unisono._base.limits import MIB
+from unisono._base.log_events import LogEvent
+from unisono._cli.blackbox import request_dump
+from unisono._runtime.blackbox.wire.dump import decode_dump
 
 pytestmark = pytest.mark.root
 

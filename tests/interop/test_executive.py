@@ -15,7 +15,7 @@ from tests.interop.follower import following, read_until
 from tests.interop.lab import Lab
 
 EITHER = pytest.mark.parametrize("kind", ["c", "u"])
-PROBE = Path(__file__).parents[1] / "ipc" / "cpg_probe.c"
+PROBE = Path(__file__).parents[1] / "engine" / "ipc" / "cpg_probe.c"
 VOTER = Path(__file__).with_name("cfg_voter.c")
 SECONDS_MAX = 60
 QUESTIONS = (

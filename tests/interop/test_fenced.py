@@ -16,8 +16,8 @@ import pytest
 from tests.interop.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, await_end
 from tests.interop.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.netns import Network
-from unisono.config.diagnostics import ConfigErrors
-from unisono.fencing.grammar import parse
+from unisono._base.config.diagnostics import ConfigErrors
+from unisono._fencing.core.grammar import parse
 
 TOOLS = ("fence_xvm", "fence_virtd", "qemu-system-x86_64", "libvirtd", "virsh")
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "{kind}"; }}

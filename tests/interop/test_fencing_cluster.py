@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.fencing_cluster import OFF, ON, FencingCluster
 from tests.interop.lab import Lab
-from unisono.daemons.fenced.virtd_peer import LOOK_SECONDS
+from unisono._fencing.daemon.virtd_peer import LOOK_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
 

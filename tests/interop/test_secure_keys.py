@@ -16,7 +16,7 @@ from tests.interop.secure_lab import (
     secure,
     wait_doing_nothing,
 )
-from unisono.crypto.keys import derive
+from unisono._base.crypto.keys import derive
 
 CLUSTER = "unison"
 FORM = re.compile(r"Invalid digest from 10\.77\.0\.\d:5405 link=0 claims-node=\d ")

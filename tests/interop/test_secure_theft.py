@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
+from tests.engine.net.ust.attacker import Thief
 from tests.interop.attacker import Recorder
 from tests.interop.lab import Lab
 from tests.interop.rings import assert_load_ordered
 from tests.interop.secure_lab import AUTHKEY, leaked, secure
-from tests.ust.attacker import Thief
-from unisono.wire.ust.header import PacketType
+from unisono._engine.net.ust.wire.header import PacketType
 
 CLUSTER = "unison"
 GROUP = "the-secret-choir"

@@ -206,8 +206,8 @@ def test_device_when_it_votes_for_one_of_two_then_that_one_stays_quorate(
 
 
 MEMBERS_PROGRAM = """
-from unisono.client.service import Service
-from unisono.wire.ipc import quorum
+from unisono._client.service import Service
+from unisono._base.wire.ipc import quorum
 with Service("quorum") as service:
     service.call(quorum.encode_model_gettype(1))
     service.order(quorum.encode_trackstart(quorum.TRACK_CHANGES_ONLY))

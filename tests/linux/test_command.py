@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from tests.cases import in_one_test
-from unisono.linux.command import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, between, finish
+from tests.support.cases import in_one_test
+from unisono._linux.command import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, between, finish
 
 
 @in_one_test("text", ["", "x", "nan", "0", "17", "1.5"])
@@ -34,7 +34,7 @@ def test_command_when_interrupted_then_ends_quietly(capsys: pytest.CaptureFixtur
 
 def _print_to(output: int) -> subprocess.CompletedProcess[str]:
     script = (
-        "import sys; from unisono.linux.command import finish;"
+        "import sys; from unisono._linux.command import finish;"
         "sys.exit(finish('unisono', lambda: print('é') or 0))"
     )
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}

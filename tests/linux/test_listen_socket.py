@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import in_one_test
-from unisono.base.errors import UsageError
-from unisono.linux.listen_socket import BACKLOG, Listener, NotListening
+from tests.support.cases import in_one_test
+from unisono._base.errors import UsageError
+from unisono._linux.listen_socket import BACKLOG, Listener, NotListening
 
 Listen = Callable[[str], Listener]
-OPEN_AND_DIE = "import os, sys; from unisono.linux.listen_socket import Listener; "
+OPEN_AND_DIE = "import os, sys; from unisono._linux.listen_socket import Listener; "
 OPEN_AND_DIE += "Listener(sys.argv[1]); os._exit(0)"
 
 

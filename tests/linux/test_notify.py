@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cases import in_one_test
-from unisono.linux.notify import Notifier
+from tests.support.cases import in_one_test
+from unisono._linux.notify import Notifier
 
 
 @pytest.fixture(params=["file", "abstract"])

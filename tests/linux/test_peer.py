@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from unisono.linux.peer import Peer, describe_peer, sees_all_users
+from unisono._linux.peer import Peer, describe_peer, sees_all_users
 
 CLIENT = """
 import os, socket, sys

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from unisono.linux.process_identity import BOOT_ID_BYTES, boot_id, start_ticks
-from unisono.linux.spawn import end_child
+from unisono._linux.process_identity import BOOT_ID_BYTES, boot_id, start_ticks
+from unisono._linux.spawn import end_child
 
 
 def test_boot_id_when_asked_twice_then_the_same_and_not_empty() -> None:

@@ -1,4 +1,4 @@
-"""Kernel calls: the pid file, priority, memory, interfaces. (Sockets: tests/transport.)"""
+"""Kernel calls: the pid file, priority, memory, interfaces. (Sockets: tests/engine/net/sockets.)"""
 
 import fcntl
 import os
@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from unisono.linux.interfaces import interface_of, local_addresses
-from unisono.linux.process import AlreadyRunning, PidFile, is_privilege_raised
+from unisono._linux.interfaces import interface_of, local_addresses
+from unisono._linux.process import AlreadyRunning, PidFile, is_privilege_raised
 
 SECONDS_MAX = 60
 
@@ -22,7 +22,7 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
 
 def hold(path) -> subprocess.Popen[str]:
     code = (
-        f"from unisono.linux.process import PidFile; PidFile({str(path)!r}); print(1, flush=True)"
+        f"from unisono._linux.process import PidFile; PidFile({str(path)!r}); print(1, flush=True)"
     )
     process = subprocess.Popen(
         [sys.executable, "-c", code + "; input()"],
@@ -90,7 +90,7 @@ def test_privilege_when_the_ids_are_equal_is_not_raised():
 @pytest.mark.root
 @pytest.mark.parametrize("call", ["setresuid(65534, 0, 0)", "setresgid(65534, 0, 0)"])
 def test_privilege_when_real_and_effective_ids_differ_is_raised(call):
-    ran = run(f"import os; os.{call}; from unisono.daemons.unisonod.main import main; main(['-t'])")
+    ran = run(f"import os; os.{call}; from unisono._engine.daemon.main import main; main(['-t'])")
     assert ran.returncode == 0
     assert ran.stderr == "unisonod: refusing to run set-uid or set-gid\n"
 
@@ -98,7 +98,7 @@ def test_privilege_when_real_and_effective_ids_differ_is_raised(call):
 @pytest.mark.root
 def test_priority_when_granted_is_nice_and_only_round_robin_when_asked_for():
     ran = run(
-        "import os; from unisono.linux.process import raise_priority as p\n"
+        "import os; from unisono._linux.process import raise_priority as p\n"
         "print(repr(p(real_time=False)), os.getpriority(0, 0), os.sched_getscheduler(0))"
     )
     assert ran.stdout == "'' -15 0\n"
@@ -107,7 +107,7 @@ def test_priority_when_granted_is_nice_and_only_round_robin_when_asked_for():
 @pytest.mark.root
 def test_priority_when_refused_says_so_and_goes_on():
     ran = run(
-        "import os; from unisono.linux.process import raise_priority as p\n"
+        "import os; from unisono._linux.process import raise_priority as p\n"
         "os.setresuid(65534, 65534, 65534)\n"
         "print(p(real_time=False)); print(p(real_time=True))"
     )
@@ -118,7 +118,7 @@ def test_priority_when_refused_says_so_and_goes_on():
 
 def test_descriptor_limit_when_raised_then_it_is_what_the_administrator_allows():
     code = (
-        "import resource as r; from unisono.linux.process import raise_descriptor_limit;"
+        "import resource as r; from unisono._linux.process import raise_descriptor_limit;"
         "hard = r.getrlimit(r.RLIMIT_NOFILE)[1]; r.setrlimit(r.RLIMIT_NOFILE, (64, hard));"
         "raise_descriptor_limit(); assert r.getrlimit(r.RLIMIT_NOFILE) == (hard, hard)"
     )
@@ -129,7 +129,7 @@ def test_lock_memory_when_the_limit_is_finite_refuses_and_leaves_allocation_work
     ran = run(
         "import os, resource\n"
         "resource.setrlimit(resource.RLIMIT_MEMLOCK, (65536, 65536))\n"
-        "from unisono.linux.memory import lock_memory\n"
+        "from unisono._linux.memory import lock_memory\n"
         "if os.geteuid() == 0: os.setresuid(65534, 65534, 65534)\n"
         "print(lock_memory()); len(bytearray(50_000_000))"
     )
@@ -142,7 +142,7 @@ def test_freed_memory_when_kept_is_not_faulted_in_again():
     code = (
         "import resource\n"
         "faults = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_minflt\n"
-        "from unisono.linux.memory import keep_freed_memory\n"
+        "from unisono._linux.memory import keep_freed_memory\n"
         "print(keep_freed_memory())\n"
         "for _ in range(3): bytearray(4 << 20)\n"
         "before = faults()\n"

@@ -6,14 +6,14 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.ais_state import policy
-from unisono.ais_state.collection import Collection
-from unisono.ais_state.context import Context
-from unisono.ais_state.evt import Channels
-from unisono.ais_state.lck import Resources
-from unisono.ais_state.state import State
-from unisono.daemons.aisd.sealed_members import SealedMembers
-from unisono.replication.proven_members import ProvenMembers
+from unisono.ais._daemon.proven_members import ProvenMembers
+from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono.ais._services import policy
+from unisono.ais._services.collection import Collection
+from unisono.ais._services.context import Context
+from unisono.ais._services.evt import Channels
+from unisono.ais._services.lck import Resources
+from unisono.ais._services.state import State
 
 AIS: Final = (
     Mutant(

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.core import NodeCore
+from unisono._engine.core import NodeCore
 
 CORE: Final = (
     Mutant(

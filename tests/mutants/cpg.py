@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.services.cpg import Cpg
-from unisono.services.cpg.groups import Groups
-from unisono.services.stream import Stream
-from unisono.services.stream.client import StreamClient
+from unisono._engine.services.cpg import Cpg
+from unisono._engine.services.cpg.groups import Groups
+from unisono._engine.services.stream import Stream
+from unisono._engine.services.stream.client import StreamClient
 
 CPG: Final = (
     Mutant(

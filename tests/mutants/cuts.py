@@ -1,12 +1,12 @@
-"""Mutants of what holds while some nodes do not hear each other (tests/simulator/test_cuts.py)."""
+"""Mutants of what holds while some nodes do not hear each other (tests/testing/simulator/test_cuts.py)."""
 
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.totem.ring import Ring
-from unisono.ust.channel import Channel
-from unisono.ust.cliques import _Search
-from unisono.ust.reachability import Reachability
+from unisono._engine.net.ust.channel import Channel
+from unisono._engine.net.ust.cliques import _Search
+from unisono._engine.net.ust.reachability import Reachability
+from unisono._engine.totem.ring import Ring
 
 CUTS: Final = (
     Mutant(

@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.fencing import decision, life_signs
-from unisono.fencing.cluster import Cluster
-from unisono.fencing.decision import Host
-from unisono.fencing.records import Records
+from unisono._fencing.core import decision, life_signs
+from unisono._fencing.core.cluster import Cluster
+from unisono._fencing.core.decision import Host
+from unisono._fencing.core.records import Records
 
 FENCING: Final = (
     Mutant(
@@ -101,4 +101,4 @@ RULES: Final = (
     ),
 )
 """No run shows these: without quorum nothing can be agreed either, and in no run does a machine run
-twice. `tests/fencing/test_decision.py` tries every combination and finds them, as all others."""
+twice. `tests/fencing/core/test_decision.py` tries every combination and finds them, as all others."""

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from tests.fencing.runs import judge_run
+from tests.fencing.core.runs import judge_run
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import LineGone, Mutant
-from tests.simulator.quorum_runs import run_votes, voting_plan
-from unisono.services.votequorum import Votequorum
-from unisono.simulator.cluster import Cluster
-from unisono.simulator.run import Request, run_seed
-from unisono.simulator.trace import Record
+from tests.testing.simulator.quorum_runs import run_votes, voting_plan
+from unisono._engine.services.votequorum import Votequorum
+from unisono.testing._simulator.cluster import Cluster
+from unisono.testing._simulator.run import Request, run_seed
+from unisono.testing._simulator.trace import Record
 
 SEEDS_MAX: Final = 2_000
 PATIENCE_SEEDS: Final = 100

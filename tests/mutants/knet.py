@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.crypto.packet_seal import Signature
-from unisono.knet.host import Host
-from unisono.knet.key_slots import KeySlots
-from unisono.knet.machine import KnetTransport
+from unisono._engine.net.knet.host import Host
+from unisono._engine.net.knet.key_slots import KeySlots
+from unisono._engine.net.knet.machine import KnetTransport
+from unisono._engine.net.knet.packet_seal import Signature
 
 KNET: Final = (
     Mutant(

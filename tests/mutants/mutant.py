@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from unisono.crypto import packet_seal
-
 
 class LineGone(Exception):
     """The line that a mutant makes wrong is not in its method, or more than once."""
@@ -44,19 +42,17 @@ class Mutant:
     @property
     def stack(self) -> str:
         """What must stand there for it to matter: hosts that fence, services, a ring ..."""
-        if self.module == packet_seal.__name__:
-            return "knet"
         stacks = {
             "core": "services",
             "crypto": "secure",
-            "daemons": "fencing",
-            "fencing": "fencing",
+            "_fencing": "fencing",
             "knet": "knet",
             "links": "secure",
             "services": "services",
             "ust": "secure",
         }
-        return stacks.get(self.module.split(".")[1], "clear")
+        packages = self.module.split(".")[:-1]
+        return next((stacks[name] for name in packages if name in stacks), "clear")
 
     @property
     def module(self) -> str:

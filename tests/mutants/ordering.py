@@ -3,12 +3,12 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.totem.delivery import Delivery
-from unisono.totem.machine import Totem
-from unisono.totem.retransmission import Retransmission
-from unisono.totem.ring import Ring
-from unisono.totem.sort_queue import SortQueue
-from unisono.totem.token_visit import TokenVisit
+from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.machine import Totem
+from unisono._engine.totem.retransmission import Retransmission
+from unisono._engine.totem.ring import Ring
+from unisono._engine.totem.sort_queue import SortQueue
+from unisono._engine.totem.token_visit import TokenVisit
 
 ORDERING: Final = (
     Mutant(

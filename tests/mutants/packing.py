@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.totem.delivery import Delivery
-from unisono.totem.token_visit import TokenVisit
-from unisono.totem.totempg_assembly import Assembler
-from unisono.totem.totempg_send import SendQueue, _Waiting
+from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.token_visit import TokenVisit
+from unisono._engine.totem.totempg_assembly import Assembler
+from unisono._engine.totem.totempg_send import SendQueue, _Waiting
 
 PACKING: Final = (
     Mutant(

@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.totem.delivery import Delivery
-from unisono.totem.recovery import Recovery
-from unisono.totem.ring import Ring
-from unisono.totem.token_visit import TokenVisit
+from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.recovery import Recovery
+from unisono._engine.totem.ring import Ring
+from unisono._engine.totem.token_visit import TokenVisit
 
 RECOVERY: Final = (
     Mutant(

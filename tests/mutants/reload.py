@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.services.cfg.reload import Reload
+from unisono._engine.services.cfg.reload import Reload
 
 WINDOW: Final = "reloads"
 READ: Final = "proposed.changes = found.changes"

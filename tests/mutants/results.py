@@ -11,7 +11,7 @@ from typing import Final
 
 from tests.mutants.catalogue import MUTANTS, PACKAGE_OF
 from tests.mutants.hunt import SEEDS_MAX, Catch
-from unisono.simulator.checkers import all_checkers
+from unisono.testing._simulator.checkers import all_checkers
 
 RESULTS: Final = Path(__file__).with_name("results.json")
 PAGE: Final = Path(__file__).resolve().parents[2] / "docs" / "reference" / "mutants.md"

@@ -3,16 +3,16 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.crypto.noise import Handshake
-from unisono.crypto.replay import Window
-from unisono.crypto.sender_keys import OwnKey, PeerKeys
-from unisono.links.links import Links
-from unisono.ust.frames import FrameSealer
-from unisono.ust.handshakes import Handshakes
-from unisono.ust.key_distribution import KeyDistribution
-from unisono.ust.machine import SecureTransport
-from unisono.ust.peer import Peer
-from unisono.ust.session import Session
+from unisono._base.crypto.noise import Handshake
+from unisono._base.crypto.replay import Window
+from unisono._engine.net.links.links import Links
+from unisono._engine.net.ust.frames import FrameSealer
+from unisono._engine.net.ust.handshakes import Handshakes
+from unisono._engine.net.ust.key_distribution import KeyDistribution
+from unisono._engine.net.ust.machine import SecureTransport
+from unisono._engine.net.ust.peer import Peer
+from unisono._engine.net.ust.sender_keys import OwnKey, PeerKeys
+from unisono._engine.net.ust.session import Session
 
 SECURE: Final = (
     Mutant(

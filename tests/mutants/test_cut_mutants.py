@@ -4,9 +4,9 @@ import pytest
 
 from tests.mutants.cuts import CUTS
 from tests.mutants.mutant import Mutant
-from unisono.base.ids import NodeId
-from unisono.simulator.checkers import Violation
-from unisono.simulator.cuts import Cut, one_way_cuts, run_cuts
+from unisono._base.ids import NodeId
+from unisono.testing._simulator.checkers import Violation
+from unisono.testing._simulator.cuts import Cut, one_way_cuts, run_cuts
 
 
 def is_noticed(mutant: Mutant) -> bool:

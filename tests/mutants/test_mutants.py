@@ -6,7 +6,7 @@ from tests.mutants import results
 from tests.mutants.catalogue import MUTANTS, PACKAGES
 from tests.mutants.hunt import ACCIDENTS, judge
 from tests.mutants.mutant import LineGone, Mutant
-from unisono.totem.timers import Timers
+from unisono._engine.totem.timers import Timers
 
 RECORDED = {result.mutant: result for result in results.load()}
 

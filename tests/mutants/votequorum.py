@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.services.votequorum.calculation import Count
-from unisono.services.votequorum.state import QuorumState
+from unisono._engine.services.votequorum.calculation import Count
+from unisono._engine.services.votequorum.state import QuorumState
 
 VOTEQUORUM: Final = (
     Mutant(

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from unisono.runtime.blocking_calls import BlockingCalls, TooManyCalls
+from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 
 async def test_call_when_made_then_its_result_or_its_error() -> None:

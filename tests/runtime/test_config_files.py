@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.config.texts import conf, node
-from unisono.config.changes import compare
-from unisono.config.diagnostics import ConfigErrors
-from unisono.config.reload_interface import ReadConfiguration
-from unisono.runtime.config_files import read_configuration, reader_of
-from unisono.runtime.host import SystemResolver
-from unisono.runtime.instance import Instance
+from tests.base.config.texts import conf, node
+from unisono._base.config.changes import compare
+from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.reload_interface import ReadConfiguration
+from unisono._engine.driver.config_files import read_configuration, reader_of
+from unisono._runtime.host import SystemResolver
+from unisono._runtime.instance import Instance
 
 LOG = "logging {\nlogfile: /no/such/directory/log\n}"
 

@@ -12,8 +12,8 @@ import pytest
 SECONDS_MAX = 60
 DAEMON = """
 import asyncio, sys
-from unisono.config.settings import LoggingSettings
-from unisono.runtime.daemon import Daemon
+from unisono._base.config.settings import LoggingSettings
+from unisono._runtime.daemon import Daemon
 
 async def serve(running):
     stopped, ready = (asyncio.get_running_loop().create_future() for _ in range(2))

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from unisono.runtime import status_server
-from unisono.runtime.status_server import StatusServer
+from unisono._runtime import status_server
+from unisono._runtime.status_server import StatusServer
 
 
 async def ask(path: Path) -> object:

@@ -4,8 +4,8 @@ import signal
 
 import pytest
 
-from unisono.base.ids import SECOND, Nanos
-from unisono.base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
 from unisono.sam.machine import (
     Event,
     Exited,

@@ -14,14 +14,14 @@ from typing import NamedTuple
 
 import pytest
 
-from tests import forked
 from tests.sam import programs
+from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
-from unisono.cli.demo.daemons import free_network
-from unisono.client.key_map import KeyMap, Value
+from unisono._base.wire.ipc.cmap import ValueType
+from unisono._cli.demo.daemons import free_network
+from unisono._client.key_map import KeyMap, Value
 from unisono.sam import Outcome, Reason, Supervisor, attach
 from unisono.sam.cluster import QuorumWatch
-from unisono.wire.ipc.cmap import ValueType
 
 PATIENCE = 60.0
 CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
@@ -167,7 +167,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
     """Alone on its ring, and quorate."""
     text, instance = tmp_path / "one.conf", tmp_path / "one"
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)) + QUORUM)
-    command = ("-m", "unisono.daemons.unisonod", "-f", "-c", text, "--instance", instance)
+    command = ("-m", "unisono._engine.daemon", "-f", "-c", text, "--instance", instance)
     with (tmp_path / "log").open("wb") as log, forked.start(*command, stderr=log) as process:
         try:
             await_that(lambda: answers(instance))

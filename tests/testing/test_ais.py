@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from unisono import ais
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.testing import Cluster, Process
 
 MakeCluster = Callable[..., Cluster]

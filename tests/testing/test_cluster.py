@@ -9,10 +9,10 @@ import pytest
 import unisono
 from tests.testing.conversation import chatter, collect, contents, gaps, listen, views
 from unisono import ConnectionLost, Gap, Message, Reason, UsageError, View
-from unisono.base.errors import ClusterError, CsError
+from unisono._base.errors import ClusterError, CsError
+from unisono._engine.services.readers import Bounds
+from unisono._engine.services.stream import Stream
 from unisono.replicated import Dict
-from unisono.services.readers import Bounds
-from unisono.services.stream import Stream
 from unisono.testing import Cluster, Deadlock, Process, PropertyBroken
 
 MakeCluster = Callable[..., Cluster]

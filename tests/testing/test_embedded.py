@@ -6,7 +6,7 @@ import pytest
 
 import unisono
 from unisono import CommitUnknown, Reason, View
-from unisono.base.errors import UsageError
+from unisono._base.errors import UsageError
 from unisono.testing import Process
 from unisono.testing.plugin import MakeCluster
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Coroutine, Iterator
 import pytest
 
 from unisono import UsageError
-from unisono.base.ids import SECOND
-from unisono.simulator.scheduler import Scheduler
+from unisono._base.ids import SECOND
+from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.loop import Deadlock, VirtualLoop
 
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from unisono._base.wire import stream_protocol
 from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, SimulatedSocket
-from unisono.wire import stream_protocol
 
 
 class Wires:

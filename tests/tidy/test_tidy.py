@@ -12,7 +12,7 @@ from types import ModuleType
 import pytest
 
 import unisono
-from tests.requirements import REQUIREMENTS, shown_by
+from tests.support.requirements import REQUIREMENTS, shown_by
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "src" / "unisono"
@@ -66,7 +66,7 @@ METAPHOR = re.compile(
 """Words that a newcomer cannot look up, in prose and in the names of tests."""
 QUOTING = {
     "changelog.d/standard-names.changed.md": "says what the former names were",
-    "src/unisono/simulator/plan.py": "a label that seeds dice: another one makes other runs",
+    "src/unisono/testing/_simulator/plan.py": "a label that seeds dice: another one makes other runs",
     "bench/results.jsonl": "records of former builds",
     "tests/tidy/test_tidy.py": "the list itself",
 }

@@ -9,23 +9,23 @@ See:         `core` is the connection without I/O; `aio` the source of `blocking
 
 from typing import TYPE_CHECKING
 
-from unisono.base.lazy import lazy_exports
+from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono.ais import blocking, sa
-    from unisono.ais.aio.checkpoints import Checkpoint
-    from unisono.ais.aio.events import Channel, Subscription
-    from unisono.ais.aio.locks import Lock, LockRefused, Resource
-    from unisono.ais.aio.notices import Notices
-    from unisono.ais.aio.queues import Group, Message, Queue
-    from unisono.ais.aio.session import Session, connect
-    from unisono.ais.aio.timers import Timer
-    from unisono.ais.core import Refusal
-    from unisono.ais.values import EVERYBODY, QUEUE, table
-    from unisono.wire.ais.ckpt import CheckpointAttributes, Part, Range
-    from unisono.wire.ais.clm import Change, ClusterNode, ClusterView
-    from unisono.wire.ais.evt import Event, Filter, FilterKind
-    from unisono.wire.ais.identity import (
+    from unisono.ais._client.aio.checkpoints import Checkpoint
+    from unisono.ais._client.aio.events import Channel, Subscription
+    from unisono.ais._client.aio.locks import Lock, LockRefused, Resource
+    from unisono.ais._client.aio.notices import Notices
+    from unisono.ais._client.aio.queues import Group, Message, Queue
+    from unisono.ais._client.aio.session import Session, connect
+    from unisono.ais._client.aio.timers import Timer
+    from unisono.ais._client.core import Refusal
+    from unisono.ais._client.values import EVERYBODY, QUEUE, table
+    from unisono.ais._wire.ckpt import CheckpointAttributes, Part, Range
+    from unisono.ais._wire.clm import Change, ClusterNode, ClusterView
+    from unisono.ais._wire.evt import Event, Filter, FilterKind
+    from unisono.ais._wire.identity import (
         ALL_RIGHTS,
         EVERYBODY_RECEIVES,
         EVERYBODY_SENDS,
@@ -35,34 +35,34 @@ if TYPE_CHECKING:
         Right,
         for_group,
     )
-    from unisono.wire.ais.lck import LockStatus, LockWanted
-    from unisono.wire.ais.msg import (
+    from unisono.ais._wire.lck import LockStatus, LockWanted
+    from unisono.ais._wire.msg import (
         GroupChange,
         GroupMembers,
         GroupPolicy,
         QueueAttributes,
         Replied,
     )
-    from unisono.wire.ais.objects import Kind
+    from unisono.ais._wire.objects import Kind
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono.ais.aio.checkpoints": ("Checkpoint",),
-            "unisono.ais.aio.events": ("Channel", "Subscription"),
-            "unisono.ais.aio.locks": ("Lock", "LockRefused", "Resource"),
-            "unisono.ais.aio.notices": ("Notices",),
-            "unisono.ais.aio.queues": ("Group", "Message", "Queue"),
-            "unisono.ais.aio.session": ("Session", "connect"),
-            "unisono.ais.aio.timers": ("Timer",),
+            "unisono.ais._client.aio.checkpoints": ("Checkpoint",),
+            "unisono.ais._client.aio.events": ("Channel", "Subscription"),
+            "unisono.ais._client.aio.locks": ("Lock", "LockRefused", "Resource"),
+            "unisono.ais._client.aio.notices": ("Notices",),
+            "unisono.ais._client.aio.queues": ("Group", "Message", "Queue"),
+            "unisono.ais._client.aio.session": ("Session", "connect"),
+            "unisono.ais._client.aio.timers": ("Timer",),
             "unisono.ais.blocking": (),
-            "unisono.ais.core": ("Refusal",),
+            "unisono.ais._client.core": ("Refusal",),
             "unisono.ais.sa": (),
-            "unisono.ais.values": ("EVERYBODY", "QUEUE", "table"),
-            "unisono.wire.ais.ckpt": ("CheckpointAttributes", "Part", "Range"),
-            "unisono.wire.ais.clm": ("Change", "ClusterNode", "ClusterView"),
-            "unisono.wire.ais.evt": ("Event", "Filter", "FilterKind"),
-            "unisono.wire.ais.identity": (
+            "unisono.ais._client.values": ("EVERYBODY", "QUEUE", "table"),
+            "unisono.ais._wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
+            "unisono.ais._wire.clm": ("Change", "ClusterNode", "ClusterView"),
+            "unisono.ais._wire.evt": ("Event", "Filter", "FilterKind"),
+            "unisono.ais._wire.identity": (
                 "ALL_RIGHTS",
                 "EVERYBODY_RECEIVES",
                 "EVERYBODY_SENDS",
@@ -72,15 +72,15 @@ else:
                 "Right",
                 "for_group",
             ),
-            "unisono.wire.ais.lck": ("LockStatus", "LockWanted"),
-            "unisono.wire.ais.msg": (
+            "unisono.ais._wire.lck": ("LockStatus", "LockWanted"),
+            "unisono.ais._wire.msg": (
                 "GroupChange",
                 "GroupMembers",
                 "GroupPolicy",
                 "QueueAttributes",
                 "Replied",
             ),
-            "unisono.wire.ais.objects": ("Kind",),
+            "unisono.ais._wire.objects": ("Kind",),
         },
     )
 

@@ -4,26 +4,26 @@
     await carts.set("42", b"...")
 
 Interface:   ready types; `Replicated` and `command` for types of your own.
-See also:    `unisono.aio.objects` opens them; `unisono.replication` keeps their copies equal.
+See also:    `unisono.replicated._aio.objects` opens them; `unisono.replicated._core` keeps their copies equal.
 """
 
 from typing import TYPE_CHECKING
 
-from unisono.base.lazy import lazy_exports
+from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono.aio.locks import Barrier, Leader, Leadership, Lock
-    from unisono.base.errors import Diverged, LockLost
-    from unisono.replication.collection_types import Counter, Dict, Queue, Set
-    from unisono.replication.replicated_object import Change, Replicated, command
+    from unisono._base.errors import Diverged, LockLost
+    from unisono.replicated._aio.locks import Barrier, Leader, Leadership, Lock
+    from unisono.replicated._core.collection_types import Counter, Dict, Queue, Set
+    from unisono.replicated._core.replicated_object import Change, Replicated, command
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono.aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
-            "unisono.base.errors": ("Diverged", "LockLost"),
-            "unisono.replication.collection_types": ("Counter", "Dict", "Queue", "Set"),
-            "unisono.replication.replicated_object": ("Change", "Replicated", "command"),
+            "unisono.replicated._aio.locks": ("Barrier", "Leader", "Leadership", "Lock"),
+            "unisono._base.errors": ("Diverged", "LockLost"),
+            "unisono.replicated._core.collection_types": ("Counter", "Dict", "Queue", "Set"),
+            "unisono.replicated._core.replicated_object": ("Change", "Replicated", "command"),
         },
     )
 

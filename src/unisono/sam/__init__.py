@@ -8,7 +8,7 @@ Must not:    fork a process that may have threads; a thread of its own in the su
 
 from typing import TYPE_CHECKING
 
-from unisono.base.lazy import lazy_exports
+from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono.sam.machine import Outcome, Reason

@@ -9,12 +9,12 @@ import os
 import time
 from typing import Final
 
-from unisono.base.errors import ClusterError, CsError
-from unisono.base.ids import MS
-from unisono.client.key_map import KeyMap, Value
-from unisono.client.service import Service, insist
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.ids import MS
+from unisono._base.wire.ipc import cmap, qb, quorum
+from unisono._client.key_map import KeyMap, Value
+from unisono._client.service import Service, insist
 from unisono.sam.machine import Policy, Restart, Word
-from unisono.wire.ipc import cmap, qb, quorum
 
 WRITE_RETRY_SECONDS: Final = 10.0
 """After a failed write: a daemon that hangs must not hold us up while a process runs."""

@@ -11,9 +11,9 @@ from enum import Enum
 from signal import SIGKILL, SIGTERM
 from typing import Final, NamedTuple, TypeAlias, assert_never
 
-from unisono.base.event import event
-from unisono.base.ids import Nanos
-from unisono.base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono._base.event import event
+from unisono._base.ids import Nanos
+from unisono._base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
 
 
 class Restart(Enum):

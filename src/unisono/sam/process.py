@@ -16,11 +16,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import unisono.linux
-from unisono.base.limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
+import unisono._linux
+from unisono._base.limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
 from unisono.sam.messages import DESCRIPTOR, VARIABLE
 
-_LAUNCHER: Final = Path(unisono.linux.__file__).with_name("bound_process.py")
+_LAUNCHER: Final = Path(unisono._linux.__file__).with_name("bound_process.py")
 
 
 class Process:

@@ -20,9 +20,9 @@ from signal import SIGKILL
 from typing import TYPE_CHECKING, Final, Literal
 from weakref import finalize
 
-from unisono.base.errors import ClusterError, UsageError
-from unisono.base.ids import MS, SECOND, Nanos
-from unisono.base.limits import SAM_DATA_BYTES_MAX
+from unisono._base.errors import ClusterError, UsageError
+from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.limits import SAM_DATA_BYTES_MAX
 from unisono.sam import call, machine, messages
 from unisono.sam.machine import Machine, Outcome, Policy, Restart
 from unisono.sam.process import Process

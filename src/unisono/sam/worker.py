@@ -15,8 +15,8 @@ from functools import cache
 from threading import Thread
 from typing import Final, NoReturn
 
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.base.limits import SAM_DATA_BYTES_MAX
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.limits import SAM_DATA_BYTES_MAX
 from unisono.sam import messages
 
 REPORTS_PER_INTERVAL: Final = 4

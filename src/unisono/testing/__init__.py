@@ -10,7 +10,7 @@ Must not:    a socket, a thread, a moment's real waiting.
 
 from typing import TYPE_CHECKING
 
-from unisono.base.lazy import lazy_exports
+from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
     from unisono.testing.cluster import Cluster, PropertyBroken

@@ -12,18 +12,18 @@ from pathlib import Path
 from socket import socket
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from unisono.ais_state.configuration import load
-from unisono.base.errors import ConnectionLost
-from unisono.base.ids import SECOND, NodeId, Pid
-from unisono.base.ipc_interface import Credentials
-from unisono.daemons.aisd.admission import Admission
-from unisono.daemons.aisd.host import Host
-from unisono.daemons.aisd.service import AisService
-from unisono.logs.log_messages import Level
+from unisono._base.errors import ConnectionLost
+from unisono._base.ids import SECOND, NodeId, Pid
+from unisono._base.ipc_interface import Credentials
+from unisono._runtime.logs.log_messages import Level
+from unisono.ais._daemon.admission import Admission
+from unisono.ais._daemon.host import Host
+from unisono.ais._daemon.service import AisService
+from unisono.ais._services.configuration import load
+from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
+from unisono.ais._wire.identity import Principal
 from unisono.testing.local_socket import LocalSocket, connect
 from unisono.testing.simulated_socket import Direction
-from unisono.wire.ais.clm import UNKNOWN_TIME, ClusterNode
-from unisono.wire.ais.identity import Principal
 
 if TYPE_CHECKING:
     from unisono.testing.cluster import Cluster

@@ -17,23 +17,23 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import unisono
-from unisono.aio.backend import Connection, opener
-from unisono.aio.node import TIMEOUT_SECONDS
-from unisono.ais.aio.backend import opener as ais_opener
-from unisono.base.errors import UsageError
-from unisono.base.ids import MS, SECOND, NodeId, Pid
-from unisono.config.settings import RingSettings
-from unisono.embedding.running_member import Plan, starter
-from unisono.ipc.endpoint import Endpoint
-from unisono.linux.entropy import source as entropy
-from unisono.linux.wall_clock import clock as wall_clock
-from unisono.runtime.blocking_calls import at_once
-from unisono.services import ServiceManager
-from unisono.simulator import cluster as simulated
-from unisono.simulator.checkers import Violation, group_checkers, ring_checkers
-from unisono.simulator.clients import engine_settings
-from unisono.simulator.network import NetworkOptions
-from unisono.simulator.trace import format_record
+from unisono._base.config.settings import RingSettings
+from unisono._base.errors import UsageError
+from unisono._base.ids import MS, SECOND, NodeId, Pid
+from unisono._client.aio.backend import Connection, opener
+from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._engine.embedded.running_member import Plan, starter
+from unisono._engine.services import ServiceManager
+from unisono._linux.entropy import source as entropy
+from unisono._linux.qb.endpoint import Endpoint
+from unisono._linux.wall_clock import clock as wall_clock
+from unisono._runtime.blocking_calls import at_once
+from unisono.ais._client.aio.backend import opener as ais_opener
+from unisono.testing._simulator import cluster as simulated
+from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
+from unisono.testing._simulator.clients import engine_settings
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.trace import format_record
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, place_of, task_owner
@@ -226,7 +226,7 @@ class Cluster:
         """Set how often datagrams are lost, duplicated or reordered, each from 0 to 1.
 
         The usual options are `loss`, `duplicate` and `reorder`; all of them are the fields of
-        `unisono.simulator.network.NetworkOptions`.
+        `unisono.testing._simulator.network.NetworkOptions`.
         """
         self._world.set_network(**options)
 

@@ -9,9 +9,9 @@ Invariants:  what a client wrote before its end is read before its end; a daemon
 from collections.abc import Callable
 from itertools import count
 
-from unisono.base.errors import CsError, find_doubt
-from unisono.base.ids import ClientId, Pid
-from unisono.base.ipc_interface import (
+from unisono._base.errors import CsError, find_doubt
+from unisono._base.ids import ClientId, Pid
+from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientGone,
@@ -22,15 +22,15 @@ from unisono.base.ipc_interface import (
     Reply,
     Service,
 )
-from unisono.services.readers import BOUNDS, Queue
-from unisono.simulator import trace
-from unisono.simulator.clients import Unread
-from unisono.simulator.messages import key_of
-from unisono.simulator.node import SimulatedNode, Waiting
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch
+from unisono._engine.services.readers import BOUNDS, Queue
+from unisono.testing._simulator import trace
+from unisono.testing._simulator.clients import Unread
+from unisono.testing._simulator.messages import key_of
+from unisono.testing._simulator.node import SimulatedNode, Waiting
 from unisono.testing.labels import Labels, connection_pid, take, true_pid, true_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch
 
 
 class Connection:

@@ -11,9 +11,9 @@ from itertools import count
 from struct import Struct
 from typing import Final
 
-from unisono.base.ids import Pid
-from unisono.wire import stream_protocol
-from unisono.wire.batch import decode_batch, encode_batch
+from unisono._base.ids import Pid
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import decode_batch, encode_batch
 
 _NUMBER: Final = Struct("<Q")
 CONNECTION_STEP: Final = 100_000

@@ -19,10 +19,10 @@ from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple, Unpack
 from weakref import WeakSet
 
-from unisono.base.errors import UsageError
-from unisono.base.ids import MS, SECOND, Nanos
-from unisono.embedding.loop_watch import OTHERS_CODE
-from unisono.simulator.scheduler import Scheduler
+from unisono._base.errors import UsageError
+from unisono._base.ids import MS, SECOND, Nanos
+from unisono._engine.embedded.loop_watch import OTHERS_CODE
+from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.simulated_socket import Watched
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 import unisono
-from unisono.aio.backend import Connection
-from unisono.aio.node import TIMEOUT_SECONDS
-from unisono.aio.stream import StreamConnection
-from unisono.base.errors import UsageError
-from unisono.base.ids import NodeId, Pid
-from unisono.ipc.endpoint import Endpoint
+from unisono._base.errors import UsageError
+from unisono._base.ids import NodeId, Pid
+from unisono._client.aio.backend import Connection
+from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._client.aio.stream import StreamConnection
+from unisono._linux.qb.endpoint import Endpoint
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.local_socket import LocalSocket
 from unisono.testing.simulated_member import SimulatedMember

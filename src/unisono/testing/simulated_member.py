@@ -7,9 +7,9 @@ Invariants:  it lives as long as its process: who kills one has killed the other
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from unisono.aio.watched_socket import Socket
-from unisono.base.errors import ConnectionLost, UsageError
-from unisono.embedding.running_member import Plan
+from unisono._base.errors import ConnectionLost, UsageError
+from unisono._client.aio.watched_socket import Socket
+from unisono._engine.embedded.running_member import Plan
 
 if TYPE_CHECKING:
     from unisono.testing.process import Process

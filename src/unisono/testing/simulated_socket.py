@@ -9,9 +9,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from unisono.aio.watched_socket import Watcher
-from unisono.base.ring_interface import Buffer
-from unisono.wire.stream_protocol import split_frames
+from unisono._base.ring_interface import Buffer
+from unisono._base.wire.stream_protocol import split_frames
+from unisono._client.aio.watched_socket import Watcher
 
 SOCKET_BYTES: Final = 212_992
 """What a socket takes before writes are refused: net.core.wmem_default of Linux."""

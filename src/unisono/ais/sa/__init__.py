@@ -15,13 +15,13 @@ from collections.abc import Callable
 from inspect import signature
 from typing import Any, Final
 
+from unisono._base.errors import CsError
+from unisono.ais._client.values import Name, encoded
+from unisono.ais._wire.msg import Send
 from unisono.ais.sa import calls, limits, timers
 from unisono.ais.sa.constants import CONSTANTS
 from unisono.ais.sa.service import VERSION, Function, call, call_async
 from unisono.ais.sa.tables import FUNCTIONS
-from unisono.ais.values import Name, encoded
-from unisono.base.errors import CsError
-from unisono.wire.ais.msg import Send
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError

@@ -8,6 +8,12 @@ from functools import partial, wraps
 from itertools import count
 from typing import Any, Final, NamedTuple
 
+from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.limits import AIS_PARTS_MAX
+from unisono.ais._client.values import EVERYBODY, Name, encoded
+from unisono.ais._wire import ckpt, clm, evt, lck, msg
+from unisono.ais._wire.lck import LockStatus
+from unisono.ais._wire.objects import END, Close
 from unisono.ais.sa.service import (
     VERSION,
     Function,
@@ -17,12 +23,6 @@ from unisono.ais.sa.service import (
     find_opening,
     find_service,
 )
-from unisono.ais.values import EVERYBODY, Name, encoded
-from unisono.base.errors import ClusterError, CsError, UsageError
-from unisono.base.limits import AIS_PARTS_MAX
-from unisono.wire.ais import ckpt, clm, evt, lck, msg
-from unisono.wire.ais.lck import LockStatus
-from unisono.wire.ais.objects import END, Close
 
 CALLS: Final[dict[str, Callable[..., Any]]] = {}
 

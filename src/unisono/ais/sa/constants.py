@@ -2,17 +2,17 @@
 
 from typing import Final
 
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono.ais._wire.ckpt import CheckpointFlag, Chosen, Update
+from unisono.ais._wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
+from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
+from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
+from unisono.ais._wire.msg import PRIORITIES, GroupChange, GroupPolicy, QueueFlag
+from unisono.ais._wire.objects import END
 from unisono.ais.sa.limits import LIMITS
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
 from unisono.ais.sa.timers import ABSOLUTE, DURATION
-from unisono.base.errors import CsError
-from unisono.base.ids import SECOND
-from unisono.wire.ais.ckpt import CheckpointFlag, Chosen, Update
-from unisono.wire.ais.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
-from unisono.wire.ais.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
-from unisono.wire.ais.lck import LockFlag, LockMode, LockStatus
-from unisono.wire.ais.msg import PRIORITIES, GroupChange, GroupPolicy, QueueFlag
-from unisono.wire.ais.objects import END
 
 _ERRORS: Final = {
     f"SA_AIS_ERR_{error.name}": error

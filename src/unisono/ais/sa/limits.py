@@ -6,10 +6,8 @@ Interface:   `LIMITS` has the numbers of limits; the functions are added to `cal
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono.ais.sa.calls import find_event, function
-from unisono.ais.sa.service import Service, find_opening, find_service
-from unisono.base.errors import ClusterError, CsError
-from unisono.base.limits import (
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
@@ -18,8 +16,10 @@ from unisono.base.limits import (
     AIS_QUEUES_PER_GROUP_MAX,
     AIS_RETENTION_NS_MAX,
 )
-from unisono.wire.ais.msg import PRIORITIES, AskQueue
-from unisono.wire.ais.objects import AskLimits, Quota
+from unisono.ais._wire.msg import PRIORITIES, AskQueue
+from unisono.ais._wire.objects import AskLimits, Quota
+from unisono.ais.sa.calls import find_event, function
+from unisono.ais.sa.service import Service, find_opening, find_service
 
 _MESSAGE_METADATA_BYTES: Final = 0
 """A message takes nothing of its queue but its data."""

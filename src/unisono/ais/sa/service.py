@@ -18,18 +18,18 @@ from functools import partial
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from unisono.ais.blocking.backend import Connection, now
-from unisono.ais.blocking.link import TIMEOUT_SECONDS
-from unisono.ais.blocking.session import Session
-from unisono.ais.core import Refusal, result_of
-from unisono.ais.inbox import Inbox
-from unisono.base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.base.ids import SECOND
-from unisono.base.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTICES_UNREAD_MAX
-from unisono.wire.ais.evt import EventDelivered
-from unisono.wire.ais.lck import Locked, Unlock
-from unisono.wire.ais.msg import OpenQueue
-from unisono.wire.ais.objects import Opened
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTICES_UNREAD_MAX
+from unisono.ais._client.core import Refusal, result_of
+from unisono.ais._client.inbox import Inbox
+from unisono.ais._client.sync.backend import Connection, now
+from unisono.ais._client.sync.link import TIMEOUT_SECONDS
+from unisono.ais._client.sync.session import Session
+from unisono.ais._wire.evt import EventDelivered
+from unisono.ais._wire.lck import Locked, Unlock
+from unisono.ais._wire.msg import OpenQueue
+from unisono.ais._wire.objects import Opened
 
 VERSION: Final = ("B", 1, 1)
 """Of all services but TMR, which has A.1.1."""

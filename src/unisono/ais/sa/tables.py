@@ -6,13 +6,13 @@
 from collections.abc import Callable
 from typing import Any, Final
 
+from unisono._base.errors import ClusterError, CsError
+from unisono.ais._client.values import Name, encoded
+from unisono.ais._wire import ckpt, clm, evt, lck, msg
+from unisono.ais._wire.ckpt import CheckpointAttributes, Part, Range
+from unisono.ais._wire.msg import QueueAttributes
+from unisono.ais._wire.objects import Close, Kind, Unlink
 from unisono.ais.sa.service import Function
-from unisono.ais.values import Name, encoded
-from unisono.base.errors import ClusterError, CsError
-from unisono.wire.ais import ckpt, clm, evt, lck, msg
-from unisono.wire.ais.ckpt import CheckpointAttributes, Part, Range
-from unisono.wire.ais.msg import QueueAttributes
-from unisono.wire.ais.objects import Close, Kind, Unlink
 
 
 def _itself(result: Any) -> tuple[Any, ...]:

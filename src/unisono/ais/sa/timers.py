@@ -13,11 +13,11 @@ from functools import wraps
 from itertools import count
 from typing import Any, Final
 
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.ids import SECOND
+from unisono._linux.wall_clock import wall_time
+from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
-from unisono.ais_state.tmr import Clocks, Expired, Timers, Timing
-from unisono.base.errors import ClusterError, CsError
-from unisono.base.ids import SECOND
-from unisono.linux.wall_clock import wall_time
 
 VERSION: Final = ("A", 1, 1)
 ABSOLUTE, DURATION = 1, 2

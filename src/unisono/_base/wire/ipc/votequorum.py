@@ -1,0 +1,325 @@
+"""VOTEQUORUM: requests, replies and events of the votequorum service.
+
+Interface:   GETINFO, SETEXPECTED, SETVOTES, TRACKSTART, TRACKSTOP and the five QDEVICE requests;
+             events QUORUM, EXPECTEDVOTES and NODELIST.
+Corosync:    corosync include/corosync/ipc_votequorum.h, votequorum.h; lib/votequorum.c.
+Invariants:  every reply but that to GETINFO is a bare status; names end at their first NUL.
+"""
+
+from collections.abc import Sequence
+from enum import IntEnum, IntFlag
+from struct import Struct
+from typing import Final
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.event import event
+from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.limits import NODES_MAX
+from unisono._base.wire.ipc import qb
+
+NAME_BYTES_MAX: Final = 254
+"""Of a quorum device; its field has one byte more for the final NUL."""
+
+
+class Request(IntEnum):
+    """Request ids (enum req_votequorum_types)."""
+
+    GETINFO = 0
+    SETEXPECTED = 1
+    SETVOTES = 2
+    TRACKSTART = 3
+    TRACKSTOP = 4
+    QDEVICE_REGISTER = 5
+    QDEVICE_UNREGISTER = 6
+    QDEVICE_UPDATE = 7
+    QDEVICE_POLL = 8
+    QDEVICE_MASTER_WINS = 9
+
+
+class Response(IntEnum):
+    """Reply and event ids (enum res_votequorum_types)."""
+
+    STATUS = 0
+    GETINFO = 1
+    QUORUM = 3
+    EXPECTEDVOTES = 4
+    NODELIST = 5
+
+
+class NodeState(IntEnum):
+    """What a node is (VOTEQUORUM_NODESTATE_*)."""
+
+    MEMBER = 1
+    DEAD = 2
+    LEAVING = 3
+
+
+class InfoFlag(IntFlag):
+    """Flags of GETINFO's reply (VOTEQUORUM_INFO_*)."""
+
+    TWO_NODE = 1
+    QUORATE = 2
+    WAIT_FOR_ALL = 4
+    LAST_MAN_STANDING = 8
+    AUTO_TIE_BREAKER = 16
+    ALLOW_DOWNSCALE = 32
+    QDEVICE_REGISTERED = 64
+    QDEVICE_ALIVE = 128
+    QDEVICE_CAST_VOTE = 256
+    QDEVICE_MASTER_WINS = 512
+
+
+_SETVOTES: Final = Struct("<i4xi4xII")
+_TRACKSTART: Final = Struct("<i4xi4xQI4x")
+_NAME: Final = Struct("<i4xi4x255sx")
+_UPDATE: Final = Struct("<i4xi4x255s255s2x")
+_POLL: Final = Struct("<i4xi4x255sxi4xI4xQ")
+_MASTER_WINS: Final = Struct("<i4xi4x255sxI4x")
+_GETINFO_REPLY: Final = Struct("<i4xi4xi4x9I255s5x")
+_QUORUM: Final = Struct("<i4xi4xi4xI4xQI4x")
+_EXPECTEDVOTES: Final = Struct("<i4xi4xi4xQI4x")
+_NODELIST: Final = Struct("<i4xi4xi4xQI4xQI4x")
+assert _SETVOTES.size == 24
+assert _TRACKSTART.size == 32
+assert _NAME.size == 272
+assert _UPDATE.size == 528
+assert _POLL.size == 296
+assert _MASTER_WINS.size == 280
+assert _GETINFO_REPLY.size == 320
+assert _QUORUM.size == 48
+assert _EXPECTEDVOTES.size == 40
+assert _NODELIST.size == 56
+
+
+@event
+class Info:
+    """What GETINFO tells about one node, and about the cluster as the asked node sees it."""
+
+    node_id: NodeId
+    state: int
+    votes: int
+    expected_votes: int
+    highest_expected: int
+    total_votes: int
+    quorum: int
+    flags: int
+    device_votes: int
+    device_name: bytes
+
+
+@event
+class Poll:
+    """A quorum device is alive, and votes or does not, on the ring that it knows."""
+
+    name: bytes
+    casts_vote: bool
+    ring: RingId
+
+
+@event
+class QuorumEvent:
+    """The verdict, and the state of every known node; node 0 is the quorum device."""
+
+    context: int
+    quorate: bool
+    nodes: list[tuple[NodeId, int]]
+
+
+@event
+class NodelistEvent:
+    """The members of a new ring, before the verdict."""
+
+    context: int
+    ring: RingId
+    nodes: list[NodeId]
+
+
+# -- requests --------------------------------------------------------------------------------------
+
+
+def encode_getinfo(node_id: int) -> bytes:
+    """GETINFO, 24 bytes; node 0 is the asked node."""
+    return qb.encode_u32_request(Request.GETINFO, node_id)
+
+
+def decode_getinfo(message: memoryview) -> NodeId:
+    """GETINFO: about whom."""
+    return NodeId(qb.decode_u32_request(message))
+
+
+def encode_setexpected(votes: int) -> bytes:
+    """SETEXPECTED, 24 bytes."""
+    return qb.encode_u32_request(Request.SETEXPECTED, votes)
+
+
+def decode_setexpected(message: memoryview) -> int:
+    """SETEXPECTED: the votes."""
+    return qb.decode_u32_request(message)
+
+
+def encode_setvotes(votes: int, node_id: int) -> bytes:
+    """SETVOTES, 24 bytes; node 0 is the quorum device."""
+    return _SETVOTES.pack(Request.SETVOTES, 24, votes, node_id)
+
+
+def decode_setvotes(message: memoryview) -> tuple[int, NodeId]:
+    """SETVOTES: (votes, node)."""
+    qb.check_request(message, 24)
+    _, _, votes, node_id = _SETVOTES.unpack_from(message)
+    return votes, NodeId(node_id)
+
+
+def encode_trackstart(context: int, flags: int) -> bytes:
+    """TRACKSTART, 32 bytes; `context` comes back with each event."""
+    return _TRACKSTART.pack(Request.TRACKSTART, 32, context, flags)
+
+
+def decode_trackstart(message: memoryview) -> tuple[int, int]:
+    """TRACKSTART: (context, flags)."""
+    qb.check_request(message, 32)
+    _, _, context, flags = _TRACKSTART.unpack_from(message)
+    return context, flags
+
+
+def encode_trackstop() -> bytes:
+    """TRACKSTOP, 16 bytes."""
+    return qb.encode_request(Request.TRACKSTOP)
+
+
+def encode_device_name(request: Request, name: bytes) -> bytes:
+    """QDEVICE_REGISTER or QDEVICE_UNREGISTER, 272 bytes."""
+    return _NAME.pack(request, 272, name)
+
+
+def decode_device_name(message: memoryview) -> bytes:
+    """The name in QDEVICE_REGISTER and QDEVICE_UNREGISTER."""
+    qb.check_request(message, 272)
+    return _name(_NAME.unpack_from(message)[2])
+
+
+def encode_update(old_name: bytes, new_name: bytes) -> bytes:
+    """QDEVICE_UPDATE, 528 bytes."""
+    return _UPDATE.pack(Request.QDEVICE_UPDATE, 528, old_name, new_name)
+
+
+def decode_update(message: memoryview) -> tuple[bytes, bytes]:
+    """QDEVICE_UPDATE: (old name, new name)."""
+    qb.check_request(message, 528)
+    _, _, old, new = _UPDATE.unpack_from(message)
+    return _name(old), _name(new)
+
+
+def encode_poll(poll: Poll) -> bytes:
+    """QDEVICE_POLL, 296 bytes."""
+    return _POLL.pack(Request.QDEVICE_POLL, 296, poll.name, int(poll.casts_vote), *poll.ring)
+
+
+def decode_poll(message: memoryview) -> Poll:
+    """QDEVICE_POLL."""
+    qb.check_request(message, 296)
+    _, _, name, casts, rep, seq = _POLL.unpack_from(message)
+    return Poll(_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
+
+
+def encode_master_wins(name: bytes, *, allow: bool) -> bytes:
+    """QDEVICE_MASTER_WINS, 280 bytes."""
+    return _MASTER_WINS.pack(Request.QDEVICE_MASTER_WINS, 280, name, int(allow))
+
+
+def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
+    """QDEVICE_MASTER_WINS: (name, whether it is so from now on)."""
+    qb.check_request(message, 280)
+    _, _, name, allow = _MASTER_WINS.unpack_from(message)
+    return _name(name), allow != 0
+
+
+def _name(field: bytes) -> bytes:
+    name, end, _ = field.partition(b"\0")
+    if not end:
+        raise WireError("the name of a quorum device has no end")
+    return name
+
+
+# -- replies and events ----------------------------------------------------------------------------
+
+
+def encode_getinfo_reply(info: Info) -> bytes:
+    """Reply to GETINFO, 320 bytes."""
+    return _GETINFO_REPLY.pack(
+        Response.GETINFO,
+        320,
+        CsError.OK,
+        info.node_id,
+        info.state,
+        info.votes,
+        info.expected_votes,
+        info.highest_expected,
+        info.total_votes,
+        info.quorum,
+        info.flags,
+        info.device_votes,
+        info.device_name,
+    )
+
+
+def encode_getinfo_failure(error: int) -> bytes:
+    """Reply to GETINFO that failed: as long as the other one, without content."""
+    return _GETINFO_REPLY.pack(Response.GETINFO, 320, error, *[0] * 9, b"")
+
+
+def decode_getinfo_reply(message: memoryview) -> tuple[int, Info | None]:
+    """(cs_error, what was told)."""
+    error = qb.check_reply(message, 320)
+    if error != CsError.OK:
+        return error, None
+    _, _, _, *facts, name = _GETINFO_REPLY.unpack_from(message)
+    return error, Info(*facts, _name(name))  # type: ignore[call-arg]  # the layout has nine
+
+
+def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]]) -> bytes:
+    """The event QUORUM."""
+    count = len(nodes)
+    head = _QUORUM.pack(Response.QUORUM, 48 + 8 * count, CsError.OK, int(quorate), context, count)
+    return head + Struct(f"<{2 * count}I").pack(*(word for node in nodes for word in node))
+
+
+def decode_quorum(message: memoryview) -> QuorumEvent:
+    """The event QUORUM."""
+    qb.check_event(message, Response.QUORUM, 48)
+    _, _, _, quorate, context, count = _QUORUM.unpack_from(message)
+    words = _words(message, 48, 2 * count)
+    nodes = [(NodeId(node), state) for node, state in zip(words[::2], words[1::2], strict=True)]
+    return QuorumEvent(context, quorate != 0, nodes)
+
+
+def encode_expectedvotes(context: int, votes: int) -> bytes:
+    """The event EXPECTEDVOTES, 40 bytes."""
+    return _EXPECTEDVOTES.pack(Response.EXPECTEDVOTES, 40, CsError.OK, context, votes)
+
+
+def decode_expectedvotes(message: memoryview) -> tuple[int, int]:
+    """The event EXPECTEDVOTES: (context, votes)."""
+    qb.check_event(message, Response.EXPECTEDVOTES, 40)
+    _, _, _, context, votes = _EXPECTEDVOTES.unpack_from(message)
+    return context, votes
+
+
+def encode_nodelist(context: int, ring: RingId, nodes: Sequence[int]) -> bytes:
+    """The event NODELIST."""
+    count = len(nodes)
+    head = _NODELIST.pack(Response.NODELIST, 56 + 4 * count, CsError.OK, context, *ring, count)
+    return head + Struct(f"<{count}I").pack(*nodes)
+
+
+def decode_nodelist(message: memoryview) -> NodelistEvent:
+    """The event NODELIST."""
+    qb.check_event(message, Response.NODELIST, 56)
+    _, _, _, context, rep, seq, count = _NODELIST.unpack_from(message)
+    nodes = [NodeId(node) for node in _words(message, 56, count)]
+    return NodelistEvent(context, RingId(NodeId(rep), RingSeq(seq)), nodes)
+
+
+def _words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
+    if count > 2 * (NODES_MAX + 1) or offset + 4 * count > len(message):
+        raise WireError(f"list of {count} words in a message of {len(message)} bytes")
+    return Struct(f"<{count}I").unpack_from(message, offset)

@@ -1,0 +1,36 @@
+"""What the configuration file of this machine says, for commands that work without a daemon.
+
+Invariants:  faults of the file are the daemon's business: what can be read counts.
+"""
+
+import os
+from pathlib import Path
+
+from unisono._base.config.diagnostics import Diagnostics
+from unisono._base.config.environment import PathSetting, choose
+from unisono._base.config.grammar import parse
+from unisono._base.config.key_map import KeyMap, read_key_map
+from unisono._base.limits import CONFIG_BYTES_MAX
+
+
+def configuration_file(argument: Path | None = None) -> Path:
+    """The configuration that `unisonod` would take."""
+    given = None if argument is None else str(argument)
+    return Path(choose(PathSetting.MAIN_FILE, os.environ, argument=given).path)
+
+
+def read_keys(file: Path) -> KeyMap | None:
+    """Its keys; None if it cannot be read."""
+    try:
+        with file.open("rb") as stream:
+            text = stream.read(CONFIG_BYTES_MAX + 1)
+    except OSError:
+        return None
+    return read_key_map(parse(text, str(file)), Diagnostics(str(file)))
+
+
+def state_directory() -> Path:
+    """Where the daemon of this machine keeps its state."""
+    keys = read_keys(configuration_file())
+    given = keys.section("system").text_given("state_dir") if keys else None
+    return Path(choose(PathSetting.STATE_DIR, os.environ, configured=given).path)

@@ -1,0 +1,95 @@
+"""corosync-keygen: the authkey, for scripts that know the original; people have `unisono keygen`.
+
+Corosync:    tools/corosync-keygen.c; man page corosync-keygen(8).
+Invariants:  a key that exists is replaced only when somebody says so; the file is whole or absent.
+"""
+
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._cli.corosync.options import fail, print_json, tool_parser, whole
+from unisono._linux.key_file import write_key_file
+from unisono._runtime.cli_arguments import CommandParser
+
+PATH: Final = Path("/etc/corosync/authkey")
+KERNEL: Final = Path("/dev/urandom")
+KEY_BYTES: Final = 256
+EXIT_NOT_CREATED: Final = 2
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = tool_parser(
+        "corosync-keygen",
+        "Create the secret key of a cluster. Options, output and exit status are those of "
+        "corosync-keygen(8), with these differences: it asks before it replaces a key, and refuses "
+        "without a terminal; a source with too few bytes is an error.",
+        {
+            0: "the key is written",
+            1: "wrong arguments, or too few random bytes",
+            EXIT_NOT_CREATED: "the file cannot be written, or it exists",
+        },
+    )
+    add = parser.add_argument
+    add("-k", "--key-file", type=Path, default=PATH, metavar="FILE",
+        help=f"file to write (default {PATH})")  # fmt: skip
+    add("-s", "--size", default=str(KEY_BYTES), metavar="BYTES",
+        help=f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} (default {KEY_BYTES})")  # fmt: skip
+    add("-r", "--random-file", type=Path, default=KERNEL, metavar="FILE",
+        help=f"read the random bytes from FILE (default {KERNEL})")  # fmt: skip
+    add("-l", "--less-secure", action="store_true", help="ignored, for compatibility")
+    add("--json", action="store_true", help="print JSON")
+    add("--force", action="store_true", help="replace a key without asking")
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Make the key."""
+    given = parser().parse_args(arguments)
+    size = whole(given.size)
+    if size is None or not AUTHKEY_BYTES_MIN <= size <= AUTHKEY_BYTES_MAX:
+        bounds = f"<{AUTHKEY_BYTES_MIN},{AUTHKEY_BYTES_MAX}>"
+        return fail(f"corosync-keygen: Unsupported key size (supported {bounds})\n")
+    if not given.json:
+        print("Corosync Cluster Engine Authentication key generator.")
+        print(f"Gathering {size * 8} bits for key from {given.random_file}.", flush=True)
+    try:
+        with given.random_file.open("rb", buffering=0) as source:
+            key = _read(source.fileno(), size)
+    except OSError as error:
+        return fail(f"corosync-keygen: Failed to open random source: {error.strerror}")
+    if len(key) < size:
+        return fail(f"corosync-keygen: {given.random_file} has only {len(key)} of {size} bytes")
+    if given.key_file.exists() and not (given.force or _may_replace(given.key_file)):
+        fail(f"corosync-keygen: {given.key_file} exists; --force replaces it")
+        return EXIT_NOT_CREATED
+    try:
+        write_key_file(given.key_file, key, replace=True)
+    except OSError as error:
+        fail(f"corosync-keygen: Could not create {given.key_file}: {error.strerror}")
+        return EXIT_NOT_CREATED
+    if given.json:
+        print_json({"file": str(given.key_file), "bytes": size})
+    else:
+        print(f"Writing corosync key to {given.key_file}.")
+    return 0
+
+
+def _read(descriptor: int, size: int) -> bytes:
+    """`size` bytes, or all that there are."""
+    key = b""
+    while len(key) < size and (part := os.read(descriptor, size - len(key))):
+        key += part
+    return key
+
+
+def _may_replace(path: Path) -> bool:
+    if not sys.stdin.isatty():
+        return False
+    return input(
+        f"{path} exists. Nodes with the old key will not reach this one. Replace it? [y/N] "
+    ).lower() in {"y", "yes"}

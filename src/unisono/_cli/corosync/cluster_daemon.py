@@ -1,0 +1,55 @@
+"""`corosync`: our daemon, for whoever starts the original by its name.
+
+Corosync:    exec/main.c; man page corosync(8).
+Must not:    imports the daemon: it is reached by exec.
+"""
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+from unisono._base.version import VERSION
+from unisono._cli.corosync.options import fail, print_json, tool_parser
+from unisono._cli.main import find_program
+from unisono._runtime.cli_arguments import CommandParser
+
+COMPATIBLE_VERSION: Final = "3.1.7"
+"""Of Corosync: whose clients and nodes work with ours. pcs and crmsh look for a version >= 3."""
+PROGRAM: Final = "unisonod"
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = tool_parser(
+        "corosync",
+        "Start unisonod with the options of corosync(8). A configuration without totem.transport "
+        "then means knet. The version that -v names first is that of the Corosync that it can "
+        "replace.",
+        {0: "as unisonod(8)", 1: "wrong arguments, or unisonod is not installed"},
+    )
+    add = parser.add_argument
+    add("-c", dest="config", metavar="FILE", help="configuration file")
+    add("-f", dest="foreground", action="store_true", help="stay in the foreground")
+    add("-t", dest="test", action="store_true", help="check the configuration and exit")
+    add("-v", dest="version", action="store_true", help="print versions and exit")
+    add("--json", action="store_true", help="with -v: print JSON")
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Become the daemon, or print the versions."""
+    command = parser()
+    given = command.parse_args(arguments)
+    if given.version and given.json:
+        print_json({"corosync": COMPATIBLE_VERSION, "unisono": VERSION})
+        return 0
+    if given.json:
+        command.error("--json goes with -v")
+    if given.version:
+        print(f"Compatible with Corosync Cluster Engine, version '{COMPATIBLE_VERSION}'")
+        print(f"Unisono Cluster Engine {VERSION}")
+        return 0
+    program = find_program(PROGRAM)
+    if program is None:
+        return fail(f"corosync: {PROGRAM} is not installed")
+    os.execv(program, [PROGRAM, "--corosync", *arguments])

@@ -1,0 +1,320 @@
+"""corosync-cmapctl: the daemon's key map from the command line.
+
+Corosync:    tools/corosync-cmapctl.c; man page corosync-cmapctl(8).
+Invariants:  a value that is not wholly of its type is refused, not read in part.
+"""
+
+import argparse
+import os
+import select
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
+from unisono._base.wire.ipc import cmap
+from unisono._cli.corosync.options import (
+    Choose,
+    add_shared,
+    escape,
+    fail,
+    print_json,
+    tool_parser,
+    whole,
+)
+from unisono._client.key_map import TYPE_NAMES, KeyMap, Value
+from unisono._client.service import error_name, insist, naming
+from unisono._runtime.cli_arguments import CommandParser
+
+ATTEMPTS_MAX: Final = 10
+"""Connections that are tried, one a second, while the daemon is about to start."""
+CLEARED: Final = ("knet", "ipc", "totem", "schedmiss", "all")
+EVERY_CHANGE: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
+_KINDS: Final = {
+    cmap.Track.ADD: "create",
+    cmap.Track.MODIFY: "modify",
+    cmap.Track.DELETE: "delete",
+}
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = tool_parser(
+        "cmapctl",
+        "Read, write and follow the key map of a daemon, unisonod or corosync. Options, output and "
+        "exit status are those of corosync-cmapctl(8), with these differences: a number that is "
+        "followed by anything else is refused; negative numbers are taken; a text in the file of "
+        "-p may contain blanks; and the status is 1 whenever something was not done.",
+        {0: "everything was done, or found", 1: "something failed, or no key begins so"},
+        "print",
+    )
+    add = parser.add_argument
+    for flag, action, text in (
+        ("-g", "get", "print these keys"),
+        ("-s", "set", "set a key: NAME TYPE VALUE; for type bin, VALUE is a file, or -"),
+        ("-d", "delete", "delete these keys"),
+        ("-D", "delete_prefix", "delete all keys that begin so"),
+        ("-t", "track", "print each change of these keys until q or the end of the input"),
+        ("-T", "track_prefix", "print each change of all keys that begin so"),
+    ):
+        add(flag, dest="action", action="store_const", const=action, help=text)
+    add("-p", dest="file", action=Choose, const="load", metavar="FILE",
+        help="do what the lines of FILE say: NAME TYPE VALUE, ^NAME or ^^PREFIX")  # fmt: skip
+    add("-C", dest="cleared", action=Choose, const="clear", metavar="PART",
+        help=f"reset statistics: {', '.join(CLEARED)}")  # fmt: skip
+    add("-m", dest="map", metavar="MAP", default="icmap",
+        help="icmap (default) or stats, which has the statistics")  # fmt: skip
+    add("-b", dest="binary", action="store_true", help="print binary values")
+    add("-q", dest="quiet", action="store_true", help="print values only")
+    add_shared(parser)
+    add("keys", nargs="*", metavar="KEY", help="without an option: print all keys that begin so")
+    return parser
+
+
+# -- values ------------------------------------------------------------------------------------
+
+
+def show(value: Value, *, binary: bool) -> str | None:
+    """A value as the tool prints it; None for one that is binary and was not asked for."""
+    content = value.content
+    if isinstance(content, float):
+        return f"{content:f}"
+    if not isinstance(content, bytes):
+        return str(content)
+    if not binary:
+        return None
+    return escape(content) or "*empty*"
+
+
+def line(key: str, value: Value, *, binary: bool, quiet: bool = False) -> str:
+    """`KEY (TYPE) = VALUE`."""
+    shown = show(value, binary=binary or quiet)
+    if quiet:
+        return shown or ""
+    return f"{key} ({value.type_name})" + ("" if shown is None else f" = {shown}")
+
+
+def plain(value: Value) -> dict[str, Any]:
+    """For JSON; binary values in hexadecimal."""
+    content = value.content
+    shown = content.hex() if isinstance(content, bytes) else content
+    return {"type": value.type_name, "value": shown}
+
+
+def read_value(type_name: str, text: str) -> Value:
+    """What the command line means. UsageError."""
+    kind = TYPE_NAMES.get(type_name)
+    if kind is None:
+        raise UsageError(f"Unknown type {type_name}")
+    if kind is cmap.ValueType.STRING:  # as libcmap sends it: the map adds the final NUL
+        return Value(kind, text.encode(errors="surrogateescape"))
+    if kind is cmap.ValueType.BINARY:
+        return Value(kind, _read_binary(text))
+    if kind in (cmap.ValueType.FLOAT, cmap.ValueType.DOUBLE):
+        return Value(kind, _encode_real(kind, type_name, text))
+    try:
+        return Value(kind, cmap.encode_value(kind, _integer(text)))
+    except (UsageError, ValueError):
+        raise UsageError(f"{text} is not valid {type_name} integer") from None
+
+
+def _integer(text: str) -> int:
+    value = whole(text)
+    if value is None:
+        raise ValueError(text)
+    return value
+
+
+def _encode_real(kind: cmap.ValueType, type_name: str, text: str) -> bytes:
+    try:
+        return cmap.encode_value(kind, float("" if "_" in text else text))
+    except (OverflowError, ValueError):
+        raise UsageError(f"{text} is not valid {type_name} type value") from None
+
+
+def _read_binary(name: str) -> bytes:
+    bytes_max = cmap.VALUE_BYTES_MAX
+    if name == "-":
+        data = sys.stdin.buffer.read(bytes_max + 1)
+    else:
+        with Path(name).open("rb") as file:
+            data = file.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise UsageError(f"{name} has more than {bytes_max} bytes")
+    return data
+
+
+# -- actions -----------------------------------------------------------------------------------
+
+
+def _print(given: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> int:
+    """Print these; how many there were."""
+    if given.json:
+        found = {key: plain(value) for key, value in pairs}
+        print_json(found)
+        return len(found)
+    count = 0
+    for key, value in pairs:
+        count += 1
+        print(line(key, value, binary=given.binary, quiet=given.quiet))
+    return count
+
+
+def _print_prefixes(given: argparse.Namespace, keys: KeyMap) -> int:
+    found = (pair for prefix in given.keys or [""] for pair in keys.items(prefix))
+    return 0 if _print(given, found) else 1
+
+
+def _get(given: argparse.Namespace, keys: KeyMap) -> int:
+    def found() -> Iterable[tuple[str, Value]]:
+        for key in given.keys:
+            with naming(f"Can't get key {key}. Error "):
+                value = keys.get(key)
+            yield key, value
+
+    _print(given, found())
+    return 0
+
+
+def _set(given: argparse.Namespace, keys: KeyMap) -> int:
+    if len(given.keys) != 3:
+        few = "At least 3 parameters are expected for set"
+        return fail(few if len(given.keys) < 3 else "-s takes NAME TYPE VALUE and nothing more")
+    write(keys, *given.keys)
+    return 0
+
+
+def write(keys: KeyMap, key: str, type_name: str, text: str) -> None:
+    """Set one key."""
+    value = read_value(type_name, text)
+    with naming(f"Failed to set key {key}. Error "):
+        keys.set(key, value)
+
+
+def _delete(given: argparse.Namespace, keys: KeyMap) -> int:
+    for key in given.keys:
+        with naming(f"Can't delete key {key}. Error "):
+            keys.delete(key)
+    return 0
+
+
+def delete_prefix(keys: KeyMap, prefix: str) -> int:
+    """Delete all keys that begin so, but for those that the daemon keeps; the exit status."""
+    status = 0
+    for key in list(keys.keys(prefix)):
+        try:
+            keys.delete(key)
+        except ClusterError as error:
+            if error.code is not CsError.NOT_EXIST:
+                status = fail(f"Can't delete key {key}. Error {error_name(error)}")
+    return status
+
+
+def _delete_prefixes(given: argparse.Namespace, keys: KeyMap) -> int:
+    return max([delete_prefix(keys, prefix) for prefix in given.keys])
+
+
+def _load(given: argparse.Namespace, keys: KeyMap) -> int:
+    status = 0
+    with Path(given.file).open(errors="surrogateescape") as file:
+        for text in file:
+            words = text.split(maxsplit=2)
+            if words and not words[0].startswith("#"):
+                status = max(status, _obey(keys, words))
+    return status
+
+
+def _obey(keys: KeyMap, words: Sequence[str]) -> int:
+    """One line of a file; its exit status."""
+    key = words[0]
+    if key.startswith("^^"):
+        return delete_prefix(keys, key[2:])
+    try:
+        if key.startswith("^"):
+            with naming(f"Can't delete key {key[1:]}. Error "):
+                keys.delete(key[1:])
+        elif len(words) < 3:
+            raise UsageError(f"Both type and value for key {key} are required")
+        else:
+            write(keys, key, words[1], words[2].rstrip("\n"))
+    except UnisonoError as error:
+        return fail(str(error))
+    return 0
+
+
+def _clear(given: argparse.Namespace, keys: KeyMap) -> int:
+    write(keys, f"stats.clear.{given.cleared}", "u32", "1")
+    return 0
+
+
+def _track(given: argparse.Namespace, keys: KeyMap) -> int:
+    """Print changes until somebody types q, or nobody can."""
+    extent = cmap.Track.PREFIX if given.action == "track_prefix" else cmap.Track(0)
+    for key in given.keys:
+        with naming("Failed to add tracking function. Error "):
+            keys.track(key, EVERY_CHANGE | extent)
+    if not given.json:
+        print('Type "q" to finish', flush=True)
+    poll = select.poll()
+    for descriptor in (*keys.descriptors(), sys.stdin.fileno()):
+        poll.register(descriptor, select.POLLIN)
+    while True:
+        ready = {descriptor for descriptor, _ in poll.poll()}
+        for change in keys.changes():
+            _print_change(given, change)
+        sys.stdout.flush()
+        if sys.stdin.fileno() in ready:
+            typed = os.read(sys.stdin.fileno(), 4096)
+            if not typed or b"\nq" in b"\n" + typed:
+                return 0
+
+
+def _print_change(given: argparse.Namespace, change: cmap.Change) -> None:
+    key, kind = change.key.decode(errors="surrogateescape"), _KINDS[change.event]
+    value = Value(*(change.old if change.event is cmap.Track.DELETE else change.new))
+    if given.json:
+        print_json({"change": kind, "key": key, **plain(value)}, indent=None)
+    else:
+        print(f"{kind}> {line(key, value, binary=given.binary, quiet=given.quiet)}")
+
+
+_ACTIONS: Final[dict[str, Callable[[argparse.Namespace, KeyMap], int]]] = {
+    "print": _print_prefixes,
+    "get": _get,
+    "set": _set,
+    "delete": _delete,
+    "delete_prefix": _delete_prefixes,
+    "track": _track,
+    "track_prefix": _track,
+    "load": _load,
+    "clear": _clear,
+}
+
+
+def _which_map(given: argparse.Namespace) -> cmap.Map:
+    if given.action == "clear":
+        if given.cleared not in CLEARED:
+            raise UsageError(
+                "argument to -C should be 'knet', 'totem', 'ipc', 'schedmiss' or 'all'"
+            )
+        return cmap.Map.STATS
+    maps = {"icmap": cmap.Map.ICMAP, "default": cmap.Map.ICMAP, "stats": cmap.Map.STATS}
+    if given.map not in maps:
+        raise UsageError("invalid map name, must be 'default', 'icmap' or 'stats'")
+    return maps[given.map]
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Do what the arguments say."""
+    given = parser().parse_intermixed_args(arguments)
+    if not given.keys and given.action not in {"print", "load", "clear"}:
+        return fail("Expected key after options")
+    try:
+        which = _which_map(given)
+        with naming("Failed to initialize the cmap API. Error "):
+            keys = insist(lambda: KeyMap(given.instance, which), ATTEMPTS_MAX)
+        with keys:
+            return _ACTIONS[given.action](given, keys)
+    except UnisonoError as error:
+        return fail(str(error), as_json=given.json)

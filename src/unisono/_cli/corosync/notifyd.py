@@ -1,0 +1,181 @@
+"""corosync-notifyd: a line for each change of members, quorum, links and local connections.
+
+Corosync:    tools/corosync-notifyd.c; man page corosync-notifyd(8).
+Invariants:  the daemon's end is an error; what it cannot report is named once, at the start.
+"""
+
+import argparse
+import os
+import re
+import select
+import signal
+import socket
+import sys
+import syslog
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NoReturn
+
+from unisono._base.errors import ClusterError, UnisonoError, UsageError
+from unisono._base.wire.ipc import cfg, cmap, quorum
+from unisono._cli.corosync.cmapctl import show
+from unisono._cli.corosync.nodelist import node_name
+from unisono._cli.corosync.options import add_shared, fail, print_json, tool_parser
+from unisono._client.key_map import KeyMap, Value
+from unisono._client.service import Service, error_name
+from unisono._linux.notify import Notifier
+from unisono._runtime.cli_arguments import CommandParser
+
+MEMBER: Final = re.compile(r"runtime\.members\.(\d+)\.status")
+CONNECTION: Final = re.compile(r"stats\.ipcs\.service\d+\.(\d+)\.([^.]+)\.procname")
+LINK: Final = re.compile(r"stats\.knet\.node(\d+)\.link(\d+)\.connected")
+_ADDRESS: Final = re.compile(r"ip\(([^)]*)\)\s*$")
+_ELSEWHERE: Final = "for this use Debian's corosync-notifyd, which serves unisonod as well"
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = tool_parser(
+        "notifyd",
+        "Tell of each change of members, quorum, links and local connections. Options and output "
+        "are those of corosync-notifyd(8), with these differences: nodes have their names from the "
+        "nodelist, not from the resolver; it stays in the foreground, for systemd; there are no "
+        "SNMP traps and no D-Bus signals.",
+        {0: "ended by SIGTERM or SIGINT", 1: "wrong arguments, or the daemon went away"},
+    )
+    add = parser.add_argument
+    add("-f", dest="foreground", action="store_true", help="stay in the foreground (required)")
+    add("-l", dest="log", action="store_true", help="write to the system log")
+    add("-o", dest="output", action="store_true", help="print, and write to the system log")
+    add("-n", dest="numeric", action="store_true", help="show addresses in place of names")
+    add("-s", dest="snmp", action="store_true", help="not supported: SNMP traps")
+    add("-m", dest="manager", metavar="ADDRESS", help="not supported: the SNMP manager")
+    add("-c", dest="community", metavar="NAME", help="not supported: the SNMP community")
+    add("-d", dest="dbus", action="store_true", help="not supported: D-Bus signals")
+    add_shared(parser)
+    return parser
+
+
+class Changes:
+    """Connections to what changes, and the words for it."""
+
+    def __init__(self, instance: str | None, *, numeric: bool) -> None:
+        """Begin to track. ClusterError."""
+        self._numeric = numeric
+        self._keys = KeyMap(instance)
+        self._lookups = KeyMap(instance)
+        self._statistics = KeyMap(instance, cmap.Map.STATS)
+        self._quorum = Service("quorum", instance)
+        with Service("cfg", instance) as service:
+            local = service.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
+        self._local = f"{socket.gethostname()}[{local}]"
+        self._quorate = False
+        self.sources: dict[int, Callable[[], Iterator[str]]] = {
+            descriptor: tell
+            for service, tell in (
+                (self._keys, self._members),
+                (self._statistics, self._connections),
+                (self._quorum, self._verdicts),
+            )
+            for descriptor in service.descriptors()
+        }
+        """What to call when a descriptor is readable."""
+
+    def begin(self) -> Iterator[str]:
+        """Ask for events; yields what this daemon does not report."""
+        both = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.PREFIX
+        self._keys.track("runtime.members.", both | cmap.Track.MODIFY)
+        for prefix, name in (("stats.ipcs.", "local connections"), ("stats.knet.", "links")):
+            try:
+                self._statistics.track(prefix, both)
+            except ClusterError as error:
+                yield f"this daemon does not report {name}: {error_name(error)}"
+        for key in list(self._statistics.keys("stats.knet.")):
+            if LINK.fullmatch(key):
+                self._statistics.track(key, cmap.Track.MODIFY)
+        self._quorum.order(quorum.encode_trackstart(quorum.TRACK_CHANGES))
+
+    def _members(self) -> Iterator[str]:
+        for change in self._keys.changes():
+            found = MEMBER.fullmatch(change.key.decode(errors="replace"))
+            if found is None or change.event is cmap.Track.DELETE:
+                continue
+            node = int(found[1])
+            address = _ADDRESS.search(self._lookups.text(f"runtime.members.{node}.ip") or "")
+            shown = address[1] if address else "unknown"
+            state = show(Value(*change.new), binary=True)
+            name = None if self._numeric else node_name(self._lookups, node)
+            yield f"{name or shown}[{node}] ip:{shown} {state}"
+
+    def _connections(self) -> Iterator[str]:
+        for change in self._statistics.changes():
+            key = change.key.decode(errors="replace")
+            is_new = change.event is cmap.Track.ADD
+            if found := CONNECTION.fullmatch(key):
+                program = show(Value(*(change.new if is_new else change.old)), binary=True)
+                what = "connected to" if is_new else "disconnected from"
+                yield f"{self._local} {found[2]}.{found[1]}.{program} is now {what} corosync"
+            elif found := LINK.fullmatch(key):
+                if is_new:
+                    self._statistics.track(key, cmap.Track.MODIFY)
+                elif change.event is cmap.Track.MODIFY:
+                    state = "operational" if cmap.decode_value(*change.new) else "disconnected"
+                    yield f"{self._local} link {found[2]} to node {found[1]} is now {state}"
+
+    def _verdicts(self) -> Iterator[str]:
+        while (said := self._quorum.read_event()) is not None:
+            quorate = quorum.decode_notification(said).quorate
+            if quorate != self._quorate:
+                self._quorate = quorate
+                yield f"{self._local} {'is now quorate' if quorate else 'has lost quorum'}"
+
+
+def _follow(given: argparse.Namespace) -> NoReturn:
+    """Tell until a signal or the daemon's end."""
+    changes = Changes(given.instance, numeric=given.numeric)
+    for lack in changes.begin():
+        print(f"corosync-notifyd: {lack}", file=sys.stderr)
+    Notifier(os.environ).ready("following the daemon")
+    poll = select.poll()
+    for descriptor in changes.sources:
+        poll.register(descriptor, select.POLLIN)
+    ready = list(changes.sources)
+    while True:
+        for descriptor in ready:
+            for text in changes.sources[descriptor]():
+                _tell(given, text)
+        ready = [descriptor for descriptor, _ in poll.poll()]
+
+
+def _tell(given: argparse.Namespace, text: str) -> None:
+    syslog.syslog(syslog.LOG_NOTICE, text)
+    if given.json:
+        print_json({"time": time.time(), "text": text}, indent=None)
+    elif given.output:
+        print(f"[notice] {text}", flush=True)
+
+
+def _check(given: argparse.Namespace) -> None:
+    """UsageError for what cannot be done."""
+    if given.snmp or given.manager or given.community:
+        raise UsageError(f"corosync-notifyd: no SNMP traps: {_ELSEWHERE}")
+    if given.dbus:
+        raise UsageError(f"corosync-notifyd: no D-Bus signals: {_ELSEWHERE}")
+    if not (given.log or given.output or given.json):
+        raise UsageError("corosync-notifyd: nowhere to tell: use -l or -o")
+    if not given.foreground:
+        raise UsageError("corosync-notifyd: use -f, and let systemd run it")
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Tell of changes until a signal comes."""
+    given = parser().parse_args(arguments)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        _check(given)
+        syslog.openlog("corosync-notifyd", syslog.LOG_PID, syslog.LOG_DAEMON)
+        _follow(given)
+    except UnisonoError as error:
+        return fail(str(error))
+    except KeyboardInterrupt:
+        return 0

@@ -1,0 +1,176 @@
+"""HTTP server: GET on one listening socket, for readers that may be slow, wrong or many.
+
+Interface:   HTTP/1.1 (RFC 9112) as far as its handlers need it: one request, one answer, the end.
+Invariants:  at most HTTP_REQUESTS_MAX connections, each for HTTP_REQUEST_SECONDS_MAX and with
+             HTTP_REQUEST_BYTES_MAX to say: the oldest makes space for a new one.
+"""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, NamedTuple, TypeAlias
+
+from unisono._base.limits import (
+    HTTP_REQUEST_BYTES_MAX,
+    HTTP_REQUEST_SECONDS_MAX,
+    HTTP_REQUESTS_MAX,
+)
+
+PLAIN: Final = "text/plain; charset=utf-8"
+ACCEPT_PAUSE_SECONDS: Final = 0.5
+"""How long nobody is accepted after the process ran out of descriptors."""
+_REASONS: Final = {
+    200: "OK",
+    400: "Bad Request",
+    403: "Forbidden",
+    404: "Not Found",
+    405: "Method Not Allowed",
+    431: "Request Header Fields Too Large",
+}
+
+
+class Refused(Exception):
+    """The request is answered with a status of its own."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class Request(NamedTuple):
+    """What of a request matters."""
+
+    method: str
+    path: str
+    accept: str = ""
+    host: str = ""
+
+
+class Response(NamedTuple):
+    """What answers a request that is not refused; `headers` are those beyond its type and size."""
+
+    body: bytes
+    content_type: str
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
+"""Answers a GET; it may raise Refused."""
+
+
+class Server:
+    """Serves until `close`, within a task group of its owner's."""
+
+    __slots__ = ("_handler", "_listener", "_loop", "_open", "_tasks", "_timer")
+
+    def __init__(self, listener: socket.socket, handler: Handler, tasks: asyncio.TaskGroup) -> None:
+        self._listener = listener
+        self._handler = handler
+        self._tasks = tasks
+        self._open: dict[socket.socket, asyncio.Task[None]] = {}
+        """Connections, the oldest first."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(listener, self._on_accept)
+
+    def close(self) -> None:
+        """Accept nobody any more and end everybody."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._loop.remove_reader(self._listener)
+        for task in self._open.values():
+            task.cancel()
+
+    # -- connections -------------------------------------------------------------------------------
+
+    def _on_accept(self) -> None:
+        try:
+            stream, _ = self._listener.accept()
+        except OSError as error:
+            if error.errno in (errno.EMFILE, errno.ENFILE):
+                self._look_away()
+            return
+        stream.setblocking(False)
+        if len(self._open) >= HTTP_REQUESTS_MAX:
+            oldest = next(iter(self._open))
+            self._open.pop(oldest).cancel()
+        task = self._open[stream] = self._tasks.create_task(self._serve(stream))
+        task.add_done_callback(partial(self._on_end, stream))
+
+    def _look_away(self) -> None:
+        """Without descriptors the listener stays readable: a loop that looks on would spin."""
+        self._loop.remove_reader(self._listener)
+        self._timer = self._loop.call_later(
+            ACCEPT_PAUSE_SECONDS, self._loop.add_reader, self._listener, self._on_accept
+        )
+
+    def _on_end(self, stream: socket.socket, _task: object) -> None:
+        self._open.pop(stream, None)
+        stream.close()
+
+    async def _serve(self, stream: socket.socket) -> None:
+        try:
+            async with asyncio.timeout(HTTP_REQUEST_SECONDS_MAX):
+                answer = await self._answer(stream)
+                await self._loop.sock_sendall(stream, answer)
+        except (OSError, TimeoutError):
+            return  # a reader that is gone, or too slow, is nobody's loss
+
+    # -- one request -------------------------------------------------------------------------------
+
+    async def _answer(self, stream: socket.socket) -> bytes:
+        try:
+            response = await self._handler(read_request(await self._head(stream)))
+        except Refused as reason:
+            return _encode(reason.status, Response(f"{reason}\n".encode(), PLAIN))
+        return _encode(200, response)
+
+    async def _head(self, stream: socket.socket) -> bytes:
+        """The bytes before the empty line. Refused; ConnectionError when they do not come."""
+        head = bytearray()
+        while True:
+            chunk = await self._loop.sock_recv(stream, HTTP_REQUEST_BYTES_MAX)
+            if not chunk:
+                raise ConnectionResetError
+            head += chunk
+            end = head.find(b"\r\n\r\n")
+            if end >= 0:
+                return bytes(head[:end])
+            if len(head) > HTTP_REQUEST_BYTES_MAX:
+                raise Refused(431, f"at most {HTTP_REQUEST_BYTES_MAX} bytes")
+
+
+def read_request(head: bytes) -> Request:
+    """A request out of its head; Refused when it is none, or no GET."""
+    # Whatever could end a line ends one here, so that no header can smuggle one into an answer.
+    first, *rest = head.decode("latin-1").splitlines() or [""]
+    words = first.split(" ")
+    if len(words) != 3 or not words[2].startswith("HTTP/1."):
+        raise Refused(400, "this is not HTTP/1.1")
+    method, target, _ = words
+    if method != "GET":
+        raise Refused(405, "only GET is served")
+    found = {"accept": "", "host": ""}
+    for line in rest:
+        name, _, value = line.partition(":")
+        if name.lower() in found:
+            found[name.lower()] = value.strip()
+    return Request(method, target.partition("?")[0], **found)
+
+
+def _encode(status: int, response: Response) -> bytes:
+    headers = [
+        ("Content-Type", response.content_type),
+        ("Content-Length", str(len(response.body))),
+        ("Connection", "close"),
+        *response.headers,
+    ]
+    if status == 405:
+        headers.append(("Allow", "GET"))
+    lines = [
+        f"HTTP/1.1 {status} {_REASONS[status]}",
+        *(f"{name}: {text}" for name, text in headers),
+    ]
+    return "\r\n".join((*lines, "", "")).encode("latin-1") + response.body

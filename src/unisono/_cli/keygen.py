@@ -1,0 +1,191 @@
+"""`unisono keygen`: a new authkey and its fingerprint, or a node's key pair (`--node`)."""
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from unisono._base.config.diagnostics import Diagnostics
+from unisono._base.config.environment import PathSetting, choose
+from unisono._base.config.key_map import KeyMap
+from unisono._base.config.security import encode_public_key
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
+from unisono._base.crypto.noise import KEY_BYTES
+from unisono._base.errors import ConfigError, UsageError
+from unisono._cli.configured import configuration_file, read_keys
+from unisono._linux.command import between
+from unisono._linux.key_file import read_key_file, write_key_file
+from unisono._runtime.cli_arguments import CommandParser
+
+DIRECTORY_MODE: Final = 0o755
+KEY_BYTES_DEFAULT: Final = 256
+EXIT_BAD_OPTION: Final = 1
+EXIT_NOT_CREATED: Final = 2
+EXIT_NOT_WRITTEN: Final = 4
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = CommandParser(
+        "keygen",
+        "Create the secret key that all nodes of a cluster share, in a file that only its owner "
+        "can read.",
+        {
+            0: "the key is written",
+            EXIT_BAD_OPTION: "wrong arguments, or --random-file cannot be read",
+            EXIT_NOT_CREATED: "cannot create the file, or it exists",
+            EXIT_NOT_WRITTEN: "cannot write the file",
+        },
+        usage_status=EXIT_BAD_OPTION,
+    )
+    parser.add_argument(
+        "-k",
+        "--key-file",
+        type=Path,
+        metavar="FILE",
+        help="file to write (default /etc/corosync/authkey)",
+    )
+    parser.add_argument(
+        "-s",
+        "--size",
+        type=between(AUTHKEY_BYTES_MIN, AUTHKEY_BYTES_MAX, int),
+        metavar="BYTES",
+        help=f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} (default {KEY_BYTES_DEFAULT})",
+    )
+    parser.add_argument(
+        "-r", "--random-file", type=Path, metavar="FILE", help="read the random bytes from FILE"
+    )
+    parser.add_argument(
+        "-l", "--less-secure", action="store_true", help="ignored, for compatibility"
+    )
+    parser.add_argument(
+        "-c",
+        "--config",
+        type=Path,
+        metavar="FILE",
+        help="configuration that names the cluster",
+    )
+    parser.add_argument(
+        "--cluster", metavar="NAME", help="name of the cluster, for the fingerprint"
+    )
+    parser.add_argument("--force", action="store_true", help="overwrite an existing key")
+    parser.add_argument(
+        "--node",
+        action="store_true",
+        help="create a private key for this node instead, and print its line for the nodelist",
+    )
+    return parser
+
+
+def _take(source: Path | None, size: int) -> bytes:
+    """`size` bytes of `source`, else of the kernel. OSError; UsageError when there are too few."""
+    if source is None:
+        return os.urandom(size)
+    with source.open("rb") as stream:
+        key = stream.read(size)
+    if len(key) < size:
+        raise UsageError(f"{source} has only {len(key)} of {size} bytes")
+    return key
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Make the key; its exit status is corosync-keygen's."""
+    command = parser()
+    options = command.parse_args(arguments)
+    config = configuration_file(options.config)
+    if options.node and options.size is not None:
+        command.error(f"--size does not apply to --node: a private key has {KEY_BYTES} bytes")
+    return _run_node(options, config) if options.node else _run_cluster(options, config)
+
+
+def _run_cluster(options: argparse.Namespace, config: Path) -> int:
+    path = Path(choose(PathSetting.KEY_FILE, os.environ, argument=_text(options.key_file)).path)
+    size = options.size or KEY_BYTES_DEFAULT
+    try:
+        key = _take(options.random_file, size)
+    except (OSError, UsageError) as error:
+        print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
+        return EXIT_BAD_OPTION
+    if status := _write(
+        path,
+        key,
+        "with a new key, this node could not reach the nodes that have the old one",
+        replace=options.force,
+    ):
+        return status
+    print(f"wrote {size} bytes to {path}, mode 0400")
+    keys = read_keys(config)
+    name = keys.section("totem").text("cluster_name") if keys is not None else None
+    name = options.cluster if options.cluster is not None else name
+    if name is None:
+        print(f"fingerprint: unknown, as {config} has no cluster_name; use --cluster NAME")
+    else:
+        print(f"fingerprint in cluster {name!r}: {derive(key, name).fingerprint}")
+    print("Copy it to every node over a secure channel (scp -p) and keep it secret.")
+    return 0
+
+
+def _run_node(options: argparse.Namespace, config: Path) -> int:
+    """A key pair: the private half stays here, the public half is a line for every node's file."""
+    keys = read_keys(config) or KeyMap(Diagnostics(str(config)))
+    path = options.key_file or Path(keys.section("totem").text("ust_private_key_file"))
+    try:
+        key = _take(options.random_file, KEY_BYTES)
+    except (OSError, UsageError) as error:
+        print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
+        return EXIT_BAD_OPTION
+    if status := _write(
+        path,
+        key,
+        "its public key is in the nodelist of the other nodes",
+        replace=options.force,
+    ):
+        _show_public(path)
+        return status
+    print(f"wrote {KEY_BYTES} bytes to {path}, mode 0400; it must not leave this node")
+    print("Add this line to this node's block in the nodelist, in the configuration of every node:")
+    print(f"    ust_pubkey: {_public_key(key)}")
+    return 0
+
+
+def _show_public(path: Path) -> None:
+    """The line of a key that exists, for whoever has lost it."""
+    try:
+        key = read_key_file(path, KEY_BYTES)
+    except ConfigError:
+        return
+    if len(key) == KEY_BYTES:
+        print(f"    ust_pubkey: {_public_key(key)}")
+
+
+def _public_key(key: bytes) -> str:
+    public = X25519PrivateKey.from_private_bytes(key).public_key()
+    return encode_public_key(public.public_bytes_raw())
+
+
+def _write(path: Path, key: bytes, reason: str, *, replace: bool) -> int:
+    """Write a key; exit status, 0 when it is there."""
+    with suppress(OSError):  # /etc/corosync on a new system; what is wrong is told below
+        path.parent.mkdir(mode=DIRECTORY_MODE)
+    try:
+        write_key_file(path, key, replace=replace)
+    except FileExistsError:
+        print(
+            f"unisono keygen: {path} exists: {reason}. Use --force to replace it.",
+            file=sys.stderr,
+        )
+        return EXIT_NOT_CREATED
+    except OSError as error:
+        remedy = "" if path.parent.is_dir() else f"; run `mkdir -p {path.parent}` as root"
+        print(f"unisono keygen: cannot write {path}: {error.strerror}{remedy}", file=sys.stderr)
+        return EXIT_NOT_WRITTEN if path.parent.is_dir() else EXIT_NOT_CREATED
+    return 0
+
+
+def _text(path: Path | None) -> str | None:
+    return None if path is None else str(path)

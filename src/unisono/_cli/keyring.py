@@ -1,0 +1,208 @@
+"""`unisono keyring`: show and change the authkeys of a running cluster."""
+
+import argparse
+import json
+import os
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX
+from unisono._base.errors import CsError, UnisonoError, UsageError
+from unisono._base.limits import KEYRING_SECONDS_MAX
+from unisono._base.wire.stream_protocol import Verb
+from unisono._client.discovery import find_instance
+from unisono._client.keyring import Said, ask
+from unisono._linux.command import between
+from unisono._linux.key_file import read_key_file
+from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+
+SECONDS_DEFAULT: Final = 30.0
+SECONDS_MIN: Final = 0.1
+KEY_BYTES: Final = 256
+EXIT_REFUSED: Final = 1
+Body = Mapping[str, Any]
+
+
+def _fingerprint(text: str) -> bytes:
+    try:
+        kid = bytes.fromhex(text)
+    except ValueError:
+        kid = b""
+    if len(kid) != 4:
+        raise argparse.ArgumentTypeError(f"{text}: a fingerprint has 8 hexadecimal digits")
+    return kid
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    common = argparse.ArgumentParser(add_help=False)
+    add_instance(common)
+    common.add_argument("--json", action="store_true", help="print the result as JSON")
+    change = argparse.ArgumentParser(add_help=False, parents=[common])
+    change.add_argument(
+        "--timeout",
+        type=between(SECONDS_MIN, KEYRING_SECONDS_MAX, float),
+        default=SECONDS_DEFAULT,
+        metavar="SECONDS",
+        help=f"how long to wait for the other nodes (default {SECONDS_DEFAULT:g})",
+    )
+    change.add_argument(
+        "--force", action="store_true", help="even if some node does not have the key"
+    )
+    parser = CommandParser(
+        "keyring",
+        "Rotate the cluster key without downtime: install the new key, use it, remove the old one.",
+        {
+            0: "done on every node that is present",
+            EXIT_REFUSED: "refused, or a node did not answer",
+        },
+    )
+    verbs = parser.add_subparsers(
+        dest="verb", required=True, metavar="VERB", parser_class=argparse.ArgumentParser
+    )
+    verbs.add_parser(
+        "show", parents=[common], help="show the fingerprints of the keys of each node"
+    )
+    install = verbs.add_parser(
+        "install", parents=[change], help="distribute a new key to all nodes"
+    )
+    source = install.add_mutually_exclusive_group()
+    source.add_argument(
+        "file",
+        nargs="?",
+        type=Path,
+        metavar="FILE",
+        help="the key; without it, continue an interrupted installation",
+    )
+    source.add_argument(
+        "--generate", action="store_true", help=f"create a new key of {KEY_BYTES} bytes"
+    )
+    use = verbs.add_parser("use", parents=[change], help="switch all nodes to the new key")
+    remove = verbs.add_parser(
+        "remove", parents=[change], help="remove the old key; it is refused from then on"
+    )
+    for verb, what in ((use, "next"), (remove, "previous")):
+        verb.add_argument(
+            "kid",
+            nargs="?",
+            type=_fingerprint,
+            default=b"",
+            metavar="FINGERPRINT",
+            help=f"which key (default: the {what} one)",
+        )
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Ask the daemon, tell how far it is, and end with its answer."""
+    given = parser().parse_args(arguments)
+    verb = Verb[given.verb.upper()]
+    try:
+        answer = _converse(given, verb)
+    except UnisonoError as reason:
+        return refuse("keyring", reason, as_json=given.json)
+    if given.json:
+        print(json.dumps(answer.body, indent=2))
+    elif answer.error is CsError.OK:
+        print("\n".join(_DESCRIBE[verb](answer.body)))
+    if answer.error is not CsError.OK:
+        print(f"unisono keyring: {_refusal(answer)}", file=sys.stderr)
+        return EXIT_REFUSED
+    return 0
+
+
+def _converse(given: argparse.Namespace, verb: Verb) -> Said:
+    """The answer; what comes before it is printed. UnisonoError."""
+    seconds = SECONDS_DEFAULT if verb is Verb.SHOW else given.timeout
+    force = verb is not Verb.SHOW and given.force
+    argument = _key(given) if verb is Verb.INSTALL else getattr(given, "kid", b"")
+    said = Said(True, CsError.LIBRARY, {})
+    for said in ask(find_instance(given.instance), verb, argument, force=force, seconds=seconds):
+        if not said.is_answer and not given.json:
+            print(f"waiting for {_nodes(said.body.get('missing'))}", flush=True)
+    return said
+
+
+def _key(given: argparse.Namespace) -> bytes:
+    """The key to install; empty to go on with the one that is being installed. UnisonoError."""
+    if given.generate:
+        return os.urandom(KEY_BYTES)
+    if given.file is None:
+        return b""
+    key = read_key_file(given.file, AUTHKEY_BYTES_MAX)
+    if not key:
+        raise UsageError(f"{given.file} is empty")
+    return key
+
+
+def _refusal(answer: Said) -> str:
+    if answer.error is CsError.NOT_SUPPORTED and not answer.body:
+        return (
+            "this daemon does not use transport ust (totem.transport); with knet, write the new "
+            "key file on all nodes, then run `unisono reload`"
+        )
+    text = str(answer.body.get("text") or answer.error.name)
+    missing = answer.body.get("missing")
+    return f"{text}: {_nodes(missing)}" if missing else text
+
+
+# -- for people ------------------------------------------------------------------------------------
+
+
+def _describe_show(body: Body) -> Iterator[str]:
+    for role in ("active", "next", "previous"):
+        if body.get(role):
+            yield f"{role:<10}{body[role]}"
+    if body.get("retired"):
+        yield f"{'removed':<10}{' '.join(body['retired'])}"
+    yield f"{'node':<10}{'active':<10}{'next':<10}previous"
+    for row in body["nodes"]:
+        kids = "".join(f"{row.get(role) or '-':<10}" for role in ("active", "next", "previous"))
+        absent = (
+            "" if row["is_present"] else "absent; last known keys" if "active" in row else "absent"
+        )
+        yield f"{row['node']:<10}{kids}{absent}".rstrip()
+    if not body["is_settled"]:
+        yield "The connected nodes do not all have the same keys yet."
+
+
+def _describe_install(body: Body) -> Iterator[str]:
+    yield f"{body['kid']} is installed on {_nodes(body['done'])}; next: unisono keyring use"
+    yield from _describe_absent(body)
+
+
+def _describe_use(body: Body) -> Iterator[str]:
+    yield f"{body['kid']} is active on {_nodes(body['done'])}; the previous key is still accepted"
+    yield from _describe_absent(body)
+    if not body["absent"]:
+        yield "next: unisono keyring remove"
+
+
+def _describe_absent(body: Body) -> Iterator[str]:
+    if body["absent"]:
+        yield f"absent: {_nodes(body['absent'])}; the key is sent when they are back"
+
+
+def _describe_remove(body: Body) -> Iterator[str]:
+    yield f"{body['kid']} is removed from {_nodes(body['done'])} and no longer accepted"
+    if body["by_hand"]:
+        yield (
+            f"absent: {_nodes(body['by_hand'])}; they may not have the current key: "
+            "copy the key file to them by hand"
+        )
+
+
+_DESCRIBE: Final[dict[Verb, Callable[[Body], Iterator[str]]]] = {
+    Verb.SHOW: _describe_show,
+    Verb.INSTALL: _describe_install,
+    Verb.USE: _describe_use,
+    Verb.REMOVE: _describe_remove,
+}
+
+
+def _nodes(nodes: Sequence[int] | None) -> str:
+    if not nodes:
+        return "no node"
+    return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"

@@ -1,0 +1,96 @@
+"""`unisono listen`: what happens in a group, line by line."""
+
+import base64
+import json
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from unisono import blocking
+from unisono._base.errors import UnisonoError
+from unisono._linux.command import between
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
+from unisono._runtime.printable import printable
+
+COUNT_MAX: Final = 10**12
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = CommandParser(
+        "listen",
+        "Join a group and print its members and messages until Ctrl-C. Members are shown as "
+        "NODE:PID. The command is a member itself.",
+        {
+            0: "--count messages were printed",
+            1: "no connection to the daemon, or it was lost",
+            2: "wrong arguments",
+            130: "interrupted by Ctrl-C",
+        },
+    )
+    parser.add_argument("group", metavar="GROUP", help="name of the group")
+    parser.add_argument(
+        "--count",
+        type=between(1, COUNT_MAX, int),
+        metavar="N",
+        help="end after N messages (default: never)",
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="one JSON object per line; a message that is not UTF-8 is in `base64`, not in `text`",
+    )
+    add_instance(parser)
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print events until there were enough messages."""
+    given = parser().parse_args(arguments)
+    left = given.count
+    try:
+        with blocking.connect(given.instance) as node, node.group(as_bytes(given.group)) as group:
+            for event in group:
+                lines = [json.dumps(as_json(event))] if given.json else describe(event)
+                for line in lines:
+                    print(line, flush=True)
+                if left is not None and isinstance(event, blocking.Message):
+                    left -= 1
+                    if not left:
+                        break
+    except UnisonoError as reason:
+        print(f"unisono listen: {reason}", file=sys.stderr)
+        return EXIT_FAILED
+    return 0
+
+
+def describe(event: object) -> Iterator[str]:
+    """An event for people."""
+    match event:
+        case blocking.Message(sender, data):
+            text = data.decode(errors="backslashreplace")
+            yield f"{sender}  {printable(text)}"
+        case blocking.View(members, joined, left):
+            yield from (f"* {member} joined" for member in joined)
+            yield from (f"* {member} left ({why.name.lower()})" for member, why in left.items())
+            yield f"* members: {' '.join(map(str, members))}"
+
+
+def as_json(event: object) -> dict[str, Any]:
+    """An event for programs."""
+    match event:
+        case blocking.Message(sender, data):
+            try:
+                content = {"text": data.decode()}
+            except UnicodeDecodeError:
+                content = {"base64": base64.b64encode(data).decode()}
+            return {"event": "message", "sender": str(sender), **content}
+        case blocking.View(members, joined, left):
+            return {
+                "event": "members",
+                "members": [str(member) for member in members],
+                "joined": [str(member) for member in joined],
+                "left": {str(member): why.name.lower() for member, why in left.items()},
+            }
+        case _:
+            return {"event": type(event).__name__.lower()}

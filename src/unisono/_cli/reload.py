@@ -1,0 +1,95 @@
+"""`unisono reload`: every node reads its configuration again, and all change at once or none does.
+
+Corosync:    corosync-cfgtool -R, which hears of its own node only.
+Invariants:  exit status 0 when the changes hold, 1 when nothing was changed anywhere.
+"""
+
+import json
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.config.changes import RESTART_TOGETHER, must_agree
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
+from unisono._base.wire import stream_protocol
+from unisono._client.core import cs_error
+from unisono._client.discovery import find_instance
+from unisono._client.request import REQUEST, call
+from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+
+SECONDS_MAX: Final = 60.0
+EXIT_REFUSED: Final = 1
+Outcome = Mapping[str, Any]
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = CommandParser(
+        "reload",
+        "Make every node read its configuration file again. The changes are applied on all nodes "
+        "or on none: one invalid file is enough to refuse them.",
+        {0: "the changes are applied", 1: "nothing was changed on any node"},
+    )
+    add_instance(parser)
+    parser.add_argument("--json", action="store_true", help="print what each node reported as JSON")
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Ask, wait, tell what each node did."""
+    given = parser().parse_args(arguments)
+    try:
+        error, outcome = ask(find_instance(given.instance))
+    except UnisonoError as reason:
+        return refuse("reload", reason, as_json=given.json)
+    if given.json:
+        print(json.dumps(outcome, indent=2))
+    else:
+        print("\n".join(describe(outcome)))
+    if error is not CsError.OK:
+        print(f"unisono reload: {outcome['text']}", file=sys.stderr)
+        return EXIT_REFUSED
+    return 0
+
+
+def ask(directory: Path | None) -> tuple[CsError, Outcome]:
+    """How it ended and what the nodes said. ConnectionLost; ClusterError ACCESS, TIMEOUT."""
+    question = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
+    for said in call(directory, question, seconds=SECONDS_MAX, tell=_tell):
+        if isinstance(said, stream_protocol.Answer):
+            error = cs_error(said.error)
+            if error is CsError.ACCESS:
+                text = "Permission denied: reload as root, or as the user that runs the daemon"
+                raise ClusterError(error, text)
+            return error, json.loads(bytes(said.body))
+    raise ConnectionLost
+
+
+def _tell(text: str) -> None:
+    print(f"unisono reload: waiting for {text} ...", file=sys.stderr, flush=True)
+
+
+def describe(outcome: Outcome) -> Iterator[str]:
+    """A few lines for each node."""
+    done = "changed" if outcome["is_applied"] else "would change"
+    for node, report in outcome["nodes"].items():
+        yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
+        yield from (f"node {node}: {done} {_words(change)}" for change in report["applied"])
+        for change in report["refused"]:
+            yield f"node {node}: needs a restart: {_words(change)}"
+        if not any(report[name] for name in ("problems", "applied", "refused")):
+            yield f"node {node}: nothing to change"
+        if report.get("is_cut"):
+            yield f"node {node}: and more, see its log"
+    kept = {change[0] for report in outcome["nodes"].values() for change in report["refused"]}
+    yield from (f"{directive} {RESTART_TOGETHER}" for directive in sorted(filter(must_agree, kept)))
+    if outcome["is_applied"] and outcome["text"]:
+        yield outcome["text"]
+
+
+def _words(change: Sequence[str]) -> str:
+    directive, before, after = change
+    if not (before or after):
+        return directive
+    return f"{directive}: {before or 'nothing'} -> {after or 'nothing'}"

@@ -1,0 +1,160 @@
+"""`unisono status`: what a daemon says of itself, for people or as JSON."""
+
+import argparse
+import json
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from unisono import blocking
+from unisono._base.errors import ConnectionLost, UnisonoError
+from unisono._cli.peers import describe_peers, describe_transport, faults
+from unisono._cli.rates import rates
+from unisono._linux.command import EXIT_INTERRUPTED, between
+from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+from unisono._runtime.printable import printable
+
+RATE_SECONDS: Final = 1.0
+SECONDS_MAX: Final = 3600
+STATUS_NO_DAEMON: Final = 1
+STATUS_FAULTS: Final = 2
+LABEL_WIDTH: Final = 12
+
+Status = Mapping[str, Any]
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = CommandParser(
+        "status",
+        "Show members, quorum, links, groups and rates as the daemon of this machine sees them.",
+        {
+            0: "no problem found",
+            STATUS_NO_DAEMON: "no connection to the daemon",
+            EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
+            STATUS_FAULTS: "some packets cannot be authenticated (Invalid digest), or a peer uses "
+            "a different key",
+        },
+    )
+    add_instance(parser)
+    parser.add_argument("--json", action="store_true", help="print the complete status as JSON")
+    parser.add_argument(
+        "--seconds",
+        type=between(0, SECONDS_MAX, float),
+        default=RATE_SECONDS,
+        help=f"how long to measure the rates; 0: no rates (default {RATE_SECONDS:g})",
+    )
+    parser.add_argument(
+        "--watch",
+        action="store_true",
+        help="keep showing the status and what has changed until Ctrl-C, each time after "
+        "--seconds; needs the package rich",
+    )
+    return parser
+
+
+def sample(instance: Path | None, seconds: float) -> dict[str, Any]:
+    """The daemon's status, with `rates` over `seconds` if that is above 0. UnisonoError."""
+    with blocking.connect(instance, protocol="stream") as node:
+        first = node.status()
+        if seconds <= 0:
+            return first
+        start = time.monotonic()
+        time.sleep(seconds)
+        second = node.status()
+    return {**second, "rates": rates(first, second, time.monotonic() - start)}
+
+
+def describe(status: Status) -> Iterator[str]:
+    """The status for a person, line by line."""
+    daemon: Status = status.get("daemon", {})
+
+    def line(label: str, text: object) -> str:
+        return f"{label:<{LABEL_WIDTH}}{text}"
+
+    cluster = daemon.get("cluster_name") or "(unnamed)"
+    yield line("node", f"{status.get('node_id')} of cluster {cluster}")
+    yield line("daemon", f"pid {daemon.get('pid')}, up {daemon.get('uptime_seconds', 0):.0f} s")
+    yield line("state", daemon.get("state"))
+    yield line("ring", daemon.get("ring"))
+    yield line("members", _members(status))
+    shortage = status.get("quorum_shortage")
+    yield line(
+        "quorum", "yes" if status.get("quorate") else f"NO: {shortage}" if shortage else "NO"
+    )
+    if votes := status.get("votes"):
+        yield line("votes", f"{votes['total']} of {votes['expected']}, quorum {votes['quorum']}")
+    if device := status.get("quorum_device"):
+        yield line("qdevice", device)
+    yield line("sync", status.get("sync", {}).get("state"))
+    if daemon.get("ring_slowed"):
+        yield line("slowed", "yes: local clients read slower than messages come")
+    for unread in daemon.get("unread", ()):
+        what = "unread" if unread["reads"] else "unread, has stopped reading"
+        yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {what}")
+    if trouble := daemon.get("ring_seq_trouble"):
+        yield line("storage", trouble)
+    clients = {name: count for name, count in daemon.get("clients", {}).items() if count}
+    yield line("clients", ", ".join(f"{count} {name}" for name, count in clients.items()) or "none")
+    transport = daemon.get("transport", {})
+    yield line("transport", describe_transport(transport))
+    yield from describe_peers(transport)
+    yield from _batches(status)
+
+
+def _batches(status: Status) -> Iterator[str]:
+    yield "groups"
+    for name, members in status.get("groups", {}).items():
+        shown = _listed(f"{member['node']}:{member['pid']}" for member in members)
+        yield f"  {printable(name):<24} {len(members):>3}  {shown}"
+    if left_out := status.get("groups_left_out"):
+        yield f"  and {left_out} others: `unisono cpgtool` lists all"
+    if not status.get("groups"):
+        yield "  none"
+    if "rates" in status:
+        yield "per second"
+        yield from (f"  {name:<24} {rate:>12,.1f}" for name, rate in status["rates"].items())
+
+
+def _members(status: Status) -> str:
+    """How many and who: a lone id would read as a count."""
+    members = status.get("members", ())
+    if len(members) < 2:
+        return f"only node {members[0]}" if members else "none yet"
+    kind = "all Unisono" if status.get("all_unisono") else "with Corosync members"
+    return f"{len(members)} nodes: {_listed(members)} ({kind})"
+
+
+def _listed(values: Any) -> str:
+    return " ".join(map(str, values)) or "none"
+
+
+def _watch(given: argparse.Namespace) -> int:
+    """The status again and again, by a module that needs one more package."""
+    if given.json or not given.seconds:
+        parser().error("--watch needs --seconds above 0, and cannot be combined with --json")
+    try:
+        import rich  # noqa: F401  this is the question: is it there?
+    except ImportError:
+        install = f"{sys.executable} -m pip install rich"
+        print(f"unisono status: --watch needs one more package: {install}", file=sys.stderr)
+        return STATUS_NO_DAEMON
+    from unisono._cli.watch.terminal import watch
+
+    return watch(given.instance, given.seconds)
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print the status: 0 if all is well, 1 if no daemon answers, 2 if keys are wrong."""
+    given = parser().parse_args(arguments)
+    if given.watch:
+        return _watch(given)
+    try:
+        status = sample(given.instance, given.seconds)
+    except UnisonoError as reason:
+        more = "; `unisono doctor` says more" * isinstance(reason, ConnectionLost)
+        return refuse("status", f"{reason}{more}", as_json=given.json)
+    print(json.dumps(status, indent=2) if given.json else "\n".join(describe(status)))
+    return STATUS_FAULTS if faults(status.get("daemon", {}).get("transport", {})) else 0

@@ -1,0 +1,18 @@
+"""`unisono version`: the installed version."""
+
+from collections.abc import Sequence
+
+from unisono._base.version import VERSION
+from unisono._runtime.cli_arguments import CommandParser
+
+
+def parser() -> CommandParser:
+    """The arguments: none."""
+    return CommandParser("version", "Print the installed version.", {0: "always"})
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print the version."""
+    parser().parse_args(arguments)
+    print(f"unisono {VERSION}")
+    return 0

@@ -1,0 +1,182 @@
+"""History: what a daemon's replies, one after the other, say has happened.
+
+Interface:   `take` a reply or `lose` the daemon, then look at `picture`.
+Invariants:  pure: the time is passed in. Bounded. Between two replies only those changes are seen
+             that last, or that a counter tells of.
+"""
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from unisono._base.limits import WATCH_EVENTS_MAX
+from unisono._cli.rates import rates
+from unisono._cli.watch.picture import Daemon, Event, Picture
+from unisono._cli.watch.read_status import read_daemon
+
+NOT_ASKED: Final = "not asked yet"
+RATE_REPLIES: Final = 5
+"""Rates are taken over so many replies: one alone would make them jump."""
+ALWAYS_SHOWN: Final = {
+    "messages cpg": "CPG messages delivered",
+    "messages batches": "message blocks delivered",
+    "ring messages sent": "ring messages sent",
+    "ring messages received": "ring messages received",
+    "ring retransmitted": "ring messages retransmitted",
+    "ring token visits": "token visits",
+    "transport bytes sent": "bytes sent",
+    "transport bytes received": "bytes received",
+}
+"""Rates that are there even while they are 0."""
+NEVER_SHOWN: Final = frozenset(
+    {"transport reads", "transport received", "transport sent", "transport batches sent"}
+)
+"""How packets are read and written, which the bytes say, too."""
+
+Status = Mapping[str, Any]
+
+
+class Moment(NamedTuple):
+    """Now, by two clocks."""
+
+    wall: float
+    """Seconds since 1970, for people."""
+    steady: float
+    """Seconds of a clock that nobody sets, for rates."""
+
+
+class _Reply(NamedTuple):
+    steady: float
+    status: Status
+    daemon: Daemon
+
+
+class History:
+    """Of one daemon."""
+
+    __slots__ = ("_events", "_last", "_now", "_replies", "_since", "_trouble")
+
+    def __init__(self, now: Moment) -> None:
+        self._since = now.wall
+        self._now = now
+        self._trouble = NOT_ASKED
+        self._last: _Reply | None = None
+        """The newest reply ever: what changed while the daemon was silent is found by it."""
+        self._replies: deque[_Reply] = deque(maxlen=RATE_REPLIES)
+        """Of one process, without an interruption."""
+        self._events: deque[Event] = deque(maxlen=WATCH_EVENTS_MAX)
+
+    def take(self, status: Status, now: Moment) -> None:
+        """The daemon replied."""
+        self._now = now
+        reply = _Reply(now.steady, status, read_daemon(status))
+        if self._last is None:
+            self._add("daemon", None, _beginning(reply.daemon))
+        else:
+            self._compare(self._last, reply)
+        self._trouble = ""
+        self._last = reply
+        self._replies.append(reply)
+
+    def lose(self, reason: str, now: Moment) -> None:
+        """The daemon did not reply."""
+        self._now = now
+        if self._trouble in {"", NOT_ASKED}:
+            self._add("daemon", False, f"no reply from the daemon: {reason}")
+        self._trouble = reason
+        self._replies.clear()
+
+    @property
+    def picture(self) -> Picture:
+        """What is known now."""
+        known = self._last if not self._trouble else None
+        return Picture(
+            time=self._now.wall,
+            since=self._since,
+            trouble=self._trouble,
+            daemon=known and known.daemon,
+            rates=self._rates(),
+            events=tuple(reversed(self._events)),
+        )
+
+    def _rates(self) -> dict[str, float] | None:
+        if len(self._replies) < 2:
+            return None
+        first, last = self._replies[0], self._replies[-1]
+        grown = rates(first.status, last.status, last.steady - first.steady)
+        always = {text: grown.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
+        return always | {name: rate for name, rate in grown.items() if name not in NEVER_SHOWN}
+
+    # -- what has changed ------------------------------------------------------------------------
+
+    def _add(self, kind: str, is_good: bool | None, text: str) -> None:
+        self._events.append(Event(self._now.wall, kind, is_good, text))
+
+    def _compare(self, before: _Reply, after: _Reply) -> None:
+        is_restarted = _pid(before.status) != _pid(after.status)
+        if is_restarted:
+            self._replies.clear()
+            self._add("daemon", None, "the daemon was started again")
+        elif self._trouble:
+            self._add("daemon", True, "the daemon replies again")
+        for is_good, text in _member_changes(before.daemon, after.daemon):
+            self._add("members", is_good, text)
+        if before.daemon.quorate != after.daemon.quorate:
+            found = "quorum reached" if after.daemon.quorate else "quorum LOST"
+            self._add("quorum", after.daemon.quorate, f"{found}: {after.daemon.quorum_reason}")
+        for is_good, text in _link_changes(before.status, after.status):
+            self._add("link", is_good, text)
+
+
+def _pid(status: Status) -> object:
+    return status.get("daemon", {}).get("pid")
+
+
+def _beginning(daemon: Daemon) -> str:
+    quorum = "quorate" if daemon.quorate else "NOT quorate"
+    return f"watching began: members {_member_names(daemon)}, {quorum}"
+
+
+def _member_ids(daemon: Daemon) -> list[int]:
+    return [node.node_id for node in daemon.nodes if node.is_member]
+
+
+def _member_names(daemon: Daemon) -> str:
+    return " ".join(map(str, _member_ids(daemon))) or "none"
+
+
+def _member_changes(before: Daemon, after: Daemon) -> Iterator[tuple[bool | None, str]]:
+    old, new = set(_member_ids(before)), set(_member_ids(after))
+    left, joined = sorted(old - new), sorted(new - old)
+    now = f"members now: {_member_names(after)}"
+    if left:
+        yield False, f"{_named(left)} left; {now}"
+    if joined:
+        yield True, f"{_named(joined)} joined; {now}"
+    if not (left or joined) and before.ring != after.ring:
+        yield None, f"a new ring, {after.ring}, with the same members"
+
+
+def _named(nodes: list[int]) -> str:
+    return f"node{'s' * (len(nodes) > 1)} {' '.join(map(str, nodes))}"
+
+
+def _link_states(status: Status) -> dict[tuple[int, int], tuple[bool, int]]:
+    """Whether each link is up and how often that has changed, by node and link."""
+    peers = status.get("daemon", {}).get("transport", {}).get("peers", ())
+    return {
+        (peer["node"], link["link"]): (link["up"], link["changes"])
+        for peer in peers
+        for link in peer["links"]
+    }
+
+
+def _link_changes(before: Status, after: Status) -> Iterator[tuple[bool, str]]:
+    old = _link_states(before)
+    for (node, link), (is_up, changes) in _link_states(after).items():
+        was_up, changes_before = old.get((node, link), (is_up, changes))
+        name = f"link {link} to node {node}"
+        if is_up != was_up:
+            yield is_up, f"{name} is {'up' if is_up else 'DOWN'}"
+        elif changes > changes_before:
+            yield is_up, f"{name} went {'down and up' if is_up else 'up and down'} again"

@@ -1,0 +1,45 @@
+"""Polling: asks one daemon for its status again and again, and keeps the history.
+
+Invariants:  one connection and one question at a time; a daemon that is gone is looked for again.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from unisono._base.errors import ClusterError, CsError, UnisonoError
+from unisono._base.limits import WATCH_ANSWER_SECONDS_MAX
+from unisono._cli.watch.history import History, Moment
+from unisono._client import aio
+
+
+def now() -> Moment:
+    """By both clocks."""
+    return Moment(time.time(), time.monotonic())
+
+
+async def poll(instance: Path | None, history: History, seconds: float) -> AsyncIterator[None]:
+    """Yields after each reply, and after each failure, with `seconds` between them; never ends."""
+    while True:
+        try:
+            async with aio.connect(
+                instance, protocol="stream", timeout=WATCH_ANSWER_SECONDS_MAX
+            ) as node:
+                while True:
+                    history.take(await _ask(node), now())
+                    yield
+                    await asyncio.sleep(seconds)
+        except (UnisonoError, OSError) as reason:  # OSError: no descriptor is left to ask with
+            history.lose(str(reason), now())
+            yield
+        await asyncio.sleep(seconds)
+
+
+async def _ask(node: aio.Node) -> dict[str, object]:
+    try:
+        async with asyncio.timeout(WATCH_ANSWER_SECONDS_MAX):
+            return await node.status()
+    except TimeoutError:
+        text = f"it runs and has not replied for {WATCH_ANSWER_SECONDS_MAX} s"
+        raise ClusterError(CsError.TIMEOUT, text) from None

@@ -1,0 +1,94 @@
+"""One reply of the daemon as what is shown of it.
+
+Invariants:  pure; a key that an older or newer daemon does not have is no error.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from unisono._base.limits import WATCH_GROUPS_MAX
+from unisono._cli.peers import KNET, SECURE, complaint_text
+from unisono._cli.watch.picture import Daemon, Group, Link, Node
+
+Status = Mapping[str, Any]
+
+
+def read_daemon(status: Status) -> Daemon:
+    """What `status` says."""
+    daemon: Status = status.get("daemon", {})
+    groups: Mapping[str, Any] = status.get("groups", {})
+    shown = sorted(groups)[:WATCH_GROUPS_MAX]
+    return Daemon(
+        node_id=status.get("node_id", 0),
+        cluster=daemon.get("cluster_name") or "",
+        version=daemon.get("version", ""),
+        uptime_seconds=daemon.get("uptime_seconds", 0.0),
+        state=daemon.get("state", ""),
+        ring=daemon.get("ring", ""),
+        quorate=bool(status.get("quorate")),
+        quorum_reason=_quorum_reason(status),
+        votes_needed=status.get("votes", {}).get("quorum"),
+        transport=daemon.get("transport", {}).get("kind", ""),
+        nodes=tuple(_nodes(status)),
+        groups=tuple(_group(name, groups[name]) for name in shown),
+        groups_total=len(groups),
+        warnings=tuple(_warnings(daemon)),
+    )
+
+
+def _quorum_reason(status: Status) -> str:
+    reason = status.get("quorum_shortage") or status.get("quorum_reason")
+    if reason:
+        return str(reason)
+    return "" if status.get("votes") else "no quorum provider is configured"
+
+
+def _group(name: str, processes: Any) -> Group:
+    first = processes[:WATCH_GROUPS_MAX]
+    return Group(name, len(processes), tuple(f"{who['node']}:{who['pid']}" for who in first))
+
+
+def _nodes(status: Status) -> Iterator[Node]:
+    members = set(status.get("members", ()))
+    daemon: Status = status.get("daemon", {})
+    transport: Status = daemon.get("transport", {})
+    peers = {peer["node"]: peer for peer in transport.get("peers", ())}
+    addresses: Mapping[str, Any] = daemon.get("nodelist", {})
+    for node in sorted({*status.get("nodes", ()), *members}):
+        is_local = node == status.get("node_id")
+        links: tuple[Link, ...] | None = None
+        note = ""
+        if peer := peers.get(node):
+            links, note = _links(peer)
+        elif not is_local:
+            kind = transport.get("kind", "this transport")
+            note = "" if kind in (SECURE, KNET) else f"{kind} does not measure links"
+        where = tuple(map(str, addresses.get(str(node), ())))
+        yield Node(node, is_local, node in members, where, links, note)
+
+
+def _links(peer: Status) -> tuple[tuple[Link, ...], str]:
+    if peer.get("gone"):
+        return (), "its daemon has ended"
+    if not peer.get("session", True):  # knet has none
+        return (), "no connection"
+    return tuple(map(_link, peer["links"])), ""
+
+
+def _link(link: Status) -> Link:
+    state = "up" if link["up"] else "one way" if link["one_way"] else "down"
+    latency = link["latency_us"] / 1000 if link["up"] and link["latency_us"] else None
+    return Link(link["link"], state, latency)
+
+
+def _warnings(daemon: Status) -> Iterator[str]:
+    """What needs somebody's attention, though the cluster may work."""
+    transport: Status = daemon.get("transport", {})
+    if left_out := transport.get("left_out"):
+        nodes = " ".join(map(str, left_out))
+        yield f"no ring with node {nodes}: not all nodes hear each other"
+    if daemon.get("ring_slowed"):
+        yield "the cluster is slowed down: a local client reads slower than messages come"
+    if trouble := daemon.get("ring_seq_trouble"):
+        yield str(trouble)
+    yield from map(complaint_text, transport.get("complaints", ()))

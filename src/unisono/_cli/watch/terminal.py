@@ -1,0 +1,166 @@
+"""`unisono status --watch`: the picture in a terminal, drawn by the library `rich`.
+
+Invariants:  texts from the cluster are neither markup nor control characters. Without a terminal
+             there is one picture as plain text for each interval.
+"""
+
+import asyncio
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from rich.console import Console, Group, RenderableType
+from rich.live import Live
+from rich.table import Table
+from rich.text import Text
+
+from unisono._cli.watch.history import History
+from unisono._cli.watch.picture import Daemon, Event, Node, Picture
+from unisono._cli.watch.poll import now, poll
+from unisono._linux.command import EXIT_INTERRUPTED
+from unisono._runtime.printable import printable
+
+GOOD: Final = "green"
+BAD: Final = "bold red"
+SOFT: Final = "dim"
+NOT_KNOWN: Final = "not known"
+GROUPS_SHOWN_MAX: Final = 8
+"""So that the events below stay on the screen."""
+EVENTS_SHOWN_MAX: Final = 10
+
+
+def watch(instance: Path | None, seconds: float) -> int:
+    """Until Ctrl-C or SIGTERM."""
+    with suppress(asyncio.CancelledError):
+        asyncio.run(_watch(instance, seconds, Console(highlight=False)))
+    return EXIT_INTERRUPTED
+
+
+async def _watch(instance: Path | None, seconds: float, console: Console) -> None:
+    history = History(now())
+    if not console.is_terminal or console.is_dumb_terminal:
+        async for _ in poll(instance, history, seconds):
+            print(plain(history.picture, console), flush=True)
+        return
+    task = asyncio.current_task()
+    assert task is not None
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with Live(console=console, screen=True, auto_refresh=False) as live:
+        async for _ in poll(instance, history, seconds):
+            live.update(render(history.picture), refresh=True)
+
+
+def plain(picture: Picture, console: Console) -> str:
+    """The picture as lines of text, without colours."""
+    with console.capture() as capture:
+        console.print(render(picture))
+    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n"
+
+
+def render(picture: Picture) -> RenderableType:
+    """The whole picture, the most important first: what does not fit is cut at the end."""
+    return Group(*_parts(picture))
+
+
+def _parts(picture: Picture) -> Iterator[RenderableType]:
+    daemon = picture.daemon
+    yield _headline(picture)
+    if picture.trouble:
+        yield Text(printable(picture.trouble), BAD)
+    if daemon is not None:
+        yield Text(_facts(daemon), SOFT)
+        yield from (Text(printable(warning), BAD) for warning in daemon.warnings)
+    yield Text("\nnodes", "bold")
+    yield _nodes(daemon.nodes) if daemon else Text(f"  {NOT_KNOWN}", SOFT)
+    yield Text("\nper second", "bold")
+    yield _rates(picture.rates) if picture.rates is not None else Text(f"  {NOT_KNOWN}", SOFT)
+    yield Text("\ngroups", "bold")
+    yield _groups(daemon) if daemon else Text(f"  {NOT_KNOWN}", SOFT)
+    yield Text("\nwhat happened last", "bold")
+    yield _events(picture.events)
+
+
+def _headline(picture: Picture) -> Text:
+    daemon = picture.daemon
+    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(picture.time)), SOFT)
+    if daemon is None:
+        return line.append("the state of the cluster is not known", BAD)
+    line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
+    verdict, style = ("quorate", GOOD) if daemon.quorate else ("NO QUORUM", BAD)
+    line.append("  ").append(verdict, style)
+    return line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
+
+
+def _facts(daemon: Daemon) -> str:
+    return (
+        f"seen from node {daemon.node_id}, ring {daemon.ring} {daemon.state}, "
+        f"transport {daemon.transport}, daemon up {daemon.uptime_seconds:.0f} s"
+    )
+
+
+def _table(*styles: str) -> Table:
+    """Columns without lines between them."""
+    table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
+    for style in styles:
+        table.add_column(style=style, overflow="fold")
+    return table
+
+
+def _nodes(nodes: tuple[Node, ...]) -> Table:
+    table = _table("", "", "", SOFT)
+    for node in nodes:
+        state = Text("member", GOOD) if node.is_member else Text("not a member", BAD)
+        table.add_row(f"node {node.node_id}", state, _links(node), Text(" ".join(node.addresses)))
+    return table
+
+
+def _links(node: Node) -> Text:
+    """One line for each link, or why there is none."""
+    if node.is_local:
+        return Text("seen from here", SOFT)
+    if not node.links:
+        return Text(node.note or f"links {NOT_KNOWN}", SOFT)
+    lines = []
+    for link in node.links:
+        latency = "" if link.latency_ms is None else f"{link.latency_ms:8.2f} ms"
+        style = "" if link.state == "up" else BAD
+        lines.append(Text(f"link {link.number} {link.state}{latency}", style))
+    return Text("\n").join(lines)
+
+
+def _rates(rates: dict[str, float]) -> Table:
+    """Two of them in a line."""
+    table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
+    for _ in range(2):
+        table.add_column()
+        table.add_column(justify="right", min_width=9)
+    cells = [text for name, rate in rates.items() for text in (name, f"{rate:,.1f}")]
+    for start in range(0, len(cells), 4):
+        table.add_row(*cells[start : start + 4])
+    return table
+
+
+def _groups(daemon: Daemon) -> RenderableType:
+    if not daemon.groups:
+        return Text("  none", SOFT)
+    table = _table("", SOFT)
+    shown = daemon.groups[:GROUPS_SHOWN_MAX]
+    for group in shown:
+        size = f"{group.size} process{'es' * (group.size != 1)}"
+        table.add_row(Text(printable(group.name)), size)
+    if daemon.groups_total > len(shown):
+        table.add_row(f"and {daemon.groups_total - len(shown)} more", "")
+    return table
+
+
+def _events(events: tuple[Event, ...]) -> RenderableType:
+    table = _table(SOFT, "")
+    for event in events[:EVENTS_SHOWN_MAX]:
+        style = "" if event.is_good is None else GOOD if event.is_good else BAD
+        at = time.strftime("%H:%M:%S", time.localtime(event.time))
+        table.add_row(at, Text(printable(event.text), style))
+    return table if events else Text(f"  {NOT_KNOWN}", SOFT)

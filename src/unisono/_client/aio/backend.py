@@ -1,0 +1,293 @@
+"""asyncio under the shared source: connections, lock, sleep and clock.
+
+Invariants:  a reader that does not read stops the socket, not the memory; nothing is polled but
+             libqb's replies, for which there is nothing to wait on; the loop's clock is the clock.
+See:         `unisono._client.sync.backend` offers the same names to the generated twin.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Final, TypeAlias, TypeVar
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.limits import (
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_INBOX_BYTES_RESUME,
+    CLIENT_UNREAD_SECONDS_MAX,
+)
+from unisono._base.ring_interface import Buffer
+from unisono._client import qb_client
+from unisono._client.aio.stream import StreamConnection
+from unisono._client.aio.waiters import Waiters, now
+from unisono._client.aio.watch import call, end_forgotten
+from unisono._client.aio.watched_socket import WatchedSocket
+from unisono._client.commits import Commit
+from unisono._client.core import Added, State
+from unisono._client.cpg import CpgCore
+from unisono._client.discovery import connect_stream
+from unisono._linux import forks
+from unisono._linux.qb.endpoint import Endpoint
+
+__all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
+
+Lock = asyncio.Lock
+sleep = asyncio.sleep
+_T = TypeVar("_T")
+
+_EVENTS_PER_TURN_MAX: Final = 256
+_PAUSE_SECONDS_MIN: Final = 0.0002
+_PAUSE_SECONDS_MAX: Final = 0.01
+"""libqb wakes nobody for a reply, nor for space to send: one looks at growing intervals."""
+
+
+class QbConnection:
+    """libqb's CPG service, read when its descriptor says so."""
+
+    __slots__ = (
+        "__weakref__",
+        "_answering",
+        "_client",
+        "_descriptors",
+        "_due",
+        "_paused",
+        "_reference",
+        "_sending",
+        "_waiters",
+        "add",
+        "add_many",
+        "core",
+    )
+
+    def __init__(self, client: qb_client.QbClient) -> None:
+        self.core = CpgCore(os.getpid())
+        self.add: Callable[[Buffer, bool], Added] = self.core.add
+        self.add_many: Callable[[Sequence[Buffer], int, bool], int] = self.core.add_many
+        self._client = client
+        self._descriptors: tuple[int, ...] = ()
+        self._reference = weakref.ref(self)
+        self._waiters = Waiters()
+        self._sending = asyncio.Lock()
+        self._answering = False
+        self._due = False
+        self._paused = True
+        self._descriptors = events, liveness = (client.fileno(), client.liveness_fileno())
+        self._pause(False)
+        if liveness != events:
+            self._waiters.loop.add_reader(liveness, call, self._reference, QbConnection._on_hang_up)
+        forks.watch(self)
+
+    def __del__(self) -> None:
+        if self._descriptors:
+            end_forgotten(self.core, self._waiters.loop, self._descriptors, self._client.close)
+
+    def disown(self) -> None:
+        """This process was forked: the loop and what it watches are its parent's."""
+        self.core.disown()
+        self._descriptors = ()
+        self._client.disown()
+
+    # -- for the session ---------------------------------------------------------------------------
+
+    def order(self, do: Callable[[], _T], _deadline: float | None = None) -> _T:
+        """Let the core queue something; alone with it where there are threads."""
+        return do()
+
+    def flush_soon(self) -> bool:
+        """Send at the end of this turn of the loop; what finds no space, a little later."""
+        if not self._due:
+            self._due = True
+            self._waiters.loop.call_soon(self._send_some)
+        return True
+
+    async def flush(self, deadline: float | None = None) -> None:
+        """Send everything, and wait for the replies to what has one. ConnectionLost, TIMEOUT."""
+        pause, taken, start = _PAUSE_SECONDS_MIN, self.core.taken_bytes, now()
+        try:
+            async with self._sending:
+                while self.core.output and self.core.state is not State.LOST:
+                    if self._step():
+                        pause = _PAUSE_SECONDS_MIN
+                        continue
+                    if deadline is not None and now() > deadline:
+                        raise ClusterError(CsError.TIMEOUT)
+                    self.core.check_read(taken, now() - start)
+                    self.resume()
+                    await sleep(pause)
+                    pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+        finally:
+            # Also what the daemon has not been told of yet.
+            self.flush_soon()
+        self.core.check()
+
+    async def progress(self, seen: int, deadline: float | None) -> None:
+        """Until the core's version differs from `seen`, or perhaps earlier."""
+        self.resume()
+        if self.core.version == seen:
+            await self._waiters.wait(deadline)
+
+    async def settle(self, commit: Commit) -> None:
+        """Until it is known what became of the message; ClusterError TIMEOUT if nobody reads."""
+        while not commit.is_settled:
+            taken = self.core.taken_bytes
+            self.resume()
+            await self._waiters.settle(commit, CLIENT_UNREAD_SECONDS_MAX)
+            if not commit.is_settled:
+                self.core.check_read(taken, CLIENT_UNREAD_SECONDS_MAX)
+
+    def close(self) -> None:
+        """End the connection."""
+        if not self._sending.locked():
+            self._send_some()
+        self._end("closed")
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def _send_some(self) -> None:
+        """Send what has no reply, as long as there is space and nobody else sends."""
+        self._due = False
+        if self._sending.locked() or self.core.state is State.LOST:
+            return
+        try:
+            while self.core.output and not self.core.output[0].called:
+                if not self._send_front():
+                    self._send_later()
+                    return
+            if not self._client.announce():
+                self._send_later()
+        except (ConnectionLost, WireError) as reason:
+            self._end(str(reason))
+
+    def _send_later(self) -> None:
+        self._due = True
+        self._waiters.loop.call_later(_PAUSE_SECONDS_MAX, self._send_some)
+
+    def _step(self) -> bool:
+        """One step with the front of the output; False when there is nothing to do but wait."""
+        try:
+            if not self._answering:
+                return self._send_front()
+            reply = self._client.read_reply()
+            if reply is None:
+                return False
+            self._answering = False
+            going = self.core.answer(reply)
+        except (ConnectionLost, WireError) as reason:
+            self._end(str(reason))
+            return True
+        self._waiters.wake()
+        return going
+
+    def _send_front(self) -> bool:
+        request = self.core.output[0]
+        held = self._client.flow_control
+        if held == 1 or (held and request.multicast):
+            return False
+        if not self._client.try_send(request.pieces):
+            return False
+        if request.called:
+            self._answering = True
+        else:
+            self.core.sent()
+        return True
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def _on_readable(self) -> None:
+        if self._paused or self.core.state is State.LOST:
+            return
+        events: list[Buffer] = []
+        ended = ""
+        try:
+            while len(events) < _EVENTS_PER_TURN_MAX:
+                event = self._client.read_event()
+                if event is None:
+                    break
+                events.append(event)
+            else:
+                # The connection may hold more than its descriptor shows.
+                self._waiters.loop.call_soon(self._on_readable)
+        except ConnectionLost as reason:
+            ended = str(reason)
+        try:
+            self.core.receive(events)
+        except WireError as reason:
+            ended = f"the daemon broke the protocol: {reason}"
+        if ended:
+            self._end(ended)
+        elif self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX:
+            self._pause(True)
+        self._waiters.wake()
+
+    def _on_hang_up(self) -> None:
+        self._on_readable()
+        self._end("the daemon went away")
+
+    def _pause(self, pause: bool) -> None:
+        if self.core.state is State.LOST:
+            return
+        self._paused = pause
+        if pause:
+            self._waiters.loop.remove_reader(self._descriptors[0])
+        else:
+            do = QbConnection._on_readable
+            self._waiters.loop.add_reader(self._descriptors[0], call, self._reference, do)
+
+    def resume(self) -> None:
+        """Read the socket again if enough of the inbox was taken."""
+        if self._paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
+            self._pause(False)
+            self._on_readable()
+
+    def _end(self, reason: str) -> None:
+        self.core.fail(reason)
+        self._waiters.wake()
+        # Nothing else runs between the end of the client and this: no number is taken again yet.
+        for descriptor in self._descriptors:
+            self._waiters.loop.remove_reader(descriptor)
+        self._descriptors = ()
+        self._client.close()
+
+
+Connection: TypeAlias = StreamConnection | QbConnection
+opener: Final[ContextVar[Callable[[Endpoint], Awaitable[Connection]] | None]] = ContextVar(
+    "unisono_opener", default=None
+)
+"""Connects instead of the kernel, where daemons are simulated; ConnectionLost as from a socket."""
+
+
+async def open_stream(endpoint: Endpoint) -> Connection:
+    """Connect to our daemon's stream protocol. Errors of `connect_stream`."""
+    connect = opener.get()
+    if connect is not None:
+        return await connect(endpoint)
+    return StreamConnection(WatchedSocket(connect_stream(endpoint)))
+
+
+async def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
+    """Connect to the CPG service. libqb's handshake blocks, so a thread does it and ends."""
+    connect = opener.get()
+    if connect is not None:
+        return await connect(endpoint)
+    timeout = max(deadline - now(), 0.001)
+    executor = ThreadPoolExecutor(1, "unisono-connect")
+    attempt = executor.submit(qb_client.connect, endpoint, timeout_seconds=timeout)
+    executor.shutdown(wait=False)
+    try:
+        return QbConnection(await asyncio.wrap_future(attempt))
+    except asyncio.CancelledError:
+        attempt.add_done_callback(_discard)
+        raise
+
+
+def _discard(attempt: Future[qb_client.QbClient]) -> None:
+    """Nobody wants the connection any more."""
+    if not attempt.cancelled():
+        with suppress(Exception):
+            attempt.result().close()

@@ -1,0 +1,90 @@
+"""Opening a connection to the local daemon, and insisting while it is busy."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._client.aio.backend import Connection, now, open_qb, open_stream, sleep
+from unisono._client.core import State, refusal
+from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
+
+_BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
+"""Refusals that pass by themselves: the ring is forming, or a queue is full."""
+_RETRY_SECONDS: Final = 0.05
+
+
+async def open_session(
+    directory: Path | None, protocol: Protocol, deadline: float
+) -> tuple[Connection, Protocol]:
+    """A connection that was greeted, and the protocol that was found; waits for a busy daemon.
+
+    ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT, TRY_AGAIN.
+    """
+    while True:
+        try:
+            connection, found = await _open(directory, protocol, deadline)
+        except ClusterError as reason:
+            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
+                raise
+        else:
+            try:
+                await greet(connection, deadline)
+            except ClusterError as reason:
+                connection.close()
+                if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
+                    raise
+            except BaseException:
+                connection.close()
+                raise
+            else:
+                return connection, found
+        await sleep(_RETRY_SECONDS)
+
+
+async def _open(
+    directory: Path | None, protocol: Protocol, deadline: float
+) -> tuple[Connection, Protocol]:
+    if protocol is not Protocol.QB:
+        try:
+            return await open_stream(stream_endpoint(directory)), Protocol.STREAM
+        except ConnectionLost:
+            if protocol is Protocol.STREAM:
+                raise
+    return await open_qb(cpg_endpoint(directory), deadline), Protocol.QB
+
+
+async def greet(connection: Connection, deadline: float) -> None:
+    """Say who we are; errors of `wait_until`."""
+    connection.order(connection.core.greet, deadline)
+    await connection.flush(deadline)
+    await wait_until(connection, lambda: connection.core.state is State.READY, deadline)
+
+
+async def wait_until(connection: Connection, done: Callable[[], bool], deadline: float) -> None:
+    """Wait until `done()`; ClusterError if the daemon refuses, TIMEOUT, ConnectionLost."""
+    core = connection.core
+    while True:
+        seen = core.version
+        if done():
+            return
+        if core.refused is not None:
+            raise refusal(core.refused, core.name)
+        core.check()
+        await connection.progress(seen, deadline)
+
+
+async def retry_while_busy(
+    connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
+) -> None:
+    """Give the order, again while the daemon is busy, until it is done."""
+    while True:
+        connection.order(order, deadline)
+        await connection.flush(deadline)
+        try:
+            await wait_until(connection, done, deadline)
+            return
+        except ClusterError as reason:
+            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
+                raise
+        await sleep(_RETRY_SECONDS)

@@ -1,0 +1,300 @@
+"""CPG over libqb, client side: one request for each message, to Corosync or our own daemon.
+
+Interface:   libqb CPG, client side (wire.ipc.cpg).
+Corosync:    corosync lib/cpg.c.
+Invariants:  messages above 1,047,552 bytes go as fragments, and again from the first one when a
+             view came between them.
+Must not:    semaphores, sockets: drivers send `output` in order and hand replies to `answer`.
+"""
+
+from collections import deque
+from collections.abc import MutableSequence, Sequence
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import ClusterError, CsError, WireError
+from unisono._base.event import event
+from unisono._base.ids import Pid
+from unisono._base.limits import (
+    CLIENT_UNSENT_BYTES_MAX,
+    CPG_ATOMIC_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    PARTIAL_MESSAGE_BYTES_MAX,
+    PARTIAL_SENDERS_MAX,
+)
+from unisono._base.ring_interface import Buffer
+from unisono._base.values import Batch, Member, Ring
+from unisono._base.wire.ipc import cpg, qb
+from unisono._base.wire.ipc.fragments import Assembler
+from unisono._client.core import Added, Core, Entry, State, as_bytes, too_big
+
+_GUARANTEES: Final = {False: cpg.GUARANTEE_AGREED, True: cpg.GUARANTEE_SAFE}
+_REPLY_HEADER_BYTES: Final = qb.RESPONSE_HEADER.size
+
+
+@event
+class Request:
+    """One libqb request; `called` if it has a reply, `multicast` if flow control may hold it."""
+
+    pieces: Sequence[Buffer]
+    called: bool = True
+    multicast: bool = False
+    question: int = 0
+
+
+@event
+class Fragments:
+    """A message too large for one request; `at` is where the next fragment begins."""
+
+    message: bytes
+    safe: bool
+    at: int = 0
+
+    called = True
+    multicast = True
+
+    @property
+    def pieces(self) -> Sequence[Buffer]:
+        """The next fragment."""
+        part = memoryview(self.message)[self.at : self.at + CPG_ATOMIC_BYTES_MAX]
+        place = cpg.Fragment.CONTINUED
+        if self.at == 0:
+            place = cpg.Fragment.FIRST
+        elif self.at + len(part) == len(self.message):
+            place = cpg.Fragment.LAST
+        guarantee = _GUARANTEES[self.safe]
+        return (cpg.partial_mcast_header(len(part), len(self.message), place, guarantee), part)
+
+
+class CpgCore(Core):
+    """A connection to the CPG service; `pid` is this process's."""
+
+    tells_worth = False
+    __slots__ = (
+        "_assembler",
+        "_is_assembling",
+        "_pid",
+        "_unsent_bytes",
+        "output",
+        "sent_count",
+    )
+
+    def __init__(self, pid: int) -> None:
+        super().__init__()
+        self._pid = Pid(pid)
+        self._unsent_bytes = 0
+        self._assembler = Assembler(
+            bytes_max=PARTIAL_MESSAGE_BYTES_MAX, senders_max=PARTIAL_SENDERS_MAX
+        )
+        self._is_assembling = False
+        self.output: deque[Request | Fragments] = deque()
+        """To be sent in order: a request stays at the front until it is sent and answered."""
+        self.sent_count = 0
+        """Requests that are known to be sent; kept by drivers that may be interrupted."""
+
+    # -- out ---------------------------------------------------------------------------------------
+
+    def greet(self) -> None:
+        """LOCAL_GET: what is our node id?"""
+        self.output.append(Request((cpg.encode_local_get(),)))
+
+    def _put_join(self) -> None:
+        flags = cpg.JOIN_DELIVER_INITIAL_TOTEM_CONF if self._rings else 0
+        self.output.append(Request((cpg.encode_join(self.name, self._pid, flags),)))
+
+    def _put_leave(self) -> None:
+        self.output.append(Request((cpg.encode_leave(self.name, self._pid),)))
+
+    def add(self, data: Buffer, safe: bool = False) -> Added:
+        """Queue one message."""
+        self._check_joined()
+        data = as_bytes(data)
+        if len(data) > MESSAGE_BYTES_MAX:
+            raise too_big(len(data))
+        if self._unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
+            return Added.REFUSED
+        idle, length = not self.output, len(data)
+        request: Request | Fragments
+        if length > CPG_ATOMIC_BYTES_MAX:
+            request = Fragments(data, safe)
+        else:
+            header = cpg.mcast_header(length, _GUARANTEES[safe])
+            request = Request((header, data), called=False, multicast=True)
+        self.commits.sent += 1
+        self._unsent_bytes += length
+        self.output.append(request)
+        # Fragments have replies, so somebody must wait for them: that is for `flush`.
+        if self._unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
+            return Added.FULL
+        return Added.FIRST if idle else Added.BUFFERED
+
+    def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
+        """Queue messages up to the bound of what may be unsent."""
+        for index in range(start, len(payloads)):
+            added = self.add(payloads[index], safe)
+            if added is Added.REFUSED:
+                return index
+            if added is Added.FULL:
+                return index + 1
+        return len(payloads)
+
+    def _count_added(self) -> int:
+        return self.commits.sent
+
+    def _take_unsent(self, before: Core) -> None:
+        assert isinstance(before, CpgCore), "a connection speaks as the one before it did"
+        for request in before.output:
+            if isinstance(request, Fragments):
+                if request.at:
+                    continue  # perhaps the last one has arrived
+                self._unsent_bytes += len(request.message)
+            elif request.multicast:
+                self._unsent_bytes += len(request.pieces[-1])
+            else:
+                continue
+            self.output.append(request)
+            self.commits.sent += 1
+            before.commits.sent -= 1
+        before.output.clear()
+
+    def ask_status(self) -> int:
+        """CPG has no such question."""
+        raise ClusterError(
+            CsError.NOT_SUPPORTED, "Only unisonod reports its status, and not over libqb"
+        )
+
+    def ask_members(self, name: bytes) -> int:
+        """MEMBERSHIP."""
+        request = cpg.encode_membership_get(name)
+        question = self._question()
+        self.output.append(Request((request,), question=question))
+        return question
+
+    def read_members(self, body: bytes) -> tuple[Member, ...]:
+        """The members in the reply."""
+        reply = cpg.decode_membership_reply(memoryview(body))
+        return tuple(self._member(member.node_id, member.pid) for member in reply.members)
+
+    def sent(self) -> None:
+        """The front of `output` was sent, and it has no reply."""
+        request = self.output[0]
+        assert isinstance(request, Request)
+        length = len(request.pieces[-1])
+        self.sent_count += 1
+        self._unsent_bytes -= length
+        self.output.popleft()
+
+    def answer(self, reply: bytes) -> bool:
+        """The front of `output` was sent and answered; False: it must be sent (again) later."""
+        self.version += 1
+        request = self.output[0]
+        if isinstance(request, Fragments):
+            return self._on_fragment_sent(request, cpg_status(reply))
+        self.output.popleft()
+        if request.question:
+            self._on_answer(request.question, cpg_status(reply), reply)
+        elif self.state is State.GREETING:
+            error, node_id = cpg.decode_local_get_reply(memoryview(reply))
+            self._on_reply(error)
+            if error == CsError.OK:
+                self._on_greeted(node_id, self._pid)
+        else:
+            self._on_reply(cpg_status(reply))
+        return True
+
+    def _on_fragment_sent(self, request: Fragments, error: int) -> bool:
+        match error:
+            case CsError.OK:
+                request.at += len(request.pieces[-1])
+            case CsError.INTERRUPT:
+                # A view came between: the receivers have thrown the beginning away.
+                request.at = 0
+                return False
+            case CsError.TRY_AGAIN:
+                return False
+            case _:
+                raise WireError(f"a fragment was refused with error {error}")
+        if request.at == len(request.message):
+            self.output.popleft()
+            self._unsent_bytes -= len(request.message)
+        return True
+
+    # -- in ----------------------------------------------------------------------------------------
+
+    def receive(self, events: MutableSequence[Buffer]) -> None:
+        """Handle events in order and remove them; WireError when the daemon talks nonsense.
+
+        If a signal handler interrupts this, call it again with the same events.
+        """
+        batch: list[bytes] = []
+        sender = self.me
+        for data in list(events)[self._handled :]:
+            message = memoryview(data)
+            if qb.message_id(message) != cpg.Response.DELIVER:
+                self._put_batch(sender, batch)
+                batch = []
+                handled = self._handled
+                self._on_other(message)
+                self._handled = handled + 1
+                continue
+            event = cpg.decode_deliver(message)
+            origin = self._member(event.node_id, event.pid)
+            if origin is not sender:
+                self._put_batch(sender, batch)
+                batch, sender = [], origin
+            batch.append(bytes(event.payload))
+        self._put_batch(sender, batch)
+        self.version += 1
+        self._handled = 0
+        events.clear()
+
+    def _on_other(self, message: memoryview) -> None:
+        if qb.message_id(message) != cpg.Response.PARTIAL_DELIVER:
+            self._on_change(message)
+            return
+        part = cpg.decode_partial_deliver(message)
+        sender = self._member(part.node_id, part.pid)
+        if self._is_assembling:
+            raise WireError("a signal handler interrupted the reading of a large message")
+        self._is_assembling = True
+        whole = None
+        with suppress(WireError):  # it began before we joined, or its sender broke off
+            whole = self._assembler.add(sender, part.fragment, part.message_bytes, part.payload)
+        self._is_assembling = False
+        if whole is not None:
+            self._put_batch(sender, [bytes(whole)])
+
+    def _on_change(self, message: memoryview) -> None:
+        match qb.message_id(message):
+            case cpg.Response.CONFCHG:
+                change = cpg.decode_confchg(message)
+                if change.name != self.name:
+                    return
+                parts = [_entries(p) for p in (change.members, change.joined, change.left)]
+                self._on_view(*parts)
+                for gone in change.left:
+                    self._assembler.forget((gone.node_id, gone.pid))
+            case cpg.Response.TOTEM_CONFCHG:
+                ring = cpg.decode_totem_confchg(message)
+                self._on_ring(Ring(ring.ring, tuple(ring.members)))
+            case other:
+                raise WireError(f"event with id {other}")
+
+    def _put_batch(self, sender: Member, payloads: list[bytes]) -> None:
+        count = len(payloads)
+        if self.state is State.JOINED and payloads:
+            own = self._on_own(count) if sender == self.me else 0
+            self._put(Batch(sender, payloads), sum(map(len, payloads)), own, count)
+        else:
+            self._handled += count
+
+
+def cpg_status(reply: bytes) -> int:
+    """The cs_error_t of a reply of any length; WireError when it is none."""
+    if len(reply) < _REPLY_HEADER_BYTES:
+        raise WireError(f"reply of {len(reply)} bytes has no header")
+    return int(qb.RESPONSE_HEADER.unpack_from(reply)[2])
+
+
+def _entries(members: Sequence[cpg.Member]) -> list[Entry]:
+    return [Entry(*member) for member in members]

@@ -1,0 +1,126 @@
+"""The daemon's key map: read, write and follow it key by key.
+
+Interface:   `KeyMap`, which is a Service; `Value` has the type and the bytes that the map holds.
+Corosync:    corosync lib/cmap.c.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.wire.ipc import cmap
+from unisono._client.service import CALL_SECONDS_MAX, Service, check
+
+TYPE_NAMES: Final = {
+    "i8": cmap.ValueType.INT8,
+    "u8": cmap.ValueType.UINT8,
+    "i16": cmap.ValueType.INT16,
+    "u16": cmap.ValueType.UINT16,
+    "i32": cmap.ValueType.INT32,
+    "u32": cmap.ValueType.UINT32,
+    "i64": cmap.ValueType.INT64,
+    "u64": cmap.ValueType.UINT64,
+    "flt": cmap.ValueType.FLOAT,
+    "dbl": cmap.ValueType.DOUBLE,
+    "str": cmap.ValueType.STRING,
+    "bin": cmap.ValueType.BINARY,
+}
+"""As the tools write them."""
+_NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}
+
+
+class Value(NamedTuple):
+    """A value as the map holds it."""
+
+    kind: int
+    raw: bytes
+
+    @property
+    def type_name(self) -> str:
+        """`u32`; the number of a type that is newer than we."""
+        return _NAMES.get(self.kind, str(self.kind))
+
+    @property
+    def content(self) -> int | float | str | bytes:
+        """As a Python value. WireError when the type and the length do not fit."""
+        return cmap.decode_value(self.kind, self.raw)
+
+
+class KeyMap(Service):
+    """A connection to one of the daemon's maps."""
+
+    def __init__(self, instance: str | None = None, which: cmap.Map = cmap.Map.ICMAP) -> None:
+        super().__init__("cmap", instance)
+        if which is not cmap.Map.ICMAP:
+            self.order(cmap.encode_set_current_map(which))
+
+    def get(self, key: str) -> Value:
+        """The value of a key. ServiceError."""
+        request = cmap.encode_get(key.encode(errors="surrogateescape"), cmap.VALUE_BYTES_MAX)
+        reply = self._decoded(cmap.decode_get_reply, self.call(request))
+        check(reply.error)
+        return Value(reply.type, reply.value)
+
+    def find(self, key: str) -> int | float | str | bytes | None:
+        """The Python value of a key, or None without it. ServiceError."""
+        try:
+            return self.get(key).content
+        except ClusterError as error:
+            if error.code is CsError.NOT_EXIST:
+                return None
+            raise
+
+    def text(self, key: str) -> str | None:
+        """The same for a key that has a text; None also when it has none."""
+        value = self.find(key)
+        return value if isinstance(value, str) else None
+
+    def number(self, key: str) -> int | None:
+        """The same for a whole number."""
+        value = self.find(key)
+        return value if isinstance(value, int) else None
+
+    def keys(self, prefix: str = "") -> Iterator[str]:
+        """The keys that begin so, in the map's order."""
+        begin = cmap.encode_iter_init(prefix.encode(errors="surrogateescape"))
+        handle = self.ask(begin, cmap.decode_iter_init_reply)
+        try:
+            while True:
+                request = cmap.encode_iter_next(handle)
+                reply = self._decoded(cmap.decode_iter_next_reply, self.call(request))
+                if reply.error == CsError.NO_SECTIONS:
+                    return
+                check(reply.error)
+                yield reply.key.decode(errors="surrogateescape")
+        finally:
+            if not self._client.closed:  # who stops in the middle may have closed it before
+                self.order(cmap.encode_iter_finalize(handle))
+
+    def items(self, prefix: str = "") -> Iterator[tuple[str, Value]]:
+        """The same with their values; a key that vanishes meanwhile is not there."""
+        for key in self.keys(prefix):
+            try:
+                value = self.get(key)
+            except ClusterError as error:
+                if error.code is CsError.NOT_EXIST:
+                    continue
+                raise
+            yield key, value
+
+    def set(self, key: str, value: Value, seconds: float = CALL_SECONDS_MAX) -> None:
+        """Write a key. ServiceError."""
+        self.order(cmap.encode_set(key.encode(errors="surrogateescape"), *value), seconds)
+
+    def delete(self, key: str, seconds: float = CALL_SECONDS_MAX) -> None:
+        """Remove a key. ServiceError."""
+        self.order(cmap.encode_delete(key.encode(errors="surrogateescape")), seconds)
+
+    def track(self, key: str, flags: cmap.Track) -> None:
+        """Ask for an event with each change. ServiceError."""
+        request = cmap.encode_track_add(key.encode(errors="surrogateescape"), flags, 0)
+        self.ask(request, cmap.decode_track_reply)
+
+    def changes(self) -> Iterator[cmap.Change]:
+        """The changes that have come; never waits."""
+        while (event := self.read_event()) is not None:
+            yield self._decoded(cmap.decode_notify, event)[1]

@@ -1,0 +1,1 @@
+"""Prometheus metrics derived from the status of a daemon."""

@@ -1,0 +1,142 @@
+"""Replicated objects for programs without an event loop: the same object, seen from any thread.
+
+Interface:   `SharedObject`; `Node.replicated` makes it.
+Invariants:  commands return when they are confirmed; what is read is of one moment, and a copy: the
+             object itself changes only in the loop of the node.
+See also:    `unisono.replicated._aio.objects` sends the commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, KeysView, ValuesView
+from functools import partial
+from inspect import iscoroutinefunction
+from types import FunctionType, TracebackType
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from unisono.replicated._core.plain_values import ATOMS
+from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
+
+if TYPE_CHECKING:
+    from unisono._client.aio.node import Node
+    from unisono._client.sync.loop_thread import LoopThread
+    from unisono.replicated._aio.objects import Opening
+
+_OWN: Final = frozenset(
+    {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
+)
+"""Methods that Python calls and that are not those of the object."""
+
+
+class SharedObject:
+    """A replicated object: it has the methods and attributes of its class, without `await`.
+
+    It stays open as long as its node; at the end of `with`, it is closed.
+    """
+
+    __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_opening")
+    _unisono_loop: LoopThread
+    _unisono_object: Replicated
+    _unisono_opening: Opening[Any]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._unisono_loop.run(self._unisono_opening.close)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in SharedObject.__slots__:  # of an object that Python has made without us
+            raise AttributeError(name)
+        with self._unisono_loop.alone():
+            found = getattr(self._unisono_object, name)
+            if not callable(found):
+                return self._unisono_detach(found)
+        function = getattr(found, "__func__", found)
+        if hasattr(function, COMMAND_ATTRIBUTE) or iscoroutinefunction(function):
+            return partial(self._unisono_call, found)
+        return partial(self._unisono_read, found)
+
+    def __repr__(self) -> str:
+        with self._unisono_loop.alone():
+            return repr(self._unisono_object)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        with self._unisono_loop.alone():
+            setattr(self._unisono_object, name, value)  # says why not
+
+    def _unisono_call(self, method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+        async def call() -> Any:
+            return self._unisono_detach(await method(*arguments, **named))
+
+        return self._unisono_loop.run(call)
+
+    def _unisono_read(self, method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+        with self._unisono_loop.alone():
+            return self._unisono_detach(method(*arguments, **named))
+
+    def _unisono_detach(self, value: Any) -> Any:
+        """An equal value that does not change with the object; to be called in its loop."""
+        if type(value) in ATOMS:
+            return value
+        if value is self._unisono_object:
+            return self
+        if isinstance(value, AsyncIterator):
+            return self._unisono_loop.iterate(value)
+        return _copy(value)
+
+
+def _copy(value: Any) -> Any:
+    """Without what belongs to the object."""
+    match value:
+        case dict():
+            return {key: _copy(each) for key, each in value.items()}
+        case list():
+            return [_copy(each) for each in value]
+        case tuple() if type(value) is tuple:
+            return tuple(map(_copy, value))
+        case KeysView():
+            return dict.fromkeys(value).keys()
+        case ValuesView():
+            return dict(enumerate(map(_copy, value))).values()
+        case ItemsView():
+            return {key: _copy(each) for key, each in value}.items()
+        case Iterator():
+            return iter([_copy(each) for each in value])
+    return value
+
+
+def _type_of(kind: type[Replicated]) -> type[SharedObject]:
+    """With what Python looks for in types only, as `len(x)` and `x[key]` do."""
+
+    def forward(name: str) -> Callable[..., Any]:
+        return lambda self, *arguments: self.__getattr__(name)(*arguments)
+
+    names = {
+        name
+        for each in kind.__mro__
+        if issubclass(each, Replicated) and each is not Replicated
+        for name, value in vars(each).items()
+        if name.startswith("__") and isinstance(value, FunctionType)
+    }
+    methods = {name: forward(name) for name in names - _OWN}
+    return type(
+        kind.__name__, (SharedObject,), {"__slots__": (), "__doc__": kind.__doc__} | methods
+    )
+
+
+async def open_shared(
+    loop: LoopThread, node: Node, name: str | bytes, kind: type[Replicated], **options: Any
+) -> SharedObject:
+    """What `node` opens in the loop, for threads."""
+    opening = node.replicated(name, kind, **options)
+    found = await opening
+    shared = object.__new__(_type_of(kind))
+    for slot, value in zip(SharedObject.__slots__, (loop, found, opening), strict=True):
+        object.__setattr__(shared, slot, value)
+    return shared

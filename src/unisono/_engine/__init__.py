@@ -1,0 +1,1 @@
+"""The Corosync replacement: Totem, its services, transports, IPC and the daemon."""

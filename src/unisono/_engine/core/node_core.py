@@ -1,0 +1,499 @@
+"""Node core: ring, services and back-pressure of one node, with one ordered list of effects.
+
+Interface:   datagrams, requests of local clients and of the daemon, and times in; effects out,
+             which a driver carries out in their order.
+Corosync:    exec/main.c (deliver_fn, corosync_totem_stats), ipc_glue.c's flow control.
+Invariants:  an accepted request is never lost: a multicast that the ring refuses waits in order,
+             and clients are paused as long as one waits. Own deliveries reach own clients before
+             the message leaves the host. A crash between any two effects leaves nothing half said.
+"""
+
+from collections import deque
+from collections.abc import Callable, Collection
+from typing import Any, Final, Protocol
+
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.ids import MS, ClientId, Nanos, NodeId
+from unisono._base.ipc_interface import (
+    AnswerClients,
+    ClientBehind,
+    ClientConnected,
+    ClientGone,
+    ClientRequest,
+    Disconnect,
+    DumpReport,
+    KeysChanged,
+    PauseClients,
+    ReadersBehind,
+    ResumeClients,
+)
+from unisono._base.limits import (
+    CLIENTS_OUTPUT_BYTES_MAX,
+    MIB,
+    REFUSED_MULTICASTS_MAX,
+    TURN_ROUNDS_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    Buffer,
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    FormAnew,
+    Leave,
+    Log,
+    Multicast,
+    RingLost,
+    SendAll,
+    Submitted,
+    SyncFinished,
+    Throttle,
+)
+from unisono._engine.core.membership_log import members_text, membership_text
+from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
+
+QUEUE_CRITICAL: Final = 0.75
+"""Level of the send queue at which clients are read no more (totempg's q_level critical)."""
+QUEUE_RELIEVED: Final = 0.5
+"""Level at which they are read again."""
+READERS_NS: Final = 5 * MS
+"""How often the clients' unread output is looked at while it holds the ring back."""
+ASLEEP_NS: Final = 1_000 * MS
+"""The same when the ring does not wait for those that are behind."""
+_ALL_MIB: Final = CLIENTS_OUTPUT_BYTES_MAX // MIB
+_FOR_SERVICES: Final = frozenset(
+    (
+        ClientRequest,
+        ClientConnected,
+        ClientGone,
+        DumpReport,
+        KeysChanged,
+        ConfigurationRead,
+        ReloadAsked,
+        ReadersBehind,
+        Leave,
+    )
+)
+
+
+class Ring(Protocol):
+    """What orders messages: `Totem`, or less in tests."""
+
+    @property
+    def queue_level(self) -> float:
+        """How full the send queue is, 0 to 1."""
+
+    def has_room(self, payload_bytes: int) -> bool:
+        """Whether a Multicast of that many bytes would be accepted now."""
+
+    def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
+        """One datagram of the network."""
+
+    def submit(self, request: Any, now: Nanos) -> Submitted:
+        """A request; only a Multicast can be refused."""
+
+    def send_alone(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
+        """`submit` and `drain` of an agreed message for which nothing has to wait; or None."""
+
+    def receive_alone(
+        self, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """`receive` and `drain` of a datagram that is the next message; or None."""
+
+    def expire(self, now: Nanos) -> None:
+        """The deadline has come."""
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called."""
+
+    def drain(self, now: Nanos | None = None) -> list[Any]:
+        """The effects so far, in order."""
+
+
+class ShortWay:
+    """The way of a message that is alone, wherever it is open."""
+
+    def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
+        """The ring's effects, its delivery first; None: the request has to be submitted."""
+        return None if request.guarantee else ring.send_alone(request.group, request.payload, now)
+
+    def receive(
+        self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """What is delivered at once; None: the ring has to look at the datagram."""
+        return ring.receive_alone(datagram, source, now)
+
+
+SHORT_WAY: Final = ShortWay()
+
+
+class Services(Protocol):
+    """What stands above the ring: `ServiceManager`, or less in tests."""
+
+    @property
+    def accepting(self) -> bool:
+        """Whether requests of clients are welcome."""
+
+    @property
+    def agreed(self) -> bool:
+        """Whether the services agree on the present configuration."""
+
+    def describe(self, client: ClientId) -> str:
+        """A client in words."""
+
+    def receive(self, event: Any, now: Nanos) -> None:
+        """A message or a configuration of the ring."""
+
+    def submit(self, request: Any, now: Nanos) -> Any:
+        """A request of a client or of the daemon."""
+
+    def relay(
+        self, client: ClientId, message: memoryview, send_alone: Any, now: Nanos
+    ) -> list[Any] | None:
+        """What comes of a message that is alone, with the ring's delivery first; or None."""
+
+    def expire(self, now: Nanos) -> None:
+        """The deadline has come."""
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called."""
+
+    def drain(self) -> list[Any]:
+        """The effects so far, in order."""
+
+
+class NodeCore:
+    """One node. A driver feeds it, then carries out what `drain` returns, in that order."""
+
+    __slots__ = (
+        "_effects", "_has_ring_work", "_is_answering", "_is_asked", "_is_fed", "_is_unfinished",
+        "_left", "_look_at", "_looked_at", "_queues", "_refused", "_refused_in_sync", "_ring",
+        "_services", "_short_way", "_shown", "_view", "has_agreed", "paused", "readers",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        ring: Ring,
+        services: Services,
+        *,
+        queues: Callable[[], Collection[Queue]] = tuple,
+        bounds: Bounds = BOUNDS,
+        shown: Collection[type] = (),
+        short_way: ShortWay = SHORT_WAY,
+    ) -> None:
+        """`queues` tells what each local client has not read yet; `short_way`: for the simulator.
+
+        `shown`: kinds of what ring and services say to each other (Delivered,
+        ConfigurationChanged, Multicast, SyncFinished) that are effects as well, for watchers.
+        """
+        self._ring = ring
+        self._services = services
+        self._queues = queues
+        self._short_way = short_way
+        self._shown = frozenset(shown)
+        self._effects: list[Any] = []
+        self._refused: deque[Multicast] = deque()
+        self._refused_in_sync: deque[Multicast] = deque()
+        self._has_ring_work = False
+        """Whether the ring may have something to say."""
+        self._is_fed = False
+        """Whether the services may."""
+        self._is_asked = False
+        """Whether that is the answer to one request of a client."""
+        self._is_unfinished = False
+        self._look_at: Nanos | None = None
+        """When to look at the clients' unread output."""
+        self._looked_at = -READERS_NS
+        self._left: tuple[NodeId, ...] = ()
+        self._view: ConfigurationChanged | None = None
+        self.paused = True
+        """Whether no client may be read; none before the first configuration is agreed upon."""
+        self.has_agreed = False
+        """Whether one ever was."""
+        self._is_answering = False
+        """Whether those who only ask are read while the others are paused."""
+        self.readers = Readers(bounds)
+        """How far local clients are behind."""
+
+    # -- the verbs ---------------------------------------------------------------------------------
+
+    def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
+        """Take one datagram, whose memory must not change."""
+        delivered = self._short_way.receive(self._ring, datagram, source, now)
+        if delivered is None:
+            self._ring.receive(datagram, source, now)
+            self._has_ring_work = True
+        else:
+            self._deliver(delivered, now)
+
+    def submit(self, request: Any, now: Nanos) -> bool:
+        """Take a request. False: carry out what `drain` returns before submitting another."""
+        kind = type(request)
+        if kind in _FOR_SERVICES:
+            if self._is_asked:  # the first of several: one alone is ordered by `drain`
+                self._take_services(now)
+            self._services.submit(request, now)
+            self._is_fed = self._is_asked = True
+            return (
+                self._ring.queue_level < QUEUE_CRITICAL
+                and self._services.accepting
+                and not self._refused
+            )
+        if kind is Multicast:
+            self._order(request, now)
+        elif kind is ClientBehind and request.is_slow and not self.readers.knows(request.client):
+            self._look_at_readers(now)  # much may come before the next look is due
+        elif kind is ClientBehind:
+            due = Nanos(max(now, self._looked_at + READERS_NS))
+            if self._look_at is None or due < self._look_at:
+                self._look_at = due
+        else:
+            self._tell_ring(request, now)
+        return True
+
+    def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
+        """Take a request of a client that is one message, when nothing has to come before it.
+
+        It is delivered here at once, and leaves with the next `drain`. False: `submit` it.
+        """
+        if (
+            self.paused
+            or self._is_fed
+            or self._has_ring_work
+            or self._effects
+            or self._refused
+            or self._is_unfinished
+        ):
+            return False
+        effects = self._services.relay(client, message, self._ring.send_alone, now)
+        if effects is None:
+            return False
+        if self._shown:
+            self._show(Multicast(effects[0].group, effects[0].payload))
+            self._show(effects[0])
+        self._effects += effects[1:]
+        return True
+
+    def expire(self, now: Nanos) -> None:
+        """Act on what is due."""
+        for machine in (self._ring, self._services):
+            due = machine.deadline()
+            if due is not None and due <= now:
+                machine.expire(now)
+        self._is_fed = self._has_ring_work = True
+        if self._look_at is not None and self._look_at <= now:
+            self._look_at_readers(now)
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called next; 0 means at once."""
+        if self._is_unfinished:
+            return Nanos(0)
+        due = self._ring.deadline()
+        for other in (self._services.deadline(), self._look_at):
+            if other is not None and (due is None or other < due):
+                due = other
+        return due
+
+    def drain(self, now: Nanos) -> list[Any]:
+        """Let ring and services talk until neither has anything to say; what is to be done."""
+        if self._is_fed:
+            self._take_services(now, is_last=True)
+        if self._has_ring_work or self._is_fed:
+            self._let_both_talk(now)
+        if self.paused or not self._services.accepting:
+            self._balance()
+        done, self._effects = self._effects, []
+        return done
+
+    def _let_both_talk(self, now: Nanos) -> None:
+        ring = self._ring
+        self._is_unfinished = True
+        for _ in range(TURN_ROUNDS_MAX):
+            if self._is_fed:
+                self._take_services(now, is_last=True)
+            effects = ring.drain(now)
+            if effects:
+                self._take_ring(effects, now)
+            elif not self._is_fed and not self._offer_refused(now):
+                self._is_unfinished = self._has_ring_work = False
+                break
+        self._balance()
+
+    # -- facts -------------------------------------------------------------------------------------
+
+    @property
+    def refused(self) -> int:
+        """Multicasts that wait for the ring."""
+        return len(self._refused) + len(self._refused_in_sync)
+
+    @property
+    def refused_bytes(self) -> int:
+        """Bytes of these."""
+        return sum(len(each.payload) for each in (*self._refused, *self._refused_in_sync))
+
+    # -- from the ring -----------------------------------------------------------------------------
+
+    def _tell_ring(self, request: Any, now: Nanos) -> None:
+        """A request that is never refused."""
+        self._ring.submit(request, now)
+        self._has_ring_work = True
+
+    def _take_ring(self, effects: list[Any], now: Nanos) -> None:
+        done = self._effects
+        for effect in effects:
+            kind = type(effect)
+            if kind is Delivered:
+                self._deliver(effect, now)
+            elif kind is SendAll:
+                if self._is_fed:  # own deliveries first: clients run while we talk to the kernel
+                    self._take_services(now)
+                done.append(effect)
+            elif kind is ConfigurationChanged:
+                self._install(effect, now)
+            elif kind is RingLost:
+                self._show(effect)
+                self._services.submit(effect, now)
+                self._is_fed = True
+            else:
+                done.append(effect)
+
+    def _deliver(self, message: Delivered, now: Nanos) -> None:
+        if self._shown:
+            self._show(message)
+        self._services.receive(message, now)
+        self._is_fed = True
+
+    def _install(self, change: ConfigurationChanged, now: Nanos) -> None:
+        self._show(change)
+        if change.kind is ConfigurationKind.TRANSITIONAL:
+            self._left = change.left
+        else:
+            self._view = change
+            ring, text = change.ring, membership_text(change, self._left)
+            self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
+        self._services.receive(change, now)
+        self._is_fed = True
+
+    # -- from the services -------------------------------------------------------------------------
+
+    def _take_services(self, now: Nanos, *, is_last: bool = False) -> None:
+        """`is_last`: nothing more is submitted now that could travel in the same datagram."""
+        self._is_fed = self._is_asked = False
+        done = self._effects
+        effects = self._services.drain()
+        is_alone = is_last and len(effects) == 1 and not self._refused
+        for effect in effects:
+            kind = type(effect)
+            if kind is Multicast:
+                alone = self._short_way.send(self._ring, effect, now) if is_alone else None
+                if alone is None:
+                    self._order(effect, now)
+                else:
+                    self._show(effect)
+                    self._take_ring(alone, now)
+            elif kind is SyncFinished:
+                self.has_agreed = True
+                self._tell_ring(effect, now)
+                self._show(effect)
+                if self._view is not None:
+                    ring, text = effect.ring, members_text(self._view)
+                    done.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
+            elif kind is Leave or kind is FormAnew:  # the services have said goodbye
+                self._tell_ring(effect, now)
+            else:
+                done.append(effect)
+
+    def _show(self, effect: Any) -> None:
+        if type(effect) in self._shown:
+            self._effects.append(effect)
+
+    # -- back-pressure -----------------------------------------------------------------------------
+
+    def _order(self, request: Multicast, now: Nanos) -> None:
+        """Give a message to the ring, now or as soon as it takes it.
+
+        What was refused before a configuration change waits until the services agree again; what
+        they say to agree does not wait behind it.
+        """
+        self._has_ring_work = True
+        queue = self._refused if self._services.agreed else self._refused_in_sync
+        if not queue and self._ring.submit(request, now) is Submitted.ACCEPTED:
+            if self._shown:
+                self._show(request)
+            return
+        # Clients are paused as soon as one waits, so this many would mean that we are wrong.
+        assert len(queue) < REFUSED_MULTICASTS_MAX
+        queue.append(request)
+
+    def _offer_refused(self, now: Nanos) -> bool:
+        """Whether the ring took any of what it had refused."""
+        if self._refused_in_sync and self._offer(self._refused_in_sync, now):
+            return True
+        return bool(self._refused) and self._services.agreed and self._offer(self._refused, now)
+
+    def _offer(self, queue: deque[Multicast], now: Nanos) -> bool:
+        ring = self._ring
+        is_taken = False
+        while queue and ring.has_room(len(queue[0].payload)):
+            if ring.submit(queue[0], now) is not Submitted.ACCEPTED:
+                break
+            self._show(queue.popleft())
+            is_taken = True
+        return is_taken
+
+    def _balance(self) -> None:
+        """Pause or resume the clients by the levels."""
+        level = self._ring.queue_level
+        if not self._services.accepting or self._refused or level >= QUEUE_CRITICAL:
+            if not self.paused:
+                self.paused = True
+                self._effects += (PauseClients(), Log(LogEvent.CLIENTS_PAUSED))
+        elif self.paused and level < QUEUE_RELIEVED:
+            self.paused = False
+            self._effects += (ResumeClients(), Log(LogEvent.CLIENTS_RESUMED))
+        self._let_ask(level)
+
+    def _let_ask(self, level: float) -> None:
+        """Answer questions while the members come to agree, unless messages wait for the ring."""
+        is_waiting = self._refused or self._refused_in_sync or level >= QUEUE_RELIEVED
+        is_answering = self.paused and self.has_agreed and not is_waiting
+        if is_answering != self._is_answering:
+            self._is_answering = is_answering
+            if self.paused:
+                self._effects.append(AnswerClients() if is_answering else PauseClients())
+
+    def _look_at_readers(self, now: Nanos) -> None:
+        """Hold the groups of clients that are behind and read, or slow the ring down for them."""
+        self._looked_at = now
+        readers, queues = self.readers, self._queues()
+        level, awake, asleep = readers.level, readers.awake, readers.asleep
+        readers.look(queues, now)
+        if readers.awake != awake:
+            self.submit(ReadersBehind(readers.awake), now)
+        if readers.level != level:
+            self._tell_ring(Throttle(readers.level), now)
+            if not level:
+                self._effects.append(Log(LogEvent.RING_SLOWED))
+            elif not readers.level:
+                self._effects.append(Log(LogEvent.RING_UNSLOWED))
+        if readers.asleep or asleep:
+            self._tell_asleep(asleep, {each.client for each in queues})
+        if readers.awake:
+            self._look_at = Nanos(now + READERS_NS)
+        elif any(each.output_bytes for each in queues):
+            self._look_at = Nanos(now + ASLEEP_NS)
+        else:
+            self._look_at = None
+
+    def _tell_asleep(self, before: dict[ClientId, int], present: set[ClientId]) -> None:
+        """Name who has stopped reading, or reads again; end the worst when memory is short."""
+        asleep, describe = self.readers.asleep, self._services.describe
+        for client in asleep.keys() - before.keys():
+            event = Log(LogEvent.CLIENT_ASLEEP, client, asleep[client], describe(client))
+            self._effects.append(event)
+        for client in (before.keys() - asleep.keys()) & present:
+            self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
+        surplus = self.readers.surplus
+        if surplus is not None:
+            reason = f"it does not read, and all clients leave more than {_ALL_MIB} MiB unread"
+            self._effects.append(Disconnect(surplus, reason, LogEvent.CLIENT_TOO_SLOW))

@@ -1,0 +1,14 @@
+"""The program `unisonod`, and `python -m unisono._engine.daemon`."""
+
+import sys
+
+from unisono._runtime.program import run_program
+
+
+def run() -> int:
+    """Load and run the daemon; its exit status."""
+    return run_program("unisono._engine.daemon.main")
+
+
+if __name__ == "__main__":
+    sys.exit(run())

@@ -1,0 +1,102 @@
+"""Absent nodes: nodes of the list that were never met, named once with what to compare.
+
+Invariants:  a node that was a member is not named: its leaving has a line of its own. One line for
+             all who are missing at the same time; none of them is named again.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Final
+
+from unisono._base.config.settings import NodeSettings, Settings
+from unisono._base.ids import NodeId
+from unisono._base.limits import NODES_MAX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+
+PATIENCE_SECONDS: Final = 30
+LOOK_SECONDS: Final = 5
+
+
+class AbsentNodes:
+    """Looks every LOOK_SECONDS, from `start` on, until closed."""
+
+    __slots__ = ("_loop", "_members", "_misplaced", "_on_log", "_seconds", "_settings", "_timer")
+
+    def __init__(
+        self,
+        settings: Callable[[], Settings],
+        members: Callable[[], Collection[NodeId]],
+        *,
+        on_log: Callable[[Log], None],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self._settings = settings
+        self._members = members
+        self._on_log = on_log
+        self._loop = loop
+        self._seconds: dict[NodeId, int] = {}
+        """For how long each node is missing; those that were met or named have the most."""
+        self._misplaced: set[tuple[int, int]] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Look, and again later."""
+        self.look()
+        self._timer = self._loop.call_later(LOOK_SECONDS, self.start)
+
+    def is_new(self, node: int, other: int) -> bool:
+        """Whether nobody was told yet that `node` has the address that the list gives `other`."""
+        if (node, other) in self._misplaced or len(self._misplaced) >= NODES_MAX:
+            return False
+        self._misplaced.add((node, other))
+        return True
+
+    def close(self) -> None:
+        """Look no more."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def look(self) -> None:
+        """Count LOOK_SECONDS more of absence; name those who are missing for long enough."""
+        settings, members = self._settings(), self._members()
+        before = self._seconds
+        self._seconds = {
+            node.node_id: PATIENCE_SECONDS
+            if node.node_id in members
+            else min(before.get(node.node_id, -LOOK_SECONDS) + LOOK_SECONDS, PATIENCE_SECONDS)
+            for node in settings.nodes
+            if node.node_id != settings.node_id
+        }
+        missing = [
+            node
+            for node in settings.nodes
+            if self._seconds.get(node.node_id) == PATIENCE_SECONDS
+            and before.get(node.node_id, 0) < PATIENCE_SECONDS
+            and node.node_id not in members
+        ]
+        if missing:
+            names = ", ".join(_text(node, settings) for node in missing)
+            self._on_log(Log(LogEvent.NODE_ABSENT, missing[0].node_id, len(missing), _line(names)))
+
+
+def _line(names: str) -> str:
+    return (
+        f"Not reached for {PATIENCE_SECONDS} s: {names}. If unisonod runs there, compare "
+        "transport, ringN_addr, nodeid and mcastport in the configuration files, and let "
+        "firewalls pass UDP"
+    )
+
+
+def _text(node: NodeSettings, settings: Settings) -> str:
+    """`node 2 (192.0.2.2:5405)`: where this node sends to."""
+    linked = settings.transport.linked
+    ports = {0: settings.transport.port}
+    if linked is not None:
+        ports = {link.number: link.port for link in linked.links}
+    where = [
+        f"[{address}]:{ports[link]}" if ":" in address else f"{address}:{ports[link]}"
+        for link, address in enumerate(node.addresses)
+        if address and link in ports
+    ]
+    return f"node {node.node_id} ({' '.join(where)})"

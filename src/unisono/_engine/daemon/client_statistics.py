@@ -1,0 +1,116 @@
+"""What the daemon knows for the map of statistics: its local clients, and its own pauses.
+
+Corosync:    corosync exec/stats.c, exec/ipc_glue.c; exec/main.c (its scheduler timeout).
+Invariants:  nothing is counted for it while a message passes; who asks for one client's keys does
+             not make us look at all.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.config.directive import I32, STRING, U32, U64
+from unisono._base.ids import ClientId
+from unisono._base.wire.ipc.cmap import ValueType
+from unisono._engine.ipc.clients import Clients
+from unisono._engine.ipc.connection import Connection, QbConnection
+from unisono._engine.services.cmap.computed import Keys
+
+PAUSES_KEPT: Final = 10
+"""MAX_SCHEDMISS_EVENTS."""
+_PREFIX: Final = "stats.ipcs."
+
+
+def process_name(pid: int) -> str:
+    """What the kernel calls a process, printable; nothing when it has ended."""
+    try:
+        name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
+    except OSError:
+        return ""
+    return "".join(each if each.isprintable() else "?" for each in name.decode(errors="replace"))
+
+
+class ClientStatistics:
+    """`stats.ipcs.`: who is connected, and whether a client takes what it is sent."""
+
+    def __init__(self, clients: Clients, read_name: Callable[[int], str] = process_name) -> None:
+        self._clients = clients
+        self._read_name = read_name
+        self._names: dict[ClientId, str] = {}
+        """Of connected clients, as they were when somebody asked first."""
+        self._cleared = 0
+
+    def keys(self, prefix: str) -> Keys:
+        """Of all clients, or of the one that `prefix` names."""
+        if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
+            return
+        connections = self._clients.connections
+        yield _PREFIX + "global.active", U64, len(connections)
+        yield _PREFIX + "global.closed", U64, self._closed() - self._cleared
+        for connection in self._asked(prefix):
+            pid, client = connection.credentials.pid, connection.client
+            head = f"{_PREFIX}service{int(connection.owner.service)}.{pid}.0x{client:x}."
+            if prefix.startswith(head) or head.startswith(prefix):
+                yield from self._of(connection, head)
+
+    def clear(self) -> None:
+        """Count closed connections anew."""
+        self._cleared = self._closed()
+
+    def _closed(self) -> int:
+        return self._clients.met - len(self._clients.connections)
+
+    def _asked(self, prefix: str) -> Iterable[Connection]:
+        connections = self._clients.connections
+        parts = prefix.split(".")
+        if len(parts) > 5:  # the client's number is whole
+            try:
+                found = connections.get(ClientId(int(parts[4], 16)))
+            except ValueError:
+                found = None
+            return () if found is None else (found,)
+        for client in self._names.keys() - connections.keys():
+            del self._names[client]
+        return tuple(connections.values())
+
+    def _of(self, connection: Connection, head: str) -> Keys:
+        client = connection.client
+        if client not in self._names:
+            self._names[client] = self._read_name(connection.credentials.pid)
+        is_unread = connection.is_held or connection.owner.paused
+        yield head + "procname", STRING, self._names[client]
+        yield head + "flow_control", U32, int(is_unread)
+        yield head + "queueing", I32, int(connection.is_behind)
+        if isinstance(connection, QbConnection):
+            yield head + "queued", U32, len(connection.events)
+
+
+class Pause(NamedTuple):
+    """When the daemon ran again, and how long it had not."""
+
+    timestamp_ms: int
+    delay_ms: int
+
+
+class PauseStatistics:
+    """`stats.schedmiss.`: the last times that the process stood still, the newest first."""
+
+    def __init__(self, clock: Callable[[], float] = time.time) -> None:
+        self._clock = clock
+        self._pauses: deque[Pause] = deque(maxlen=PAUSES_KEPT)
+
+    def note(self, delay_ms: int) -> None:
+        """It runs again."""
+        self._pauses.appendleft(Pause(int(self._clock() * 1000), delay_ms))
+
+    def keys(self, _prefix: str) -> Keys:
+        """All."""
+        for place, pause in enumerate(self._pauses):
+            yield f"stats.schedmiss.{place}.timestamp", U64, pause.timestamp_ms
+            yield f"stats.schedmiss.{place}.delay", ValueType.FLOAT, pause.delay_ms
+
+    def clear(self) -> None:
+        """Forget them."""
+        self._pauses.clear()

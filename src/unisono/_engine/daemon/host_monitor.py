@@ -1,0 +1,180 @@
+"""Host monitor: whether this node is still of use, and so whether its watchdog is fed.
+
+Interface:   the five verbs of a machine, without `receive`: it hears of nothing but this host.
+Corosync:    corosync exec/mon.c, exec/wd.c.
+Invariants:  the watchdog is armed when the node becomes a member for the first time, so that one
+             that cannot start does not reset itself for ever. Only settings, which come from the
+             configuration file, decide what it does.
+"""
+
+from enum import Enum
+from typing import Final, TypeAlias
+
+from unisono._base.config.directive import I32, STRING, U64
+from unisono._base.config.settings import WatchdogSettings
+from unisono._base.event import event
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._base.wire.ipc.cmap import ValueType
+from unisono._engine.services.cmap import Keys
+
+RESOURCES: Final = "resources.system."
+"""How its keys in CMAP begin."""
+FEEDS_PER_TIMEOUT: Final = 2
+
+
+class ResourceState(Enum):
+    """What is known of a resource."""
+
+    STOPPED = "stopped"
+    """It has no limit: nobody looks."""
+    RUNNING = "running"
+    FAILED = "failed"
+    """It is above its limit."""
+
+
+@event
+class Joined:
+    """This node is a member of a ring on which the services agree."""
+
+
+@event
+class Armed:
+    """The watchdog runs; its time-out may be another than was asked for."""
+
+    timeout_seconds: int
+
+
+@event
+class Measured:
+    """What a resource is at now."""
+
+    resource: str
+    value: float
+
+
+@event
+class Arm:
+    """Arm the watchdog; `Armed` answers, if it can be had."""
+
+    timeout_seconds: int
+
+
+@event
+class Feed:
+    """Tell the watchdog that all is well."""
+
+
+@event
+class Measure:
+    """Look how a resource is doing; `Measured` answers."""
+
+    resource: str
+
+
+Request: TypeAlias = Joined | Armed | Measured
+Effect: TypeAlias = Arm | Feed | Measure | Log
+
+
+class _Resource:
+    __slots__ = ("due", "highest", "kind", "period_ns", "resets", "state", "updated", "value")
+
+    def __init__(self, kind: ValueType, highest: float, period_ns: int, recovery: str) -> None:
+        self.kind = kind
+        self.highest = highest
+        self.period_ns = period_ns
+        self.resets = recovery != "none"
+        self.state = ResourceState.RUNNING if highest else ResourceState.STOPPED
+        self.value: float = 0
+        self.updated = Nanos(0)
+        self.due = Nanos(0) if highest else None
+
+
+class HostMonitor:
+    """That of one node."""
+
+    def __init__(self, settings: WatchdogSettings) -> None:
+        self._settings = settings
+        self._feed_ns = 0
+        self._feed_at: Nanos | None = None
+        self._is_member = False
+        self._effects: list[Effect] = []
+        self._resources = {
+            "load_15min": _Resource(
+                ValueType.DOUBLE,
+                settings.load_max,
+                settings.load_period_ns,
+                settings.load_recovery,
+            ),
+            "memory_used": _Resource(
+                I32,
+                settings.memory_max_percent,
+                settings.memory_period_ns,
+                settings.memory_recovery,
+            ),
+        }
+
+    def submit(self, request: Request, now: Nanos) -> None:
+        """Something has happened on this host."""
+        match request:
+            case Joined():
+                if self._settings.device and not self._is_member:
+                    self._effects.append(Arm(self._settings.timeout_ns // SECOND))
+                self._is_member = True
+            case Armed():
+                self._feed_ns = request.timeout_seconds * SECOND // FEEDS_PER_TIMEOUT
+                self._feed_at = Nanos(now + self._feed_ns)
+            case Measured():
+                self._compare(request, self._resources[request.resource], now)
+
+    def expire(self, now: Nanos) -> None:
+        """Feed the watchdog, unless it is to reset the node, and look at what is due."""
+        for name, resource in self._resources.items():
+            if resource.due is not None and resource.due <= now:
+                resource.due = Nanos(now + resource.period_ns)
+                self._effects.append(Measure(name))
+        if self._feed_at is not None and self._feed_at <= now:
+            self._feed_at = Nanos(now + self._feed_ns)
+            if self.is_healthy:
+                self._effects.append(Feed())
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called."""
+        due = [self._feed_at, *(resource.due for resource in self._resources.values())]
+        return min((one for one in due if one is not None), default=None)
+
+    def drain(self) -> list[Effect]:
+        """What is to be done, in order."""
+        effects, self._effects = self._effects, []
+        return effects
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether nothing wants this node to be reset."""
+        return not any(
+            resource.resets and resource.state is ResourceState.FAILED
+            for resource in self._resources.values()
+        )
+
+    def cmap_keys(self) -> Keys:
+        """How the resources are doing, under the names of CMAP."""
+        for name, resource in self._resources.items():
+            prefix = f"{RESOURCES}{name}."
+            yield prefix + "current", resource.kind, resource.value
+            yield prefix + "last_updated", U64, resource.updated
+            yield prefix + "poll_period", U64, resource.period_ns // 1_000_000
+            yield prefix + "state", STRING, resource.state.value
+
+    def _compare(self, measured: Measured, resource: _Resource, now: Nanos) -> None:
+        resource.value, resource.updated = measured.value, now
+        is_above = measured.value > resource.highest
+        state = ResourceState.FAILED if is_above else ResourceState.RUNNING
+        if state is resource.state:
+            return
+        resource.state = state
+        text = f"{measured.resource} is {measured.value:g}, its limit {resource.highest:g}"
+        if is_above and resource.resets and self._feed_at is not None:
+            text += "; the watchdog will reset this node"
+        event = LogEvent.RESOURCE_FAILED if is_above else LogEvent.RESOURCE_RECOVERED
+        self._effects.append(Log(event, text=text))

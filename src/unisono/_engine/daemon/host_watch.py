@@ -1,0 +1,153 @@
+"""The driver of the host monitor: a timer, two files of /proc, and the watchdog device.
+
+Interface:   `start`, `joined`, `close`.
+Invariants:  the watchdog is fed from the loop that serves the ring: if that hangs, it is not.
+             Without a device and without limits there is no timer.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from unisono._base.config.settings import WatchdogSettings
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.host_monitor import (
+    Arm,
+    Armed,
+    Feed,
+    HostMonitor,
+    Joined,
+    Measure,
+    Measured,
+    Request,
+)
+from unisono._linux.watchdog import Watchdog
+from unisono._runtime.errno_hints import errno_hint
+
+_MEMORY: Final = re.compile(rb"^(MemTotal|MemAvailable): +(\d+) kB$", re.MULTILINE)
+
+
+def load_15min() -> float:
+    """Processes that ran or waited for a disk, on average."""
+    return float(Path("/proc/loadavg").read_text().split()[2])
+
+
+def memory_used() -> float:
+    """Percent of the memory that programs could not have if they wanted it."""
+    found = {name: int(size) for name, size in _MEMORY.findall(Path("/proc/meminfo").read_bytes())}
+    return round(100 * (1 - found[b"MemAvailable"] / found[b"MemTotal"]))
+
+
+SENSORS: Final[dict[str, Callable[[], float]]] = {
+    "load_15min": load_15min,
+    "memory_used": memory_used,
+}
+
+
+class HostWatch:
+    """That of one daemon."""
+
+    def __init__(
+        self,
+        settings: WatchdogSettings,
+        *,
+        on_log: Callable[[Log], None],
+        on_measured: Callable[[], None],
+        clock: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+        arm: Callable[[str, int], Watchdog] = Watchdog,
+    ) -> None:
+        self.monitor = HostMonitor(settings)
+        self._device = settings.device
+        self._on_log = on_log
+        self._on_measured = on_measured
+        self._clock = clock
+        self._loop = loop
+        self._arm = arm
+        self._watchdog: Watchdog | None = None
+        self._unknown: set[str] = set()
+        """Resources that could not be measured the last time, which was told."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Look at the resources that have limits."""
+        self._run()
+
+    def joined(self) -> None:
+        """This node is a member: from now on it has something to lose."""
+        self._submit(Joined())
+
+    def close(self, *, clean: bool) -> None:
+        """Stop. After an end that is not `clean`, the watchdog resets the node."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        watchdog, self._watchdog = self._watchdog, None
+        if watchdog is not None and clean:
+            watchdog.disarm()
+            self._on_log(Log(LogEvent.WATCHDOG_DISARMED, text=self._device))
+        elif watchdog is not None:
+            watchdog.abandon()
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _submit(self, request: Request) -> None:
+        self.monitor.submit(request, Nanos(self._clock()))
+        self._run()
+
+    def _run(self) -> None:
+        """Do all that the monitor wants, and set the timer for the rest."""
+        monitor = self.monitor
+        now = Nanos(self._clock())
+        monitor.expire(now)
+        while effects := monitor.drain():
+            for effect in effects:
+                match effect:
+                    case Arm():
+                        self._open(effect.timeout_seconds, now)
+                    case Feed():
+                        self._feed()
+                    case Measure():
+                        self._measure(effect.resource, now)
+                    case Log():
+                        self._on_log(effect)
+        due = monitor.deadline()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None if due is None else self._loop.call_at(due / SECOND, self._run)
+
+    def _measure(self, resource: str, now: Nanos) -> None:
+        """A host that does not tell (no free descriptor, a container's own /proc) ends nobody."""
+        try:
+            value = SENSORS[resource]()
+        except OSError as error:
+            if resource not in self._unknown:
+                self._unknown.add(resource)
+                text = f"{resource} cannot be measured: {errno_hint(error)}"
+                self._on_log(Log(LogEvent.RESOURCE_FAILED, text=text))
+            return
+        self._unknown.discard(resource)
+        self.monitor.submit(Measured(resource, value), now)
+        self._on_measured()
+
+    def _open(self, timeout_seconds: int, now: Nanos) -> None:
+        try:
+            watchdog = self._watchdog = self._arm(self._device, timeout_seconds)
+        except OSError as error:
+            text = f"{self._device}: {errno_hint(error)}"
+            self._on_log(Log(LogEvent.WATCHDOG_FAILED, text=text))
+            return
+        self.monitor.submit(Armed(watchdog.timeout_seconds), now)
+        self._on_log(Log(LogEvent.WATCHDOG_ARMED, watchdog.timeout_seconds, text=self._device))
+
+    def _feed(self) -> None:
+        assert self._watchdog is not None, "only an armed one is fed"
+        try:
+            self._watchdog.feed()
+        except OSError as error:
+            text = f"{self._device}: {errno_hint(error)}"
+            self._on_log(Log(LogEvent.WATCHDOG_FAILED, text=text))

@@ -1,0 +1,164 @@
+"""unisonod: its command line, and what its process serves.
+
+Interface:   corosync(8)'s options that matter today; SIGTERM, SIGINT, SIGQUIT leave the ring.
+Corosync:    corosync exec/main.c.
+Invariants:  `-v` touches nothing, `-t` only reads; every refusal is a line and an exit status.
+"""
+
+import argparse
+import sys
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from unisono._base.config.load import Loaded
+from unisono._base.config.settings import KNET, UDP, UDPU, UST, TransportSettings
+from unisono._base.version import VERSION
+from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
+from unisono._engine.daemon.ring_id_file import RingIdFileError
+from unisono._engine.driver.config_files import (
+    Files,
+    read_configuration,
+    reader_of,
+    with_absolute_paths,
+    with_knet_key,
+)
+from unisono._engine.driver.start_checks import find_obstacles
+from unisono._engine.services.service import EXIT_KILLED
+from unisono._linux.memory import forbid_core_files
+from unisono._runtime.arguments import DaemonParser, exit_statuses
+from unisono._runtime.config_wait import await_addresses
+from unisono._runtime.daemon import (
+    EXIT_FATAL_ERROR,
+    STATUS_TRY_AGAIN,
+    Daemon,
+    Refused,
+    Running,
+    ask_for_priority,
+)
+from unisono._runtime.instance import Instance
+from unisono._runtime.logs.log_messages import Level
+
+_TRANSPORT_NAMES: Final = {
+    UST: "UST",
+    KNET: "Kronosnet",
+    UDPU: "UDP/IP Unicast",
+    UDP: "UDP/IP Multicast",
+}
+EXIT_STATUSES: Final = exit_statuses(
+    "unisonod",
+    {
+        EXIT_FATAL_ERROR: "an error that nobody foresaw: the log has more",
+        EXIT_RING_ID_FILE: "the ring sequence cannot be stored in the state directory",
+        STATUS_TRY_AGAIN: "an address or a port is not available; the same start may succeed later",
+        EXIT_KILLED: "ended from another node, or its config_version is older than theirs",
+    },
+)
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """The command line."""
+    parser = DaemonParser(
+        "unisonod",
+        "The cluster daemon. Without -f it goes into the background as soon as this\n"
+        "node is a member of a cluster.",
+        EXIT_STATUSES,
+    )
+    add = parser.add_argument
+    add("-f", dest="foreground", action="store_true", help="stay in the foreground")
+    add(
+        "-c",
+        dest="config",
+        metavar="FILE",
+        help="configuration file (default /etc/corosync/corosync.conf)",
+    )
+    add("-t", dest="test", action="store_true", help="check the configuration and exit")
+    add("-v", dest="version", action="store_true", help="print the version and exit")
+    add(
+        "--instance",
+        metavar="DIR",
+        help="directory for sockets and state, to run several daemons on one machine",
+    )
+    add("--node-id", type=int, metavar="N", help="which node of the nodelist this machine is")
+    add(
+        "--corosync",
+        action="store_true",
+        help="read the configuration as corosync does: without totem.transport, it means knet",
+    )
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run `unisonod`; the exit status."""
+    options = build_parser().parse_args(arguments)
+    if options.version:
+        print(f"unisonod {VERSION}")
+        return 0
+    daemon = Daemon(
+        "unisonod", options.instance, in_front=options.foreground, goal="a member of a ring"
+    )
+    return daemon.run(partial(_start, options))
+
+
+def _start(options: argparse.Namespace, daemon: Daemon) -> int:
+    read = partial(
+        read_configuration, options.config, options.node_id, as_corosync=options.corosync
+    )
+    if options.test:
+        return _report_test(*read(), daemon.instance)
+    loaded, path = daemon.read(read)
+    file = daemon.started_in / path
+    loaded = with_knet_key(with_absolute_paths(loaded, daemon.started_in), file)
+    read_again = reader_of(
+        file, options.node_id, daemon.started_in, daemon.instance, as_corosync=options.corosync
+    )
+    files = file, read_again
+    settings = loaded.settings
+    daemon.detach(daemon.instance.state_dir(settings))
+    serve = partial(_serve, loaded, files, daemon.instance)
+    return daemon.serve(serve, settings.logging, node_id=settings.node_id)
+
+
+def _report_test(loaded: Loaded, file: str, instance: Instance) -> int:
+    for warning in loaded.warnings:
+        print(f"{warning} (warning)", file=sys.stderr)
+    if errors := find_obstacles(loaded.settings, instance, Path(file)):
+        raise Refused("\nunisonod: ".join(errors))
+    print(f"{file}: good\ntransport {_describe(loaded.settings.transport)}")
+    return 0
+
+
+def _describe(transport: TransportSettings) -> str:
+    """Which it is and why."""
+    return f"{transport.kind}: {transport.reason}"
+
+
+async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Running) -> int:
+    """Run one node until it has stopped; its exit status. ConfigError, Refused at start."""
+    settings, log = loaded.settings, running.log
+    if settings.transport.linked is not None and (refused := forbid_core_files()):
+        log.write(Level.WARNING, "MAIN", f"Core files may show keys: {refused}")
+    log.write(Level.NOTICE, "MAIN", f"Unisono Cluster Engine {VERSION} starting up")
+    for choice in loaded.choices:
+        log.write(Level.DEBUG, "MAIN", f"Using {choice}")
+    for warning in loaded.warnings:
+        log.write(Level.WARNING, "MAIN", warning)
+    kind = _TRANSPORT_NAMES[settings.transport.kind]
+    log.write(Level.NOTICE, "TOTEM", f"Initializing transport ({kind}).")
+    log.write(Level.NOTICE, "TOTEM", f"Using transport {_describe(settings.transport)}")
+    try:
+        node = Node(settings, instance, log, config_file=files[0], load=files[1])
+    except RingIdFileError as error:
+        raise Refused(str(error), EXIT_RING_ID_FILE) from error
+    try:
+        with running.signals(node.stop, node.hang_up):
+            await await_addresses(settings, node.stopped)
+            if not node.stopped.done():
+                node.recording.open()  # its crash dumper must not inherit our priority
+                ask_for_priority(node.on_log, real_time=settings.sched_rr)
+                node.start()
+                running.started(node.formed, node.work)
+            return await node.stopped
+    finally:
+        node.close()

@@ -1,0 +1,243 @@
+"""The driver: feeds the node core, carries out its effects in their order, and sets one timer.
+
+Interface:   datagrams, requests of clients and of the daemon; handlers for each kind of effect.
+Corosync:    exec/main.c.
+Invariants:  what may run is run to its end before the loop goes on; after an error that nobody
+             foresaw, nothing runs any more.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ipc_interface import (
+    AnswerClients,
+    ClientBehind,
+    ClientConnected,
+    ClientGone,
+    ClientRequest,
+    Disconnect,
+    HoldClient,
+    Notify,
+    PauseClients,
+    ReleaseClient,
+    Reply,
+    ResumeClients,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Discard, Log, SendAll, SendTo
+from unisono._engine.core import NodeCore
+from unisono._engine.driver.local_clients import LocalClients
+from unisono._engine.net.sockets.interface import Transport
+
+IDLE_NS: Final = 1_000_000
+"""After this long without a message of ours, our client's wake-up comes before the other nodes'.
+
+The kernel tends to wake a client on the processor of its daemon, where it would wait for our
+datagrams to leave, and behind the daemons of this host that those wake.
+"""
+ALONE_NS: Final = 100_000
+"""After this long without a message of ours, a client's requests leave before others are read."""
+
+
+class NodeDriver:
+    """Drives one node core. `transport` is set before the first datagram may leave."""
+
+    __slots__ = (
+        "_are_clients_apart", "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_is_asked",
+        "_is_due", "_is_running", "_is_stopped", "_loop", "_notify", "_on_failure", "_on_log",
+        "_sent_ns", "_timer", "transport",
+    )  # fmt: skip
+
+    transport: Transport
+
+    def __init__(
+        self,
+        core: NodeCore,
+        ipc: LocalClients,
+        *,
+        are_clients_apart: bool = True,
+        on_log: Callable[[Log], None],
+        on_failure: Callable[[Exception], None],
+        clock: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """`on_failure` hears of an error that nobody foresaw, after which nothing runs.
+
+        `are_clients_apart`: they are other processes, whose turn comes before our datagrams.
+        """
+        self._core = core
+        self._notify = ipc.clients.notify
+        self._flush = ipc.clients.flush
+        self._are_clients_apart = are_clients_apart
+        self._on_log = on_log
+        self._on_failure = on_failure
+        self._clock = clock
+        self._loop = loop
+        self._timer: asyncio.Handle | None = None
+        self._armed_ns = 0
+        self._sent_ns = 0
+        self._is_due = False
+        self._is_running = False
+        self._is_asked = False
+        self._is_stopped = False
+        clients = ipc.clients
+        self._handlers: dict[type, Callable[[Any], None]] = {
+            Reply: lambda effect: clients.reply(effect.client, effect.message),
+            Disconnect: lambda effect: clients.disconnect(
+                effect.client, effect.reason, effect.event
+            ),
+            HoldClient: lambda effect: clients.hold(effect.client, True),
+            ReleaseClient: lambda effect: clients.hold(effect.client, False),
+            PauseClients: lambda _: ipc.pause(),
+            AnswerClients: lambda _: ipc.answer(),
+            ResumeClients: lambda _: ipc.resume(),
+            SendTo: lambda effect: self.transport.send_to(effect.target, effect.datagram),
+            SendAll: self._send_all,
+            Discard: self._discard,
+            Log: on_log,
+        }
+
+    def register_handler(self, handler: Callable[[Any], None], *kinds: type) -> None:
+        """Let `handler` carry out effects of these kinds, in their order among the others."""
+        for kind in kinds:
+            self._handlers[kind] = handler
+
+    # -- what happens to the node ------------------------------------------------------------------
+
+    def received(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
+        """The datagrams of one read."""
+        if self._is_stopped:
+            return
+        try:
+            now = Nanos(self._clock())
+            if self._is_due:  # clients spoke first
+                self._carry_out(now)
+            receive = self._core.receive
+            for datagram in datagrams:
+                receive(datagram, source, now)
+            self._carry_out(now)
+        except Exception as error:  # noqa: BLE001  nothing may go on half done
+            self._fail(error)
+
+    def requested(
+        self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind
+    ) -> None:
+        """Something a client did; `requests_end` follows when that was a request."""
+        if self._is_stopped:
+            return
+        try:
+            now = Nanos(self._clock())
+            core = self._core
+            if type(request) is ClientRequest and now - self._sent_ns > ALONE_NS:
+                is_alone = not (self._is_running or self._is_asked or self._is_due)
+                if is_alone and core.relay(request.client, request.message, now):
+                    self._carry_out(now)
+                    return
+            if not core.submit(request, now) and not self._is_running:
+                self._carry_out(now)
+        except Exception as error:  # noqa: BLE001  as above
+            self._fail(error)
+        if type(request) is ClientRequest:
+            self._is_asked = True  # and `requests_end` follows
+        else:
+            self._schedule()
+
+    def requests_end(self) -> None:
+        """The requests that came in one reading were made: serve them, or more with them."""
+        if not self._is_asked:
+            return
+        self._is_asked = False
+        now = Nanos(self._clock())
+        if now - self._sent_ns > ALONE_NS:
+            self._run(now)
+        else:
+            self._schedule()
+
+    def submit(self, request: Any) -> None:
+        """A request of the daemon itself; what comes of it follows when the loop turns."""
+        if self._is_stopped:
+            return
+        self._core.submit(request, Nanos(self._clock()))
+        self._schedule()
+
+    def run(self) -> None:
+        """Everything that is to be done now."""
+        self._run(Nanos(self._clock()))
+
+    def _run(self, now: Nanos) -> None:
+        self._is_due = False
+        if self._is_stopped:
+            return
+        try:
+            self._carry_out(now)
+        except Exception as error:  # noqa: BLE001  as above
+            self._fail(error)
+
+    def stop(self) -> None:
+        """Do nothing any more, ever."""
+        self._is_stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    # -- effects and time --------------------------------------------------------------------------
+
+    def _carry_out(self, now: Nanos) -> None:
+        self._is_running = True
+        handlers, notify = self._handlers, self._notify
+        for effect in self._core.drain(now):
+            kind = type(effect)
+            if kind is Notify:  # most are
+                notify(effect.client, effect.pieces)
+            else:
+                handlers[kind](effect)
+        self._is_running = False
+        self._flush()
+        self._arm(now)
+
+    def _schedule(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self.run)
+
+    def _fail(self, error: Exception) -> None:
+        self.stop()
+        self._on_failure(error)
+
+    def _arm(self, now: Nanos) -> None:
+        """One timer, never later than the next deadline; one that comes too early costs a look."""
+        due = self._core.deadline()
+        if due is None:
+            return
+        if self._timer is not None:
+            if self._armed_ns <= due:
+                return
+            self._timer.cancel()
+        self._armed_ns = due
+        if due <= now:
+            self._timer = self._loop.call_soon(self._on_timer)
+        else:
+            self._timer = self._loop.call_at(due / SECOND, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._is_stopped:
+            return
+        try:
+            self._core.expire(Nanos(self._clock()))
+        except Exception as error:  # noqa: BLE001  as above
+            self._fail(error)
+        self.run()
+
+    def _send_all(self, effect: SendAll) -> None:
+        """Clients run while we talk to the kernel: their deliveries come first."""
+        now = self._clock()
+        if self._flush() and self._are_clients_apart and now - self._sent_ns > IDLE_NS:
+            os.sched_yield()
+        self._sent_ns = now
+        self.transport.send_all(effect.datagrams)
+
+    def _discard(self, _effect: Discard) -> None:
+        self._on_log(Log(LogEvent.UNREAD_DISCARDED, self.transport.discard_unread()))

@@ -1,0 +1,154 @@
+"""knet network: transport knet of one node, its statistics, and the live change of its keys.
+
+Corosync:    corosync exec/totemknet.c; exec/stats.c for `stats.knet.`.
+Invariants:  packets under the former keys are read until all nodes send under the new ones. Where
+             others are ahead, since the order to reload was lost on its way here, the file is read
+             without it. Only who uses this transport loads this module.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from unisono._base.config.directive import U8, U32, U64
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    CryptoStep,
+    CryptoStepDue,
+    ReadConfiguration,
+)
+from unisono._base.config.settings import KnetSettings, Settings
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.ring_interface import Log, NodeDown
+from unisono._engine.driver.config_reloader import ConfigReloader, Load
+from unisono._engine.driver.driver import NodeDriver
+from unisono._engine.net.knet.context import KnetContext
+from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
+from unisono._engine.net.knet.machine import KnetTransport
+from unisono._engine.net.knet.packet_seal import PacketCrypto
+from unisono._engine.net.knet.statistics import (
+    HANDLE_KEYS,
+    LINK_KEYS_U8,
+    LINK_KEYS_U32,
+    LINK_KEYS_U64,
+)
+from unisono._engine.net.links.link_config import link_config_of
+from unisono._engine.net.sockets.linked import LinkedTransport
+from unisono._engine.services.cfg.service import LinkState
+from unisono._engine.services.cmap.computed import Keys
+
+_PREFIX: Final = "stats.knet."
+_LINK_KEYS: Final = [
+    (name, kind)
+    for kind, names in ((U8, LINK_KEYS_U8), (U32, LINK_KEYS_U32), (U64, LINK_KEYS_U64))
+    for name in names
+]
+_GAUGES: Final = frozenset(
+    (*LINK_KEYS_U8, "mtu", *(f"latency_{what}" for what in ("min", "max", "ave", "samples")))
+)
+"""What a link is like now: nothing that is counted."""
+
+
+class KnetNetwork:
+    """Sockets and keys of one node; open from the beginning."""
+
+    __slots__ = ("_crypto", "_machine", "_reader", "_settings", "statistics", "transport")
+
+    def __init__(
+        self,
+        settings: Settings,
+        knet: KnetSettings,
+        driver: NodeDriver,
+        *,
+        load: Load,
+        on_log: Callable[[Log], None],
+        on_failure: Callable[[Exception], None],
+        clock: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """Open the sockets; ConfigError when something is in the way.
+
+        `load` reads the configuration again.
+        """
+        self._crypto = knet.crypto
+        self._settings = settings
+        self._reader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
+        context = KnetContext(settings.node_id, PacketCrypto(*knet.crypto), os.urandom)
+        self._machine = KnetTransport(link_config_of(settings), context, Nanos(clock()))
+        self.statistics = KnetStatistics(self._machine)
+        self.transport = LinkedTransport(
+            settings,
+            driver.received,
+            on_log=on_log,
+            loop=loop,
+            machine=self._machine,
+            gone=lambda node: driver.submit(NodeDown(node)),
+            on_failure=on_failure,
+            detects_ends=False,  # libknet would take the probes for packets
+            clock=clock,
+        )
+        self.transport.register_handler(self._on_other_crypto, CryptoDiffers)
+        driver.register_handler(self._on_step, CryptoStepDue)
+
+    def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
+        """Read packets under other keys, too, if the configuration has others now."""
+        self._settings = settings
+        if knet.crypto != self._crypto:
+            self._crypto = knet.crypto
+            self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
+
+    def link_states(self) -> dict[tuple[NodeId, int], LinkState]:
+        """Every link to every other node."""
+        return {
+            where: LinkState(is_up=bool(counts["connected"]), mtu_bytes=counts["mtu"])
+            for where, counts in self._machine.link_statistics().items()
+        }
+
+    def close(self) -> None:
+        """Read no file any more; the transport is closed by its owner."""
+        self._reader.close()
+
+    def _on_other_crypto(self, _effect: CryptoDiffers) -> None:
+        self._reader.read(ReadConfiguration(0))
+
+    def _on_read(self, found: ConfigurationRead) -> None:
+        knet = found.changes.settings.transport.knet if found.changes is not None else None
+        # Anybody can send what makes this node read the file: clear text takes a true reload.
+        if knet is not None and knet.needs_key:
+            self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
+
+    def _on_step(self, effect: CryptoStepDue) -> None:
+        is_switch = effect.step is CryptoStep.SWITCH
+        self.transport.submit(SwitchCrypto() if is_switch else FinishCrypto())
+
+
+class KnetStatistics:
+    """`stats.knet.`: each link to each node, and what all have in common."""
+
+    def __init__(self, machine: KnetTransport) -> None:
+        self._machine = machine
+        self._cleared: dict[str, Mapping[str, int]] = {}
+
+    def _read(self) -> dict[str, Mapping[str, int]]:
+        """Counts by the beginning of their keys."""
+        found: dict[str, Mapping[str, int]] = {
+            f"{_PREFIX}node{node}.link{link}.": counts
+            for (node, link), counts in self._machine.link_statistics().items()
+        }
+        return {f"{_PREFIX}handle.": self._machine.handle_statistics(), **found}
+
+    def keys(self, prefix: str) -> Keys:
+        """All, or none."""
+        if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
+            return
+        for start, counts in self._read().items():
+            cleared = self._cleared.get(start, {})
+            names = _LINK_KEYS if "enabled" in counts else [(name, U64) for name in HANDLE_KEYS]
+            for name, kind in names:
+                before = 0 if name in _GAUGES else cleared.get(name, 0)
+                yield start + name, kind, max(0, counts[name] - before)
+
+    def clear(self) -> None:
+        """Count anew what is counted."""
+        self._cleared = self._read()

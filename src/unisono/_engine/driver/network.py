@@ -1,0 +1,175 @@
+"""Network: the transport of one node, and the names by which the others are found.
+
+Corosync:    corosync exec/totemnet.c and the parts of totemconfig.c that feed it.
+Invariants:  what cannot be opened is a ConfigError at start and a log event later; a transport is
+             loaded only if it is the one that the configuration asks for.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from unisono._base.config.settings import KnetSettings, Settings
+from unisono._base.ids import NodeId
+from unisono._base.ring_interface import Log
+from unisono._engine.driver.config_reloader import Load
+from unisono._engine.driver.driver import NodeDriver
+from unisono._engine.driver.local_clients import LocalClients
+from unisono._engine.driver.peer_resolver import PeerResolver
+from unisono._engine.net.sockets.interface import Transport
+from unisono._engine.services.cfg.service import LinkState
+from unisono._engine.services.cmap.statistics import Source
+
+if TYPE_CHECKING:
+    from unisono._engine.driver.knet_network import KnetNetwork
+    from unisono._engine.driver.secure_network import SecureNetwork
+
+
+class Network:
+    """The way to the other nodes; closed until `open`."""
+
+    __slots__ = (
+        "_addresses",
+        "_clock",
+        "_config_file",
+        "_driver",
+        "_ipc",
+        "_knet",
+        "_load",
+        "_loop",
+        "_on_failure",
+        "_on_log",
+        "_secure",
+        "transport",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        driver: NodeDriver,
+        ipc: LocalClients,
+        *,
+        config_file: Path,
+        load: Load,
+        on_log: Callable[[Log], None],
+        on_failure: Callable[[Exception], None],
+        clock: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """`config_file` may hold a key, `load` reads it again; `on_failure` hears what no machine
+        could foresee.
+        """
+        self._driver = driver
+        self._ipc = ipc
+        self._config_file = config_file
+        self._load = load
+        self._on_log = on_log
+        self._on_failure = on_failure
+        self._clock = clock
+        self._loop = loop
+        self._secure: SecureNetwork | None = None
+        self._knet: KnetNetwork | None = None
+        self._addresses: PeerResolver | None = None
+        self.transport: Transport | None = None
+
+    def open(self, settings: Settings) -> None:
+        """Read the keys, open the sockets; ConfigError when something is in the way."""
+        self._driver.transport = self.transport = self._open_transport(settings)
+        self._watch_addresses(settings, self.transport)
+
+    def _open_transport(self, settings: Settings) -> Transport:
+        if settings.transport.linked is None:
+            from unisono._engine.net.sockets.factory import open_transport
+
+            return open_transport(
+                settings, self._driver.received, on_log=self._on_log, loop=self._loop
+            )
+        if settings.transport.knet is not None:
+            return self._open_knet(settings, settings.transport.knet)
+        assert settings.transport.secure is not None
+        from unisono._engine.driver.secure_network import SecureNetwork
+
+        self._secure = SecureNetwork(
+            settings,
+            settings.transport.secure,
+            self._driver,
+            self._ipc,
+            config_file=self._config_file,
+            on_log=self._on_log,
+            on_failure=self._on_failure,
+            clock=self._clock,
+            loop=self._loop,
+        )
+        return self._secure.open(settings)
+
+    def _open_knet(self, settings: Settings, knet: KnetSettings) -> Transport:
+        from unisono._engine.driver.knet_network import KnetNetwork
+
+        self._knet = KnetNetwork(
+            settings,
+            knet,
+            self._driver,
+            load=self._load,
+            on_log=self._on_log,
+            on_failure=self._on_failure,
+            clock=self._clock,
+            loop=self._loop,
+        )
+        return self._knet.transport
+
+    def reconfigure(self, settings: Settings) -> None:
+        """Other nodes, addresses of theirs, priorities or times hold from here on."""
+        if self.transport is None:
+            return
+        secure, knet = settings.transport.secure, settings.transport.knet
+        if secure is not None and self._secure is not None:
+            self._secure.reconfigure(settings, secure)
+        if knet is not None and self._knet is not None:
+            self._knet.reconfigure(settings, knet)
+        self.transport.reconfigure(settings)
+        self._watch_addresses(settings, self.transport)
+
+    def farewell(self) -> None:
+        """The transport's own goodbye."""
+        if self.transport is not None:
+            self.transport.farewell()
+
+    def disown(self) -> None:
+        """This process was forked from the member's: it lets the sockets go."""
+        if self._secure is not None:
+            self._secure.disown()
+
+    def close(self) -> None:
+        """Close everything at once. Twice is harmless."""
+        for part in (self._secure, self._knet, self._addresses, self.transport):
+            if part is not None:
+                part.close()
+
+    def status(self) -> dict[str, object]:
+        """For people: plain values."""
+        if self.transport is None:
+            return {}
+        return {**self.transport.counters.as_dict(), **self.transport.status()}
+
+    def link_states(self) -> Mapping[tuple[NodeId, int], LinkState]:
+        """Each link to each other node, as far as the transport knows."""
+        return self._knet.link_states() if self._knet is not None else {}
+
+    @property
+    def statistics(self) -> Source | None:
+        """What `stats.knet.` of CMAP shows."""
+        return self._knet.statistics if self._knet is not None else None
+
+    @property
+    def reads(self) -> int:
+        """Reads made so far."""
+        return self.transport.counters.reads if self.transport is not None else 0
+
+    # -- names -------------------------------------------------------------------------------------
+
+    def _watch_addresses(self, settings: Settings, transport: Transport) -> None:
+        if self._addresses is not None:
+            self._addresses.close()
+        self._addresses = PeerResolver(
+            settings, transport.readdress, on_log=self._on_log, loop=self._loop
+        )

@@ -1,0 +1,125 @@
+"""Secure network: the secure transport of one node, with the keys of its cluster.
+
+Corosync:    corosync exec/totemknet.c and the parts of totemconfig.c that read the key.
+Invariants:  keys and sessions live here and are never seen by the ring. Only who uses this
+             transport loads this module, and with it `cryptography`.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from unisono._base.config.settings import SecureSettings, Settings
+from unisono._base.errors import ConfigError
+from unisono._base.ids import MS, NodeId
+from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log, NodeDown
+from unisono._engine.driver.driver import NodeDriver
+from unisono._engine.driver.key_files import load_authkeys, load_static_keys
+from unisono._engine.driver.keyring_driver import KeyFiles, KeyringDriver
+from unisono._engine.driver.local_clients import LocalClients
+from unisono._engine.net.sockets.linked import LinkedTransport
+from unisono._engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
+from unisono._engine.net.ust.context import Context, Keyring
+from unisono._engine.net.ust.rotation import Rotation
+from unisono._engine.net.ust.sender_keys import CIPHERS
+from unisono._linux.wall_clock import wall_time
+
+BOOT_BYTES: Final = 16
+
+
+class SecureNetwork:
+    """Keys and transport; nothing is open before `open`."""
+
+    __slots__ = (
+        "_context", "_driver", "_keyring", "_loop", "_on_failure", "_on_log", "_clock",
+        "_transport",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        settings: Settings,
+        secure: SecureSettings,
+        driver: NodeDriver,
+        ipc: LocalClients,
+        *,
+        config_file: Path,
+        on_log: Callable[[Log], None],
+        on_failure: Callable[[Exception], None],
+        clock: Callable[[], int],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """Read the keys; ConfigError."""
+        self._driver = driver
+        self._on_log = on_log
+        self._on_failure = on_failure
+        self._clock = clock
+        self._loop = loop
+        self._transport: LinkedTransport | None = None
+        alone = len(settings.nodes) == 1
+        keys = load_authkeys(secure, settings.cluster_name, config_file, alone=alone)
+        self._context = Context(
+            settings.node_id,
+            settings.cluster_name,
+            Keyring(keys.active.keys),
+            CIPHERS[secure.cipher],
+            os.urandom,
+            os.urandom(BOOT_BYTES),
+            config_version=settings.config_version,
+            welcomes_strangers=secure.welcomes_strangers,
+            wall_ms=lambda: wall_time() // MS,
+            static_keys=load_static_keys(secure, settings.nodes, settings.node_id),
+        )
+        self._keyring = KeyringDriver(
+            Rotation(self._context, keys, [node.node_id for node in settings.nodes]),
+            KeyFiles(secure, keys),
+            multicast=driver.submit,
+            reply=ipc.clients.reply,
+            on_log=on_log,
+            on_failure=on_failure,
+            clock=clock,
+            loop=loop,
+        )
+        driver.register_handler(self._keyring.take, KeyringView, KeyringDelivered, KeyringAsked)
+
+    def open(self, settings: Settings) -> LinkedTransport:
+        """Open the sockets; ConfigError when something is in the way."""
+        owner = SecureOwner(
+            self._context, self._end_node, self._keyring.told, self._on_failure, self._clock
+        )
+        transport = self._transport = open_secure_transport(
+            settings, self._driver.received, on_log=self._on_log, loop=self._loop, owner=owner
+        )
+        self._keyring.secure = transport.submit
+        return transport
+
+    def reconfigure(self, settings: Settings, secure: SecureSettings) -> None:
+        """Other nodes hold from here on; the transport hears of them next."""
+        self._learn_static_keys(secure, settings)
+        self._context.config_version = settings.config_version
+        self._keyring.reconfigure([node.node_id for node in settings.nodes])
+
+    def disown(self) -> None:
+        """This process was forked from the member's: it lets the sockets go."""
+        if self._transport is not None:
+            self._transport.disown()
+
+    def close(self) -> None:
+        """Stop the timer of the keys. Twice is harmless."""
+        self._keyring.close()
+
+    def _learn_static_keys(self, secure: SecureSettings, settings: Settings) -> None:
+        """Those of new nodes; the file was checked when it was read, a moment ago."""
+        try:
+            keys = load_static_keys(secure, settings.nodes, settings.node_id)
+        except ConfigError as error:
+            self._on_log(Log(LogEvent.CONFIGURATION_REFUSED, text=str(error)))
+        else:
+            self._context.static_keys.update(keys)
+
+    def _end_node(self, node: NodeId) -> None:
+        """There can be no ring with that node: its daemon has ended, or not all hear it."""
+        self._driver.submit(NodeDown(node))

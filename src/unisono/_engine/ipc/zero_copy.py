@@ -1,0 +1,105 @@
+"""Zero-copy buffers of libcpg: messages that wait in a file of the client until it sends them.
+
+Interface:   CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; the last one becomes the message itself.
+Corosync:    corosync exec/cpg.c (zcb_alloc), lib/cpg.c (cpg_zcb_alloc); gone after 3.1.10.
+Invariants:  only a file that libcpg made for this very user, directly in /dev/shm, is opened, and
+             it is gone from there at once, whatever comes of the request. It is read like a file,
+             never mapped: a client that shortens it gets an error. Tokens are those of one client.
+"""
+
+import os
+import re
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.limits import ZERO_COPY_BUFFERS_MAX
+from unisono._base.wire.ipc import cpg
+from unisono._base.wire.ipc.qb import encode_status
+from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.directory import SHARED_MEMORY
+
+_FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
+_REPLY: Final = 0
+"""Id of the replies to ZC_ALLOC and ZC_FREE, which libcpg does not look at."""
+_OPEN: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+
+
+class ZeroCopyBuffers:
+    """The buffers of one client."""
+
+    __slots__ = ("_budget", "_files", "_uid")
+
+    def __init__(self, uid: int, budget: Budget) -> None:
+        self._uid = uid
+        self._budget = budget
+        self._files: dict[int, int] = {}
+        """Descriptors by token."""
+
+    def allocate(self, message: memoryview) -> bytes:
+        """Take over a file; the reply. WireError."""
+        map_bytes, path = cpg.decode_zc_alloc(message)
+        error = CsError.INVALID_PARAM
+        name = path.decode("ascii", "replace")
+        if _FILE.fullmatch(name):
+            with suppress(OSError):
+                error = self._take(name, map_bytes)
+        return encode_status(_REPLY, error)
+
+    def _take(self, path: str, map_bytes: int) -> CsError:
+        descriptor = os.open(path, _OPEN)
+        token = 0
+        try:
+            facts = os.fstat(descriptor)
+            if not stat.S_ISREG(facts.st_mode) or facts.st_uid != self._uid:
+                return CsError.ACCESS
+            Path(path).unlink()
+            if facts.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_AT:
+                return CsError.INVALID_PARAM
+            is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
+            if is_full or not self._budget.take(self._uid, 1):
+                return CsError.NO_RESOURCES
+            token = int.from_bytes(os.urandom(8)) >> 1 | 1
+            self._files[token] = descriptor
+            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_AT)
+            return CsError.OK
+        finally:
+            if token not in self._files:
+                os.close(descriptor)
+
+    def free(self, message: memoryview) -> bytes:
+        """Give a buffer back; the reply. WireError."""
+        is_known = self._close(cpg.decode_zc_free(message))
+        return encode_status(_REPLY, CsError.OK if is_known else CsError.NOT_EXIST)
+
+    def read(self, message: memoryview) -> bytes:
+        """A ZC_EXECUTE as the service takes it: with the message that is in the buffer now.
+
+        WireError when there is no such buffer, or no whole message in it.
+        """
+        descriptor = self._files.get(cpg.decode_zc_execute(message))
+        if descriptor is None:
+            raise WireError("unknown zero-copy buffer")
+        head = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_AT)
+        guarantee, payload_bytes = cpg.decode_zc_header(head)
+        at = cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
+        payload = os.pread(descriptor, payload_bytes, at)
+        if len(payload) != payload_bytes:
+            raise WireError(f"a zero-copy buffer has {len(payload)} of {payload_bytes} bytes")
+        return cpg.encode_zc_send(payload, guarantee)
+
+    def close(self) -> None:
+        """The client has gone."""
+        for token in list(self._files):
+            self._close(token)
+
+    def _close(self, token: int) -> bool:
+        descriptor = self._files.pop(token, None)
+        if descriptor is None:
+            return False
+        with suppress(OSError):
+            os.close(descriptor)
+        self._budget.give_back(self._uid, 1)
+        return True

@@ -1,0 +1,1 @@
+"""Transports that carry the ring: protocol state machines and their sockets."""

@@ -1,0 +1,19 @@
+"""Foreign packets: what those are that do not open under the settings of this node.
+
+Interface:   `classify_for_knet` looks at their first bytes; links.rejected_packets has the words.
+"""
+
+from unisono._base.ring_interface import Buffer
+from unisono._engine.net.knet.wire.packets import is_clear
+from unisono._engine.net.links.rejected_packets import Reason, classify
+from unisono._engine.net.ust.wire import header as ust
+
+
+def classify_for_knet(packet: Buffer) -> Reason:
+    """The reason that the log gives."""
+    reason = classify(packet)
+    if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= ust.HEADER_BYTES:
+        return Reason.SECURE_PEER
+    if reason is Reason.UNENCRYPTED_PEER:
+        return Reason.PLAIN_PEER
+    return Reason.UNENCRYPTED_PEER if is_clear(packet) else Reason.CRYPTO_DIFFERS

@@ -1,0 +1,239 @@
+"""Host: one other node: the links to it, and which of its messages have come.
+
+Interface:   `on_data` for what carries messages, `on_question` and `on_answer` for the rest;
+             `take_packets` has what is to be asked.
+Corosync:    libknet/host.c, links.c, threads_rx.c, threads_heartbeat.c, threads_pmtud.c.
+Invariants:  a link is up, and carries what it does, only by answers to questions that are open; a
+             message goes up once, and counts as seen only when it is whole.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from struct import Struct
+from typing import Final
+
+from unisono._base.config.settings import LinkSettings
+from unisono._base.errors import WireError
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.limits import KNET_MESSAGE_BYTES_MAX, PINGS_OUTSTANDING_MAX
+from unisono._base.ring_interface import Buffer
+from unisono._base.wire.compression import decompress
+from unisono._engine.net.knet.message_window import MessageWindow
+from unisono._engine.net.knet.statistics import LinkStatistics
+from unisono._engine.net.knet.wire.packets import (
+    DATA_HEAD_BYTES,
+    MTU_BYTES,
+    PING_BYTES,
+    Data,
+    MtuProbe,
+    MtuReply,
+    Ping,
+    decode_clock,
+    encode_clock,
+)
+from unisono._engine.net.knet.wire.pieces import count_run
+from unisono._engine.net.links.assembly import Assembly, Sizes
+from unisono._engine.net.links.link_config import LinkConfig
+from unisono._engine.net.links.links import Links, Probe
+
+UDP_HEADERS_BYTES: Final = 28
+"""IPv4 and UDP: a question about the MTU names the size of the IP packet."""
+_IP_BYTES_MAX: Final = 0xFFFF
+_WHOLE: Final = Struct(">HH2xHBxBHb")
+"""The head of a data packet, read for one purpose: is this a plain, whole message?"""
+assert _WHOLE.size == DATA_HEAD_BYTES
+_VERSION_AND_DATA: Final = 0x0100
+_ONE_PIECE: Final = 0x0100
+
+
+class Host:
+    """One other node."""
+
+    __slots__ = (
+        "_assembly", "_has_spoken", "_mtu_probes", "_window", "compressed", "counters", "links",
+        "node", "statistics",
+    )  # fmt: skip
+
+    def __init__(self, node: NodeId, plan: LinkConfig, now: Nanos) -> None:
+        self.node = node
+        self.links = Links(
+            settings_of(plan.links[node]),
+            plan.link_mode,
+            mtu_bytes=plan.mtu_bytes,
+            mtu_interval_ns=plan.mtu_interval_ns,
+            now=now,
+        )
+        self.statistics: dict[int, LinkStatistics] = {}
+        self._count_links(plan)
+        self.counters = dict.fromkeys(("delivered", "replayed", "lost"), 0)
+        """Messages; those that came again are counted by packets."""
+        self.compressed = [0, 0, 0]
+        """Messages that came compressed, and their bytes before and after it."""
+        self._window = MessageWindow()
+        self._assembly: Assembly[None] = Assembly()
+        self._has_spoken = False
+        """Whether the host was sent a message."""
+        self._mtu_probes: dict[tuple[int, int], int] = {}
+        """When the last question of each size was asked, by link and size of the IP packet."""
+
+    def _count_links(self, plan: LinkConfig) -> None:
+        """Statistics of these links and no others."""
+        before = self.statistics
+        self.statistics = {
+            link.number: before.get(link.number) or LinkStatistics(link.ping_precision)
+            for link in plan.links[self.node]
+        }
+
+    def replan(self, plan: LinkConfig, now: Nanos) -> None:
+        """Other links, priorities and times hold."""
+        self.links.replan(settings_of(plan.links[self.node]), plan.link_mode)
+        self.links.set_mtu(plan.mtu_bytes, plan.mtu_interval_ns, now)
+        self._count_links(plan)
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def speak(self) -> bool:
+        """Whether a message may be sent to the host.
+
+        It must have answered a ping with the number 0 before: by this one it knows that our
+        counter, and perhaps our daemon, began anew. Without it, it would take the first messages
+        for old ones.
+        """
+        self._has_spoken |= self.links.any_up
+        return self.links.any_up
+
+    def on_whole(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
+        """The message of a packet that has a whole one, new and as it is; None changed nothing."""
+        if len(packet) <= DATA_HEAD_BYTES:
+            return None
+        kind, host, seq, compression, _broadcast, pieces, channel = _WHOLE.unpack_from(packet)
+        if kind != _VERSION_AND_DATA or pieces != _ONE_PIECE or compression or channel:
+            return None
+        if host != self.node or not self._window.accept(seq, now):
+            return None
+        self.counters["delivered"] += 1
+        self._heard(link, 1, len(packet), now)
+        return packet[DATA_HEAD_BYTES:]
+
+    def on_data(
+        self, first: Data, packets: Sequence[bytes], at: int, link: int, now: Nanos
+    ) -> tuple[int, Buffer | None]:
+        """How many packets from `at` on, where `first` was found, belong to its message.
+
+        And that message, if it is whole now. WireError.
+        """
+        count = count_run(packets, at, first) if first.piece else 1
+        run = packets[at : at + count]
+        self._heard(link, count, sum(map(len, run)), now)
+        if self._window.has_seen(first.seq):
+            self.counters["replayed"] += count
+            return count, None
+        message = first.data if not first.piece else self._join(first, run, now)
+        if message is not None:
+            if first.compression:
+                message = self._decompress(first.compression, message)
+            elif len(message) > KNET_MESSAGE_BYTES_MAX:
+                raise WireError(f"message of {len(message)} bytes")
+            self._window.accept(first.seq, now)
+            self.counters["delivered"] += 1
+        return count, message
+
+    def _join(self, first: Data, run: Sequence[bytes], now: Nanos) -> bytes | None:
+        """The message, if `run` has all its pieces, or those that were missing."""
+        bodies = [packet[DATA_HEAD_BYTES:] for packet in run]
+        key = first.seq, first.pieces
+        if len(run) == first.pieces:
+            self._assembly.remove(key)
+            return b"".join(bodies)
+        sizes = Sizes(first.pieces)
+        message = self._assembly.add(key, None, sizes, first.piece - 1, bodies, now)
+        self.counters["lost"] += len(self._assembly.shed())
+        return message
+
+    def _decompress(self, number: int, text: Buffer) -> bytes:
+        message = decompress(number, text)
+        for place, more in enumerate((1, len(message), len(text))):
+            self.compressed[place] += more
+        return message
+
+    def _heard(self, link: int, packets: int, size: int, now: Nanos) -> None:
+        self.links.heard(link, now)
+        if (statistics := self.statistics.get(link)) is not None:
+            statistics.rx_data_packets += packets
+            statistics.rx_data_bytes += size
+
+    # -- questions and answers ---------------------------------------------------------------------
+
+    def on_question(self, packet: Ping | MtuProbe, me: NodeId, now: Nanos) -> Ping | MtuReply:
+        """The answer, whatever we think of the link ourselves."""
+        if isinstance(packet, MtuProbe):
+            self.statistics[packet.link].came("pmtu", MTU_BYTES + packet.fill)
+            return MtuReply(me, packet.link, packet.size, packet.newest)
+        self.statistics[packet.link].came("ping", PING_BYTES)
+        if not packet.seq:
+            self._assembly.clear()  # the next message with the same number is another one
+        self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
+        self.links.hurry(packet.link, now)
+        return packet._replace(host=me, is_answer=True)
+
+    def on_answer(self, packet: Ping | MtuReply, now: Nanos) -> None:
+        """Somebody answers; whether it was asked, the links know."""
+        link = packet.link
+        if isinstance(packet, MtuReply):
+            self.statistics[link].came("pmtu", MTU_BYTES)
+            time_ns = self._mtu_probes.pop((link, packet.size), 0)
+        else:
+            self.statistics[link].came("pong", PING_BYTES)
+            time_ns = decode_clock(packet.clock)
+        strays, was_up = self.links.strays, self.links.any_up
+        self.links.on_pong(link, time_ns, now)
+        if self.links.any_up and not was_up:
+            self._window.begin_anew()  # the host's counter may have gone round in the meantime
+        if self.links.strays == strays and isinstance(packet, Ping):
+            self.statistics[link].measured(max(0, now - time_ns) // 1_000)
+            self.links.hurry(link, now)
+
+    def ask(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
+        """A ping; `seq` is the number of our last message to anybody."""
+        clock = encode_clock(probe.time_ns)
+        return Ping(me, probe.link, clock, seq if self._has_spoken else 0, is_timed)
+
+    def ask_size(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:
+        """A question about the MTU; a packet of `plain_bytes` fills the payload in question."""
+        size = min(probe.size + UDP_HEADERS_BYTES, _IP_BYTES_MAX)
+        if len(self._mtu_probes) >= PINGS_OUTSTANDING_MAX:
+            self._mtu_probes.clear()
+        self._mtu_probes[probe.link, size] = probe.time_ns
+        return MtuProbe(me, probe.link, size, max(0, plain_bytes - MTU_BYTES))
+
+    # -- time --------------------------------------------------------------------------------------
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When `expire` has something to do."""
+        dues = (self.links.deadline, self._assembly.deadline)
+        return min((due for due in dues if due is not None), default=None)
+
+    @property
+    def gives_up_at(self) -> Nanos | None:
+        """When a message is given up of which pieces are missing."""
+        return self._assembly.deadline
+
+    def expire(self, now: Nanos) -> None:
+        """Do what is due."""
+        self.counters["lost"] += self._assembly.expire(now)
+        self.links.expire(now)
+
+
+def settings_of(links: Sequence[LinkSettings]) -> tuple[LinkSettings, ...]:
+    """The links as libknet would use them: it wants one pong more, and never rests."""
+    return tuple(
+        replace(
+            link,
+            pong_count=link.pong_count + 1,
+            idle_interval_ns=link.ping_interval_ns,
+            # With Corosync's defaults the second ping leaves at the moment when the time is over.
+            ping_timeout_ns=link.ping_timeout_ns + link.ping_interval_ns // 4,
+        )
+        for link in links
+    )

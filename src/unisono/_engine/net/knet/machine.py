@@ -1,0 +1,463 @@
+"""The machine of transport knet: the ring's datagrams in and out, knet packets on the other side.
+
+Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`, and the short ways `send_alone` and
+             `receive_alone`: the same as `ust.machine.SecureTransport`, for the same driver.
+Corosync:    libknet's threads_tx.c, threads_rx.c, threads_heartbeat.c, threads_pmtud.c.
+Invariants:  every packet that is dropped is counted by its reason; an answer goes to the configured
+             address of the host, never to where the question came from.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from unisono._base.datagram_batch import DatagramBatch
+from unisono._base.errors import UsageError, WireError
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._engine.net.knet.context import KnetContext
+from unisono._engine.net.knet.events import (
+    CryptoDiffers,
+    Effect,
+    FinishCrypto,
+    PrepareCrypto,
+    Request,
+    SwitchCrypto,
+)
+from unisono._engine.net.knet.foreign_packets import classify_for_knet
+from unisono._engine.net.knet.host import Host
+from unisono._engine.net.knet.key_slots import KeySlots
+from unisono._engine.net.knet.message_sealer import MessageSealer, Recipients, data_bytes_max
+from unisono._engine.net.knet.statistics import HANDLE_KEYS, RX_COMPRESSED_KEYS
+from unisono._engine.net.knet.wire.packets import (
+    HOST_MAX,
+    Data,
+    MtuProbe,
+    MtuReply,
+    Ping,
+    decode_packet,
+    encode_packet,
+)
+from unisono._engine.net.links.events import (
+    EVERYBODY,
+    Begin,
+    Farewell,
+    FramesReceived,
+    PathLimit,
+    Paused,
+    PeerGone,
+    Reconfigure,
+    Transmit,
+    Unreachable,
+)
+from unisono._engine.net.links.link_config import LinkConfig
+from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets
+from unisono._engine.totem.wire.srp import target_of
+
+ASK_NS: Final = SECOND
+"""Time between the first two CryptoDiffers. It doubles, since anybody can send what cannot be read,
+and forge a peer's address."""
+ASK_NS_MAX: Final = 64 * SECOND
+"""As long as it gets; after so much quiet it begins anew."""
+FORGET_NS: Final = 10 * SECOND
+"""Who followed the others to new settings reads the former so long: the order to forget them may
+have been lost with the one to change, and in clear anybody could write."""
+_REASONS: Final = (
+    "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected",
+)  # fmt: skip
+
+
+class KnetTransport:
+    """One node's end of knet."""
+
+    __slots__ = (
+        "_ask_pause_ns", "_asks_at", "_complaints", "_context", "_deadline", "_dropped", "_effects",
+        "_forgets_at", "_hosts", "_is_stale", "_limits", "_mode", "_recipients", "_sealer",
+        "_slots", "_speaks",
+    )  # fmt: skip
+
+    def __init__(self, plan: LinkConfig, context: KnetContext, now: Nanos) -> None:
+        """Silent until `Begin`; before it, `PathLimit` tells what each interface takes.
+
+        UsageError for a node id that knet has no space for.
+        """
+        if not 0 < context.me <= HOST_MAX or any(node > HOST_MAX for node in plan.links):
+            raise UsageError(f"node ids of transport knet are 1..{HOST_MAX}")
+        self._context = context
+        self._slots = KeySlots(context.crypto, context.entropy)
+        self._sealer = MessageSealer(context.me, self._slots, plan.compression)
+        self._limits: dict[int, int] = {}
+        """UDP payloads that the interfaces take, by link."""
+        self._hosts = {node: Host(node, plan, now) for node in plan.links}
+        self._mode = plan.link_mode
+        self._complaints = RejectedPackets()
+        self._asks_at = now
+        """From then on somebody is asked again whether the configuration is a newer one."""
+        self._ask_pause_ns = ASK_NS
+        self._forgets_at: Nanos | None = None
+        """When the former crypto settings are forgotten without an order."""
+        self._dropped = dict.fromkeys(_REASONS, 0)
+        self._effects: list[Effect] = []
+        self._speaks = False
+        self._deadline: Nanos | None = None
+        self._is_stale = True
+        """Whether `_deadline` must be worked out anew."""
+        self._recipients: dict[NodeId, Recipients] = {}
+        """Who gets a message for a node, or for all, until anything but a message happens."""
+
+    # -- the verbs ---------------------------------------------------------------------------------
+
+    def submit(self, request: Request, now: Nanos) -> None:
+        """Take a request; none is ever refused: what cannot be sent is dropped as a network may."""
+        match request:
+            case SendAll():
+                self._send(request.datagrams, EVERYBODY, now)
+                return
+            case SendTo():
+                self._send([request.datagram], request.target, now)
+                return
+            case Begin():
+                self._speaks = True
+                for host in self._hosts.values():
+                    self._wake(host, now)
+            case Farewell():  # knet has no word for it
+                self._speaks = False
+            case Unreachable():
+                suspect = self._hosts.get(request.node)
+                if suspect is not None and suspect.links.any_up:
+                    suspect.links.suspect(now)
+                    self._after(suspect, now)
+            case PathLimit():
+                self._limits[request.link] = request.bytes
+                for host in self._hosts.values():
+                    host.links.limit(request.link, request.bytes, now)
+                    self._after(host, now)
+            case Reconfigure():
+                self._settle()  # while the links that carried something are still there
+                self._replan(request.plan, now)
+            case PrepareCrypto():
+                self._slots.prepare(request.crypto)
+            case SwitchCrypto():
+                self._forgets_at = None  # FinishCrypto will follow
+                self._switch(now)
+            case FinishCrypto():
+                self._slots.finish()
+            case Paused():
+                pass  # links excuse a silence while nobody was here to hear
+        self._changed()
+
+    def receive(
+        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
+    ) -> None:
+        """Take the packets of one read, all from one address (`source`, as text with its port).
+
+        `node` is who has that address on that link by the configuration; packets of anybody else
+        (None) are counted and dropped. Never raises for what they contain.
+        """
+        if not self._speaks:
+            return
+        host = self._hosts.get(node) if node is not None else None
+        if host is None or link not in host.statistics:
+            self._dropped["stranger"] += len(batch)
+            return
+        self._slots.are_others_ahead = False
+        packets = self._slots.open_run(batch) if isinstance(batch, DatagramBatch) else None
+        if packets is None:
+            packets = self._open_each(batch, source, host.node, link, now)
+        self._take(packets, host, source, link, now)
+
+    def expire(self, now: Nanos) -> None:
+        """Do what is due."""
+        self._changed()
+        if self._forgets_at is not None and self._forgets_at <= now:
+            self._forgets_at = None
+            self._slots.finish()
+        if not self._speaks:
+            return
+        for host in self._hosts.values():
+            due = host.deadline
+            if due is not None and due <= now:
+                host.expire(now)
+                self._after(host, now)
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called next."""
+        if self._is_stale:
+            self._is_stale = False
+            dues = [host.deadline for host in self._hosts.values()] if self._speaks else []
+            self._deadline = min((due for due in dues if due is not None), default=None)
+        return self._deadline
+
+    def drain(self) -> list[Effect]:
+        """Hand over the effects so far, in order."""
+        effects, self._effects = self._effects, []
+        return effects
+
+    # -- a datagram that is alone ------------------------------------------------------------------
+
+    def send_alone(
+        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    ) -> Transmit | None:
+        """`submit` and `drain` of one small datagram for all, or one node; None changed nothing."""
+        to = self._recipients.get(target)
+        if to is None or self._effects or self._mode == "rr" or not to.ways:
+            return None
+        packet = self._sealer.seal_whole(datagram, to, target == EVERYBODY)
+        return None if packet is None else Transmit(to.ways, [packet])
+
+    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+        """`receive` and `drain` of one packet that holds a whole datagram; None: use `receive`."""
+        host = self._hosts.get(node)
+        if host is None or not self._speaks or self._effects or link not in host.statistics:
+            return None
+        if self._slots.are_several:
+            return None
+        try:
+            message = host.on_whole(self._slots.seal.open(packet), link, now)
+        except WireError:
+            return None
+        return None if message is None or self._is_misdirected(message) else message
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def _find_recipients(self, target: NodeId) -> Recipients:
+        """Those that can be sent to, and how large a packet they all get."""
+        known = self._recipients.get(target)
+        if known is not None:
+            if self._mode != "rr":
+                return known
+            known.settle()  # each message chooses its link
+        hosts = self._hosts.values() if target == EVERYBODY else [self._hosts.get(target)]
+        chosen = [host for host in hosts if host is not None and self._speaks and host.speak()]
+        found = self._recipients[target] = Recipients(chosen, self._slots.seal)
+        return found
+
+    def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
+        recipients = self._find_recipients(target)
+        if not recipients.ways:
+            return
+        small: list[bytes] = []
+        for datagram in datagrams:
+            if self._sealer.count():
+                self._announce(now)
+            packets = self._sealer.seal(datagram, recipients, target == EVERYBODY)
+            if len(packets) == 1:
+                small += packets
+                continue
+            if small:
+                self._effects.append(Transmit(recipients.ways, small))
+                small = []
+            self._effects.append(Transmit(recipients.ways, packets))
+        if small:
+            self._effects.append(Transmit(recipients.ways, small))
+
+    def _announce(self, now: Nanos) -> None:
+        """Tell hosts that were sent little for long where our counter is."""
+        for host in self._hosts.values():
+            host.links.ping_all(now)
+            self._ask(host, is_timed=False)
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def _open_each(
+        self, batch: Sequence[Buffer], source: str, node: NodeId, link: int, now: Nanos
+    ) -> list[bytes]:
+        packets: list[bytes] = []
+        for sealed in batch:
+            try:
+                packets.append(self._slots.open(bytes(sealed)))
+            except WireError:
+                self._dropped["unreadable"] += 1
+                reason = classify_for_knet(sealed)
+                if reason is Reason.UNENCRYPTED_PEER and self._slots.crypto.is_clear:
+                    continue  # a kind of packet that nobody knows yet
+                self._complain(reason, source, node, link, now)
+                if reason is Reason.CRYPTO_DIFFERS and self._asks_at <= now:
+                    self._ask_for_crypto(node, now)
+        return packets
+
+    def _ask_for_crypto(self, node: NodeId, now: Nanos) -> None:
+        """Somebody shall look whether there are newer settings."""
+        if now - self._asks_at > ASK_NS_MAX:
+            self._ask_pause_ns = ASK_NS
+        self._asks_at = Nanos(now + self._ask_pause_ns)
+        self._ask_pause_ns = min(2 * self._ask_pause_ns, ASK_NS_MAX)
+        self._effects.append(CryptoDiffers(node))
+
+    def _take(
+        self, packets: Sequence[bytes], host: Host, source: str, link: int, now: Nanos
+    ) -> None:
+        """Plain packets of one read."""
+        messages: list[Buffer] = []
+        is_heard = False
+        at = 0
+        while at < len(packets):
+            count, message = 1, None
+            try:
+                packet = decode_packet(packets[at])
+                if packet.host != host.node:
+                    self._dropped["impostor"] += 1
+                    self._complain(Reason.WRONG_ADDRESS, source, packet.host, link, now)
+                elif isinstance(packet, Data):
+                    count, message = host.on_data(packet, packets, at, link, now)
+                elif packet.link != link:
+                    self._dropped["wrong_link"] += 1
+                else:
+                    is_heard = True
+                    self._on_link(packet, host, now)
+            except WireError:
+                self._dropped["malformed"] += 1
+            if message is not None and not self._is_misdirected(message):
+                messages.append(message)
+            at += count
+        if messages:
+            self._arrived(host.node, messages)
+        if self._slots.are_others_ahead and (messages or is_heard):
+            self._switch(now)  # Corosync forgets the former keys two rounds after it was told to
+            self._forgets_at = Nanos(now + FORGET_NS)
+            is_heard = True
+        if is_heard:
+            self._after(host, now)
+            self._changed()
+        self._watch(host)
+
+    def _is_misdirected(self, message: Buffer) -> bool:
+        """Whether it is for another node: everybody's key opens it, whoever brings it here."""
+        if target_of(message) in (EVERYBODY, self._context.me):
+            return False
+        self._dropped["misdirected"] += 1
+        return True
+
+    def _arrived(self, node: NodeId, messages: list[Buffer]) -> None:
+        """What one host sends in a row is handed on in one effect."""
+        last = self._effects[-1] if self._effects else None
+        if isinstance(last, FramesReceived) and last.node == node:
+            last.frames += messages
+        else:
+            self._effects.append(FramesReceived(node, messages))
+
+    def _watch(self, host: Host) -> None:
+        """A message of which pieces are missing is given up one day."""
+        due = host.gives_up_at
+        if due is not None and (self._deadline is None or due < self._deadline):
+            self._deadline = due  # the rest is as it was
+
+    def _on_link(self, packet: Ping | MtuProbe | MtuReply, host: Host, now: Nanos) -> None:
+        """A packet that is about the link over which it came."""
+        if isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
+            host.on_answer(packet, now)
+        else:
+            self._tell(host, host.on_question(packet, self._context.me, now))
+
+    def _complain(self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos) -> None:
+        line = self._complaints.note(source, link, node, reason, now)
+        if line is not None:
+            self._effects.append(Log(LogEvent.INVALID_DIGEST, node, link, line))
+
+    # -- hosts and links ---------------------------------------------------------------------------
+
+    def _wake(self, host: Host, now: Nanos) -> None:
+        host.links.resume(now)
+        self._after(host, now)
+
+    def _after(self, host: Host, now: Nanos) -> None:
+        """After anything that was not a message: what the links want, and what became of them."""
+        self._ask(host)
+        for number, is_up in host.links.take_changes():
+            if (statistics := host.statistics.get(number)) is not None:
+                statistics.changed(is_up=is_up)
+            event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
+            self._effects.append(Log(event, host.node, number))
+        if host.links.gone:
+            self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
+            host.links.lost(now)
+            self._wake(host, now)
+
+    def _ask(self, host: Host, *, is_timed: bool = True) -> None:
+        """The questions of the host's links."""
+        plain_bytes_max = self._slots.seal.plain_bytes_max
+        for probe in host.links.take_probes():
+            asked: Ping | MtuProbe
+            if probe.size:
+                asked = host.ask_size(probe, self._context.me, plain_bytes_max(probe.size))
+            else:
+                asked = host.ask(probe, self._context.me, self._sealer.seq, is_timed=is_timed)
+            self._tell(host, asked)
+
+    def _tell(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
+        """Send a packet without data over the link that it names."""
+        sealed = self._slots.seal.seal(encode_packet(packet))
+        kind = "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
+        host.statistics[packet.link].sent(kind, 1, len(sealed))
+        self._effects.append(Transmit(((host.node, packet.link),), [sealed]))
+
+    def _replan(self, plan: LinkConfig, now: Nanos) -> None:
+        before, self._hosts = self._hosts, {}
+        self._mode = plan.link_mode
+        self._sealer.compression = plan.compression
+        for node in plan.links:
+            host = self._hosts[node] = before.get(node) or Host(node, plan, now)
+            if node in before:
+                host.replan(plan, now)
+            for link, payload in self._limits.items():
+                host.links.limit(link, payload, now)
+            if self._speaks:
+                self._wake(host, now)
+
+    def _switch(self, now: Nanos) -> None:
+        """Other settings mean other sizes: what the links carry is found out anew."""
+        if self._slots.switch():
+            for host in self._hosts.values():
+                host.links.measure_again(now)
+                self._after(host, now)
+
+    def _changed(self) -> None:
+        """Something but a message: see anew who can be sent to, and when something is due."""
+        self._is_stale = True
+        self._settle()
+        self._recipients.clear()
+
+    def _settle(self) -> None:
+        """Add to the statistics what was sent since the last time."""
+        for recipients in self._recipients.values():
+            recipients.settle()
+
+    # -- for people --------------------------------------------------------------------------------
+
+    def status(self, now: Nanos) -> dict[str, object]:
+        """For people, with the names that the secure transport uses: `peers`, `dropped` ..."""
+        crypto = self._slots.crypto
+        return {
+            "crypto": "none" if crypto.is_clear else f"{crypto.cipher}/{crypto.hash}",
+            "peers": [
+                {"node": host.node, "links": host.links.status(), "frames": dict(host.counters)}
+                for host in self._hosts.values()
+            ],
+            "dropped": dict(self._dropped),
+            "complaints": self._complaints.status(now),
+        }
+
+    def link_statistics(self) -> dict[tuple[NodeId, int], dict[str, int]]:
+        """`stats.knet.nodeID.linkN`, by node and link (statistics.LINK_KEYS_*)."""
+        self._settle()
+        return {
+            (host.node, number): {
+                "enabled": 1,
+                "connected": int(host.links.is_up(number)),
+                **counted.as_dict(),
+                "mtu": data_bytes_max(self._slots.seal, host.links.max_payload([number])),
+            }
+            for host in self._hosts.values()
+            for number, counted in host.statistics.items()
+        }
+
+    def handle_statistics(self) -> dict[str, int]:
+        """`stats.knet.handle` (statistics.HANDLE_KEYS)."""
+        counts = dict.fromkeys(HANDLE_KEYS, 0) | self._sealer.statistics()
+        for host in self._hosts.values():
+            for key, count in zip(RX_COMPRESSED_KEYS, host.compressed, strict=True):
+                counts[key] += count
+            if not self._slots.crypto.is_clear:
+                counted = host.statistics.values()
+                counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in counted)
+        return counts

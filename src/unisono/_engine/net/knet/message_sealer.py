@@ -1,0 +1,131 @@
+"""Message sealer: a datagram of the ring becomes packets that all its recipients can take.
+
+Interface:   `count` gives a message its number, `seal` makes its packets; `seal_whole` does both
+             for one that fits a packet; `Recipients` are the hosts, ways and sizes.
+Corosync:    libknet/threads_tx.c; compress.c; onwire.c, calc_max_data_outlen.
+Invariants:  each message has a number of its own, whoever it is for; the same packets go to all.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from unisono._base.ids import NodeId
+from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._base.wire.compression import compress
+from unisono._engine.net.knet.host import Host
+from unisono._engine.net.knet.key_slots import KeySlots
+from unisono._engine.net.knet.message_window import AHEAD_MAX
+from unisono._engine.net.knet.packet_seal import Seal
+from unisono._engine.net.knet.wire.packets import PING_BYTES, SEQ_MAX, encode_data_head
+from unisono._engine.net.knet.wire.pieces import encode_message
+from unisono._engine.net.links.link_config import Compression
+
+THRESHOLD_BYTES: Final = 100
+"""KNET_COMPRESS_THRESHOLD: what is shorter is not compressed unless the configuration says so."""
+
+
+def data_bytes_max(seal: Seal, payload: int) -> int:
+    """Bytes of a message in one packet: libknet leaves space for its largest header, a ping's."""
+    return seal.plain_bytes_max(payload) - PING_BYTES
+
+
+class Recipients:
+    """Hosts that get the same packets, and how much they got."""
+
+    __slots__ = ("_hosts", "bytes", "data_max", "packets", "ways")
+
+    def __init__(self, hosts: Sequence[Host], seal: Seal) -> None:
+        payload = UDP_PAYLOAD_BYTES_MAX
+        self._hosts = []
+        for host in hosts:
+            links = host.links.chosen()
+            payload = min(payload, host.links.max_payload(links))
+            self._hosts.append((host, links))
+        self.ways = tuple([(host.node, link) for host, links in self._hosts for link in links])
+        self.data_max = data_bytes_max(seal, payload)
+        self.packets = 0
+        self.bytes = 0
+
+    def settle(self) -> None:
+        """Add what was sent to the statistics of the links."""
+        packets, size = self.packets, self.bytes
+        self.packets = self.bytes = 0
+        if packets:
+            for host, links in self._hosts:
+                host.links.frames_sent += packets
+                for link in links:
+                    host.statistics[link].sent("data", packets, size)
+
+
+class MessageSealer:
+    """Makes packets of one node's messages."""
+
+    __slots__ = ("_me", "_overhead", "_sealed", "_shortened", "_slots", "compression", "seq")
+
+    def __init__(self, me: NodeId, slots: KeySlots, compression: Compression) -> None:
+        self._me = me
+        self._slots = slots
+        self.compression = compression
+        self.seq = 0
+        """Number of the last message; 16 bits, and never 0 again."""
+        self._sealed = 0
+        self._overhead = 0
+        self._shortened = [0, 0, 0]
+        """Messages that were compressed, and their bytes before and after it."""
+
+    def count(self) -> bool:
+        """Begin a message; whether all hosts must be told its number before it."""
+        self.seq = self.seq % SEQ_MAX + 1
+        return not self.seq % AHEAD_MAX
+
+    def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
+        """The packet of the next message; None if that is not all there is to do."""
+        seq = self.seq % SEQ_MAX + 1
+        if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
+            return None
+        self.seq = seq
+        packet = self._slots.seal.seal(encode_data_head(self._me, seq, 0, to_all, 1, 0) + message)
+        self._note(to, 1, len(packet), len(message))
+        return packet
+
+    def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
+        """The packets of the message that was counted last: one, or a DatagramBatch."""
+        number, text = self._compress(message)
+        packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
+        seal = self._slots.seal
+        if len(packets) == 1:
+            packet = seal.seal(packets[0])
+            self._note(to, 1, len(packet), len(text))
+            return [packet]
+        run = seal.seal_run(packets)
+        self._note(to, len(packets), len(run.data), len(text))
+        return run
+
+    def _note(self, to: Recipients, packets: int, size: int, data: int) -> None:
+        to.packets += packets
+        to.bytes += size
+        self._sealed += packets
+        self._overhead += size - data
+
+    def _compress(self, message: bytes) -> tuple[int, bytes]:
+        how = self.compression
+        if how.model == "none" or len(message) <= (how.threshold_bytes or THRESHOLD_BYTES):
+            return 0, message
+        number, text = compress(how.model, how.level, message)
+        if number:
+            for place, more in enumerate((1, len(message), len(text))):
+                self._shortened[place] += more
+        return number, text
+
+    def statistics(self) -> dict[str, int]:
+        """Those of `stats.knet.handle` that are about sending."""
+        messages, before, after = self._shortened
+        is_clear = self._slots.crypto.is_clear
+        return {
+            "tx_uncompressed_packets": self._sealed - messages,
+            "tx_compressed_packets": messages,
+            "tx_compressed_original_bytes": before,
+            "tx_compressed_size_bytes": after,
+            "tx_crypt_packets": 0 if is_clear else self._sealed,
+            "tx_crypt_byte_overhead": 0 if is_clear else self._overhead,
+        }

@@ -1,0 +1,30 @@
+"""Which transport without keys a configuration asks for; those with keys are the daemon's.
+
+Invariants:  one table from `totem.transport` to the class that carries it.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from unisono._base.config.settings import LINKED, UDP, UDPU, Settings
+from unisono._base.errors import ConfigError, UsageError
+from unisono._engine.net.sockets.interface import OnLog, Receive, Transport
+from unisono._engine.net.sockets.udp import UdpTransport
+from unisono._engine.net.sockets.udpu import UdpuTransport
+
+PLAIN: Final[dict[str, Callable[..., Transport]]] = {UDPU: UdpuTransport, UDP: UdpTransport}
+
+
+def open_transport(
+    settings: Settings, receive: Receive, *, on_log: OnLog, loop: asyncio.AbstractEventLoop
+) -> Transport:
+    """Open the configured transport and start to read; ConfigError when that cannot be done."""
+    kind = settings.transport.kind
+    if kind in LINKED:
+        raise UsageError(f"{kind} needs keys")
+    plain = PLAIN.get(kind)
+    if plain is None:
+        allowed = ", ".join((*LINKED, *PLAIN))
+        raise ConfigError(f"totem.transport: found {kind}; allowed {allowed}")
+    return plain(settings, receive, on_log=on_log, loop=loop)

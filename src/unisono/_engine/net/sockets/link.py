@@ -1,0 +1,294 @@
+"""Link: one socket of ust or knet, who is at its other ends, and what its device takes.
+
+Interface:   UDP, IPv4 or IPv6, with UDP_SEGMENT and UDP_GRO, never fragmented.
+See also:    libknet's transport_udp.c.
+Invariants:  a read gives fresh memory; at most READS_PER_WAKE_UP_MAX reads, then the loop gets its
+             turn; ICMP does not reach this socket: whatever anybody forges, datagrams leave.
+Must not:    looks into a datagram (ust, knet).
+"""
+
+import asyncio
+import errno
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeAlias
+
+from unisono._base.ids import NodeId
+from unisono._base.limits import (
+    BUSY_READ_BYTES,
+    DATAGRAM_BYTES_MAX,
+    DISCARD_READS_MAX,
+    READS_PER_WAKE_UP_MAX,
+    SOURCES_REMEMBERED_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
+from unisono._engine.net.sockets.failure_detector import FailureDetector
+from unisono._engine.net.sockets.interface import OnLog, TransportCounters
+from unisono._engine.net.sockets.peer_addresses import PeerAddresses, Place
+from unisono._engine.net.sockets.reader import join_read
+from unisono._engine.net.sockets.sender import Sender
+from unisono._linux.interfaces import interface_mtu, interface_of
+from unisono._linux.sockets import (
+    GRO_ANCILLARY_BYTES,
+    SocketAddress,
+    enable_receive_offload,
+    family_of,
+    never_fragment,
+    socket_address,
+    udp_header_bytes,
+    udp_max_payload,
+)
+
+Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
+"""The packets of one read, their source `address:port`, and its node if any."""
+Take: TypeAlias = Callable[[list[Read], int], None]
+"""Takes the reads of one wake-up, and the number of their link."""
+Hint: TypeAlias = Callable[[NodeId, int], None]
+"""Hears that a node's port on a link is said to be closed."""
+Limit: TypeAlias = Callable[[int, int], None]
+"""Hears which UDP payload, in bytes, the device of a link takes now."""
+
+
+class Link:
+    """One link of this node. `target` says where a node is; `sender` sends there."""
+
+    __slots__ = (
+        "_address",
+        "_checks_ports",
+        "_counters",
+        "_failure_detector",
+        "_family",
+        "_hint",
+        "_interface",
+        "_is_busy",
+        "_known",
+        "_limit",
+        "_local",
+        "_loop",
+        "_mtu_bytes",
+        "_on_log",
+        "_peers",
+        "_recvmsg",
+        "_socket",
+        "_take",
+        "max_payload",
+        "number",
+        "sender",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        number: int,
+        local: str,
+        port: int,
+        peers: Mapping[NodeId, Place],
+        *,
+        take: Take,
+        hint: Hint,
+        limit: Limit,
+        counters: TransportCounters,
+        on_log: OnLog,
+        detects_ends: bool,
+        checks_ports: bool,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """Bind to `local` and start to read; ConfigError. All addresses are numeric.
+
+        `detects_ends`: the peers have a FailureDetector, too. `checks_ports`: a node is known by
+        its port as well, which other users of its host cannot have.
+        """
+        self.number = number
+        self._local = local
+        self._address = own_address(local, port)
+        self._family = family_of(local)
+        self._take = take
+        self._hint = hint
+        self._limit = limit
+        self._counters = counters
+        self._checks_ports = checks_ports
+        self._on_log = on_log
+        self._loop = loop
+        self._peers = PeerAddresses(local, port, peers)
+        self._known: dict[tuple[str, int], tuple[str, NodeId | None]] = {}
+        self._interface = ""
+        self._is_busy = False
+        self._mtu_bytes = 0
+        self._socket = bind_ring_socket(self._address, on_log=on_log)
+        self._recvmsg = self._socket.recvmsg
+        self.sender = Sender(self._socket, counters, on_log, self._is_too_large)
+        never_fragment(self._socket)
+        if not enable_receive_offload(self._socket):
+            on_log(Log(LogEvent.RECEIVE_OFFLOAD_REFUSED))
+        self.max_payload = udp_max_payload(self._family, DATAGRAM_BYTES_MAX)
+        """Largest UDP payload that the device is known to take."""
+        self.max_payload = self._measure()
+        loop.add_reader(self._socket.fileno(), self._read)
+        self._failure_detector: FailureDetector | None = None
+        if detects_ends:
+            self._failure_detector = FailureDetector(
+                local,
+                port,
+                self._peers,
+                hint=self._on_closed_port,
+                loop=loop,
+            )
+
+    # -- the other ends ----------------------------------------------------------------------------
+
+    def target(self, node: NodeId) -> SocketAddress | None:
+        """Where to send to; None when the node is not on this link, or in another family."""
+        return self._peers.target(node)
+
+    def readdress(self, node: NodeId, address: str, port: int | None = None) -> None:
+        """The node is to be found there from now on; with None at the port that it had."""
+        self._peers.move(node, address, port)
+        self._known.clear()
+        if self._failure_detector is not None:
+            self._failure_detector.readdress(node)
+
+    def forget(self, node: NodeId) -> None:
+        """The node is not on this link any more."""
+        if self._peers.forget(node):
+            self._known.clear()
+            if self._failure_detector is not None:
+                self._failure_detector.forget(node)
+
+    def watch(self, node: NodeId, *, is_present: bool) -> None:
+        """Whether to find out when the node's daemon ends."""
+        if self._failure_detector is not None:
+            self._failure_detector.watch(node, is_present=is_present)
+
+    def _identify(self, address: tuple[str, int]) -> tuple[str, NodeId | None]:
+        """The source as text, and its node; remembered, because few sources send much."""
+        host = f"[{address[0]}]" if ":" in address[0] else address[0]
+        if len(self._known) >= SOURCES_REMEMBERED_MAX:
+            self._known.clear()
+        node = self._peers.identify(address)
+        if self._checks_ports and node is not None:
+            target = self._peers.target(node)
+            node = node if target is not None and target[1] == address[1] else None
+        found = self._known[address] = f"{host}:{address[1]}", node
+        return found
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def _read(self) -> None:
+        """Read what waits, within the bound, and hand it on."""
+        if self._is_busy:
+            os.sched_yield()
+        reads: list[Read] = []
+        before = self._counters.bytes_received
+        recvmsg, counters, known = self._recvmsg, self._counters, self._known
+        for _ in range(READS_PER_WAKE_UP_MAX):
+            try:
+                data, ancillary, _, address = recvmsg(DATAGRAM_BYTES_MAX, GRO_ANCILLARY_BYTES)
+            except BlockingIOError:
+                break
+            except OSError as error:
+                self._on_error(error)
+                break
+            if not data:
+                counters.port_probes += 1
+                continue
+            source, node = known.get(address) or self._identify(address)
+            packets = join_read(data, ancillary)
+            counters.reads += 1
+            counters.received += len(packets)
+            counters.bytes_received += len(data)
+            if node is None:
+                counters.unlisted += 1
+            reads.append((packets, source, node))
+        self._is_busy = counters.bytes_received - before >= BUSY_READ_BYTES
+        if reads:
+            self._take(reads, self.number)
+
+    def _on_error(self, error: OSError) -> None:
+        self._counters.receive_errors += 1
+        number = error.errno or errno.EIO
+        self._on_log(Log(LogEvent.RECEIVE_FAILED, number, text=error.strerror or ""))
+
+    def _on_closed_port(self, node: NodeId) -> None:
+        self._counters.port_closed += 1
+        self._hint(node, self.number)
+
+    def discard(self) -> int:
+        """Read and drop what waits now; how many reads that took."""
+        for count in range(DISCARD_READS_MAX):
+            try:
+                self._recvmsg(0)
+            except OSError:
+                self._counters.discarded += count
+                return count
+        self._counters.discarded += DISCARD_READS_MAX
+        return DISCARD_READS_MAX
+
+    # -- the device --------------------------------------------------------------------------------
+
+    def look(self) -> None:
+        """To be called now and then: connect to peers that refused it, and look at the device."""
+        if self._failure_detector is not None:
+            self._failure_detector.retry()
+        self._look_at_device()
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether its interface was made anew: a link-local address is bound to the former one."""
+        with suppress(OSError):
+            return socket_address(self._local, self._address[1]) != self._address
+        return False  # there is none yet
+
+    def _look_at_device(self) -> None:
+        """Tell the limit if the device's MTU has changed."""
+        before = self._mtu_bytes
+        max_payload = self._measure()
+        if self._mtu_bytes != before:
+            self._set_max_payload(max_payload)
+
+    def mtu_of(self, max_payload: int) -> int:
+        """Size of the IP packet whose UDP payload has `max_payload` bytes."""
+        return max_payload + udp_header_bytes(self._family)
+
+    def _measure(self) -> int:
+        """Ask for the MTU; the UDP payload it leaves. Unknown while no device has the address."""
+        try:
+            if not self._interface:
+                entry = interface_of(self._local)
+                if entry is None:
+                    return self.max_payload
+                self._interface = entry.interface
+            mtu_bytes = interface_mtu(self._socket, self._interface)
+        except OSError:  # the device is gone; perhaps the address is on another one next time
+            self._interface = ""
+            return self.max_payload
+        self._mtu_bytes = mtu_bytes
+        return udp_max_payload(self._family, mtu_bytes)
+
+    def _is_too_large(self, size: int) -> bool:
+        self._look_at_device()
+        if size <= self.max_payload:
+            self._interface = ""  # the address may have moved to another one, a bridge for instance
+            self._look_at_device()
+        return size > self.max_payload
+
+    def _set_max_payload(self, max_payload: int) -> None:
+        """Told in a later turn of the loop: this may be in the middle of a send."""
+        if max_payload != self.max_payload:
+            self.max_payload = max_payload
+            self._loop.call_soon(self._limit, self.number, max_payload)
+
+    def disown(self) -> None:
+        """Close this process's copies of the sockets; the loop that watches them is another's."""
+        self._socket.close()
+        if self._failure_detector is not None:
+            self._failure_detector.disown()
+
+    def close(self) -> None:
+        """Stop reading and close the socket. Twice is harmless."""
+        if self._socket.fileno() >= 0:
+            self._loop.remove_reader(self._socket.fileno())
+            self._socket.close()
+            if self._failure_detector is not None:
+                self._failure_detector.close()

@@ -1,0 +1,504 @@
+"""Linked transport: the sockets, the clock and the timer of a machine that makes its own packets.
+
+Interface:   the machine's five verbs; UDP, one socket per link of this node. `register_handler` for
+             effects that not every machine has.
+See also:    libknet's handle and its threads.
+Invariants:  after each call the machine is drained until it has nothing more to say; what it says
+             to the ring while the ring is speaking waits for the loop's next turn.
+Must not:    looks into a packet (ust, knet).
+"""
+
+import asyncio
+import errno
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Protocol, TypeAlias
+
+from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
+from unisono._base.errors import ConfigError
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.limits import ROUTES_REMEMBERED_MAX, TURN_ROUNDS_MAX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._engine.net.links.events import (
+    EVERYBODY,
+    Begin,
+    Farewell,
+    FramesReceived,
+    Path,
+    PathLimit,
+    Paused,
+    PeerGone,
+    Reconfigure,
+    Transmit,
+    Unreachable,
+)
+from unisono._engine.net.links.link_config import link_config_of
+from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
+from unisono._engine.net.sockets.link import Link, Read
+from unisono._engine.net.sockets.peer_addresses import Place
+from unisono._engine.net.sockets.sender import Sender
+from unisono._linux.sockets import SocketAddress
+
+LOOK_SECONDS: Final = 10.0
+"""How often the devices are asked for their MTU, and links are tried that could not be opened."""
+_NEVER: Final = 1 << 63
+Route: TypeAlias = tuple[Sender, list[SocketAddress]]
+
+
+class Machine(Protocol):
+    """What is driven here: `ust.machine.SecureTransport` or `knet.machine.KnetTransport`."""
+
+    def submit(self, request: Any, now: Nanos) -> object:
+        """Take a request."""
+
+    def receive(
+        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
+    ) -> None:
+        """Take the packets of one read, all from one source."""
+
+    def send_alone(
+        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    ) -> Transmit | None:
+        """`submit` and `drain` of one small datagram for all, or one node; or None."""
+
+    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+        """`receive` and `drain` of one packet that holds a whole frame, or None."""
+
+    def expire(self, now: Nanos) -> None:
+        """Do what is due."""
+
+    def deadline(self) -> Nanos | None:
+        """When something will be due."""
+
+    def drain(self) -> list[Any]:
+        """What is to be done."""
+
+    def status(self, now: Nanos) -> dict[str, object]:
+        """Plain values for people."""
+
+
+class LinkedTransport:
+    """The Transport for `transport: ust` and `transport: knet`."""
+
+    __slots__ = (
+        "_armed_ns",
+        "_aside",
+        "_carry",
+        "_checks_ports",
+        "_clock",
+        "_closed",
+        "_detects_ends",
+        "_gone",
+        "_links",
+        "_look_timer",
+        "_loop",
+        "_machine",
+        "_me",
+        "_nodes",
+        "_on_failure",
+        "_on_log",
+        "_pause_ns",
+        "_receive",
+        "_routes",
+        "_timer",
+        "_wanted",
+        "counters",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        settings: Settings,
+        receive: Receive,
+        *,
+        on_log: OnLog,
+        loop: asyncio.AbstractEventLoop,
+        machine: Machine,
+        gone: Callable[[NodeId], None],
+        on_failure: Callable[[Exception], None],
+        detects_ends: bool = True,
+        clock: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        """Bind, read and greet; ConfigError when no link can be opened.
+
+        `gone` hears of nodes whose daemons have ended; `on_failure` of what the machine could not
+        foresee, after which this transport is closed. `detects_ends`: peers have a FailureDetector.
+        """
+        self.counters = TransportCounters()
+        self._receive = receive
+        self._on_log = on_log
+        self._loop = loop
+        self._machine = machine
+        self._gone = gone
+        self._detects_ends = detects_ends
+        self._checks_ports = settings.transport.kind == KNET  # which may be without a key
+        self._on_failure = on_failure
+        self._clock = clock
+        self._nodes = {node.node_id: node for node in settings.nodes}
+        self._me = settings.node_id
+        self._pause_ns = settings.ring.token_timeout_ns // 2
+        self._closed = False
+        self._timer: asyncio.Handle | None = None
+        self._armed_ns = _NEVER
+        self._look_timer: asyncio.TimerHandle | None = None
+        self._aside: list[Any] = []
+        self._routes: dict[tuple[Path, ...], list[Route]] = {}
+        self._carry: dict[type, Callable[[Any], None]] = {
+            Transmit: self._on_transmit,
+            FramesReceived: self._on_arrived,
+            PeerGone: self._on_peer_gone,
+            Log: self._on_log,
+        }
+        self._links: dict[int, Link] = {}
+        self._wanted = self._links_of(settings)
+        """The links that this node has; those that are not open are tried again."""
+        try:
+            self._open_at_start()
+            self._send(Begin())
+        except BaseException:
+            self.close()
+            raise
+        self._look_timer = loop.call_later(LOOK_SECONDS, self._look)
+
+    def register_handler(self, handler: Callable[[Any], None], kind: type) -> None:
+        """Let `handler` hear of the machine's effects of this kind, after those who do already."""
+        before = self._carry.get(kind)
+        self._carry[kind] = handler if before is None else partial(_in_turn, before, handler)
+
+    def watch(self, node: NodeId, *, is_present: bool) -> None:
+        """Whether to find out when the node's daemon ends."""
+        for link in self._links.values():  # those opened later begin with the next session
+            link.watch(node, is_present=is_present)
+
+    # -- the port ----------------------------------------------------------------------------------
+
+    def send_to(self, node: NodeId, datagram: bytes) -> None:
+        """Send to one node; see Transport."""
+        if node not in self._nodes:
+            self.counters.send_errors += 1
+            self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
+            return
+        if not self._closed:
+            alone = self._machine.send_alone(datagram, Nanos(self._clock()), node)
+            if alone is not None:
+                self._on_transmit(alone)
+                return
+        self._send(SendTo(node, datagram))
+
+    def send_all(self, datagrams: Sequence[bytes]) -> None:
+        """Send to every other node; see Transport."""
+        if len(datagrams) == 1 and not self._closed:
+            alone = self._machine.send_alone(datagrams[0], Nanos(self._clock()))
+            if alone is not None:
+                self._on_transmit(alone)
+                return
+        self._send(SendAll(datagrams if isinstance(datagrams, list) else list(datagrams)))
+
+    def discard_unread(self) -> int:
+        """Drop what waits in the sockets; see Transport."""
+        return sum(link.discard() for link in self._links.values())
+
+    def farewell(self) -> None:
+        """Tell the peers that this daemon ends; see Transport."""
+        self._send(Farewell())
+
+    def status(self) -> dict[str, object]:
+        """What the machine says of itself; to each link of a peer its MTU is added (bytes)."""
+        status = self._machine.status(Nanos(self._clock()))
+        peers: Any = status.get("peers", ())
+        for peer in peers:
+            for entry in peer["links"]:
+                link = self._links.get(entry["link"])
+                entry["mtu"] = link.mtu_of(entry["max_payload"]) if link is not None else 0
+        payloads = {str(number): link.max_payload for number, link in self._links.items()}
+        return {**status, "device_bytes": payloads}
+
+    def readdress(self, node: NodeId, link: int, address: str) -> None:
+        """A node other than this one has another address on that link; see Transport."""
+        found = self._links.get(link)
+        if found is not None and node != self._me and node in self._nodes:
+            found.readdress(node, address)
+            self._routes.clear()
+
+    def reconfigure(self, settings: Settings) -> None:
+        """Other nodes, links' priorities and times; see Transport."""
+        before, self._nodes = self._nodes, {node.node_id: node for node in settings.nodes}
+        self._pause_ns = settings.ring.token_timeout_ns // 2
+        for number, link in self._links.items():
+            for node_id, there in self._nodes.items():
+                known = before.get(node_id)
+                is_same = known is not None and _place(known, number) == _place(there, number)
+                if node_id != self._me and not is_same:
+                    link.readdress(node_id, *_place(there, number))
+        self._routes.clear()
+        self._send(Reconfigure(link_config_of(settings)))  # a goodbye goes to where the node was
+        self._wanted = self._links_of(settings)
+        for number in self._links.keys() - {how.number for how in self._wanted}:
+            self._links.pop(number).close()
+        for link in self._links.values():
+            for node in before.keys() - self._nodes.keys():
+                link.forget(node)
+        self._routes.clear()
+        self._open_more()
+
+    def submit(self, request: Any) -> None:
+        """Give the machine a request that only the daemon's part for it knows."""
+        self._send(request)
+
+    def disown(self) -> None:
+        """This process was forked from the one that has the transport: it lets the sockets go."""
+        self._closed = True
+        for link in self._links.values():
+            link.disown()
+
+    def close(self) -> None:
+        """Close every socket; see Transport."""
+        self._closed = True
+        for timer in (self._timer, self._look_timer):
+            if timer is not None:
+                timer.cancel()
+        for link in self._links.values():
+            link.close()
+        self._aside.clear()
+
+    # -- the links ---------------------------------------------------------------------------------
+
+    def _links_of(self, settings: Settings) -> list[LinkSettings]:
+        """The links on which this node has an address."""
+        linked = settings.transport.linked
+        assert linked is not None
+        return [how for how in linked.links if _place(self._nodes[self._me], how.number).address]
+
+    def _open_at_start(self) -> None:
+        """Open those whose addresses are there; ConfigError when there is none, or it is in use."""
+        refused = self._open_links()
+        for error in refused.values():
+            cause = error.__cause__
+            is_absent = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
+            if not (is_absent and self._links):
+                raise error
+        self._tell_refused(refused)
+
+    def _open_links(self) -> dict[int, ConfigError]:
+        """Open those that are not open; why that cannot be done, by their numbers."""
+        refused: dict[int, ConfigError] = {}
+        for how in self._wanted:
+            if how.number in self._links:
+                continue
+            try:
+                link = self._links[how.number] = self._open(how)
+            except ConfigError as error:
+                refused[how.number] = error
+                continue
+            self._routes.clear()
+            self._machine.submit(PathLimit(how.number, link.max_payload), Nanos(self._clock()))
+        return refused
+
+    def _tell_refused(self, refused: Mapping[int, ConfigError]) -> None:
+        for number, error in refused.items():
+            self._on_log(Log(LogEvent.LINK_NOT_OPENED, number, text=str(error)))
+
+    def _open(self, how: LinkSettings) -> Link:
+        own = _place(self._nodes[self._me], how.number)
+        return Link(
+            how.number,
+            own.address,
+            own.port or how.port,
+            {
+                number: _place(node, how.number)
+                for number, node in self._nodes.items()
+                if number != self._me
+            },
+            take=self._received,
+            hint=self._hinted,
+            limit=self._limited,
+            counters=self.counters,
+            on_log=self._on_log,
+            detects_ends=self._detects_ends,
+            checks_ports=self._checks_ports,
+            loop=self._loop,
+        )
+
+    def _open_more(self) -> None:
+        """Links that could not be opened at the start, or have come since; there are others."""
+        if len(self._links) < len(self._wanted):
+            self._tell_refused(self._open_links())
+            self._attempt(self._drain)
+
+    def _look(self) -> None:
+        self._look_timer = self._loop.call_later(LOOK_SECONDS, self._look)
+        for number, link in list(self._links.items()):
+            if link.is_stranded:
+                self._links.pop(number).close()
+                self._routes.clear()
+            else:
+                link.look()
+        self._open_more()
+
+    # -- what happens ------------------------------------------------------------------------------
+
+    def _received(self, reads: list[Read], link: int) -> None:
+        """What one wake-up brought."""
+        if self._closed:
+            return
+        try:
+            now = Nanos(self._clock())
+            if now - self._armed_ns > self._pause_ns:
+                self._on_pause(now)
+            machine = self._machine
+            if len(reads) == 1 and not self._aside:
+                packets, _, node = reads[0]
+                if node is not None and len(packets) == 1:
+                    frame = machine.receive_alone(packets[0], node, link, now)
+                    if frame is not None:
+                        self._receive([frame], node)
+                        return
+            for packets, source, node in reads:
+                machine.receive(packets, source, node, link, now)
+            self._drain(now)
+        except Exception as error:  # noqa: BLE001  nothing may go on half done
+            self._fail(error)
+
+    def _hinted(self, node: NodeId, link: int) -> None:
+        self._submit_safely(Unreachable(node, link))
+
+    def _limited(self, link: int, max_payload: int) -> None:
+        self._submit_safely(PathLimit(link, max_payload))
+
+    def _submit_safely(self, request: Any) -> None:
+        """From the loop: nobody above could answer for an error."""
+        self._attempt(lambda now: self._submit(request, now))
+
+    def _attempt(self, what: Callable[[Nanos], None]) -> None:
+        if self._closed:
+            return
+        try:
+            what(Nanos(self._clock()))
+        except Exception as error:  # noqa: BLE001  as above
+            self._fail(error)
+
+    def _submit(self, request: Any, now: Nanos) -> None:
+        self._machine.submit(request, now)
+        self._drain(now)
+
+    def _send(self, request: Any) -> None:
+        """Perhaps in the middle of the ring's turn: it is not spoken to before that has ended."""
+        if self._closed:
+            return
+        now = Nanos(self._clock())
+        self._machine.submit(request, now)
+        for _ in range(TURN_ROUNDS_MAX):
+            effects = self._machine.drain()
+            if not effects:
+                break
+            for effect in effects:
+                if isinstance(effect, Transmit):
+                    self._on_transmit(effect)
+                elif isinstance(effect, Log):
+                    self._on_log(effect)
+                else:
+                    self._set_aside(effect)
+        self._arm(now)
+
+    def _set_aside(self, effect: Any) -> None:
+        if not self._aside:
+            self._loop.call_soon(self._attempt, self._drain)
+        self._aside.append(effect)
+
+    def _fail(self, error: Exception) -> None:
+        self.close()
+        self._on_failure(error)
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def _drain(self, now: Nanos) -> None:
+        """Carry out what the machine wants until it wants nothing more, then set the timer."""
+        drain, carry = self._machine.drain, self._carry
+        if self._aside:
+            waiting, self._aside = self._aside, []
+            for late in waiting:
+                carry[type(late)](late)
+        for _ in range(TURN_ROUNDS_MAX):
+            effects = drain()
+            if not effects:
+                break
+            for effect in effects:
+                carry[type(effect)](effect)
+        else:
+            self._loop.call_soon(self._attempt, self._drain)
+        if not self._closed:
+            self._arm(now)
+
+    def _on_transmit(self, effect: Transmit) -> None:
+        routes = self._routes.get(effect.ways)
+        if routes is None:
+            routes = self._find_routes(effect.ways)
+        for sender, addresses in routes:
+            sender.send_each(effect.packets, addresses)
+
+    def _find_routes(self, ways: tuple[Path, ...]) -> list[Route]:
+        """Addresses by link; a way that leads nowhere is left out."""
+        found: dict[int, list[SocketAddress]] = {}
+        for node, number in ways:
+            link = self._links.get(number)
+            address = link.target(node) if link is not None else None
+            if address is None:
+                self.counters.send_errors += 1
+            else:
+                found.setdefault(number, []).append(address)
+        if len(self._routes) >= ROUTES_REMEMBERED_MAX:
+            self._routes.clear()
+        routes = [(self._links[number].sender, addresses) for number, addresses in found.items()]
+        self._routes[ways] = routes
+        return routes
+
+    def _on_arrived(self, effect: FramesReceived) -> None:
+        self._receive(effect.frames, effect.node)
+
+    def _on_peer_gone(self, effect: PeerGone) -> None:
+        self.watch(effect.node, is_present=False)
+        self._gone(effect.node)
+
+    # -- time --------------------------------------------------------------------------------------
+
+    def _arm(self, now: Nanos) -> None:
+        """One timer, never later than the next deadline; one that comes too early costs a look."""
+        due = self._machine.deadline()
+        if due is None:
+            return
+        if self._timer is not None:
+            if self._armed_ns <= due:
+                return
+            self._timer.cancel()
+        self._armed_ns = max(due, now)
+        if due <= now:
+            self._timer = self._loop.call_soon(self._on_timer)
+        else:
+            self._timer = self._loop.call_at(due / SECOND, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._attempt(self._expire)
+
+    def _expire(self, now: Nanos) -> None:
+        if now - self._armed_ns > self._pause_ns:
+            self._on_pause(now)
+        self._armed_ns = _NEVER
+        self._machine.expire(now)
+        self._drain(now)
+
+    def _on_pause(self, now: Nanos) -> None:
+        """The timer is that late: this process stood still."""
+        self._armed_ns = now
+        self._machine.submit(Paused(), now)
+
+
+def _in_turn(first: Callable[[Any], None], second: Callable[[Any], None], effect: Any) -> None:
+    first(effect)
+    second(effect)
+
+
+def _place(node: NodeSettings, link: int) -> Place:
+    """Where the node is on a link, with address "" where it is not."""
+    return Place(node.addresses[link] if link < len(node.addresses) else "", node.port)

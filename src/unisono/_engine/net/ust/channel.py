@@ -1,0 +1,307 @@
+"""Channel: one other node with its sessions, its links and its frames.
+
+Interface:   packets of the peer in; effects for the owner in `take_effects`.
+Invariants:  whatever opened proves that the peer lives; nothing else does.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from unisono._base.config.settings import LinkSettings
+from unisono._base.datagram_batch import DatagramBatch
+from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log
+from unisono._engine.net.links.events import PeerGone, Transmit
+from unisono._engine.net.links.links import Links
+from unisono._engine.net.ust.context import Context
+from unisono._engine.net.ust.events import Effect, KeyReceived, PeersReceived, SessionEstablished
+from unisono._engine.net.ust.frames import FrameOpener
+from unisono._engine.net.ust.peer import Peer, Reach
+from unisono._engine.net.ust.probes import probe_records
+from unisono._engine.net.ust.reachability import Reachability
+from unisono._engine.net.ust.session import Session
+from unisono._engine.net.ust.wire.records import (
+    Bye,
+    NeedKey,
+    Peers,
+    Ping,
+    Pong,
+    Record,
+    Rotate,
+    Spoiled,
+    Unheard,
+)
+
+SPOILED_NS: Final = 20 * MS
+"""Pause between two reports of spoiled frames."""
+UNANSWERED_TIMES: Final = 3
+"""Pings without an answer mean as much as silence after that many times its length."""
+NEED_KEY_NS: Final = 20 * MS
+"""Pause between two questions for a sender key."""
+
+
+class Channel:
+    """Everything between this node and `node`."""
+
+    def __init__(
+        self, context: Context, node: NodeId, links: Links, reachability: Reachability, now: Nanos
+    ) -> None:
+        self.node = node
+        self.peer = Peer(context, node, now)
+        self._context = context
+        self.links = links
+        self.opener = FrameOpener(self.peer.keys)
+        self.is_gone = False
+        """The peer's daemon has ended, as far as we know."""
+        self.spoiled = 0
+        """Frames of ours that the peer could not open, as it told; the owner takes it."""
+        self.is_stale = True
+        """Something but frames has happened since the deadline was worked out."""
+        self.has_started = False
+        """Nobody has taken note yet that the peer's daemon has been started."""
+        self._reachability = reachability
+        self._born = now
+        self._due: Nanos | None = None
+        self._forged = 0
+        self._effects: list[Effect] = []
+        self._spoiled_at = Nanos(-SPOILED_NS)
+        self._asked_at = Nanos(-NEED_KEY_NS)
+
+    def replan(self, links: Sequence[LinkSettings], mode: str, now: Nanos) -> None:
+        """Other links, priorities and times hold; the session goes on."""
+        self.links.replan(links, mode)
+        if self.peer.current is not None and not self.is_gone:
+            self.links.resume(now)
+        self.is_stale = True
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def has_key(self, generation: int) -> bool:
+        """Whether frames sealed under this generation are of any use to the peer."""
+        return not self.is_gone and self.peer.has_key(generation)
+
+    def tell(self, record: Record, link: int | None = None) -> None:
+        """Send a record in the session, if there is one; by default over the best links."""
+        packet = self.peer.tell([record])
+        if packet is not None:
+            links = self.links.chosen() if link is None else (link,)
+            self._transmit(links, packet)
+
+    def tell_who_is_unheard(self, now: Nanos) -> None:
+        """What the peer should know of who hears whom, without a heartbeat."""
+        packet = self.peer.tell(self._reachability.told_to(self.node, now))
+        if packet is not None:
+            self._transmit(self.links.chosen(), packet)
+
+    def farewell(self) -> None:
+        """Say that this daemon ends."""
+        self.tell(Bye())
+
+    def take_effects(self) -> list[Effect]:
+        """What is to be done, in order."""
+        effects, self._effects = self._effects, []
+        return effects
+
+    # -- what comes --------------------------------------------------------------------------------
+
+    def on_frames(
+        self, batch: Sequence[Buffer], at: int, frames: list[Buffer], link: int, now: Nanos
+    ) -> int:
+        """GROUP packets, from `at` on, that claim to be the peer's: adds the frames that are.
+
+        Returns where they end.
+        """
+        end = self.opener.open_run(batch, at, frames, now)
+        if frames:
+            self._heard(link, now)
+        unknown = self.opener.take_unknown()
+        if unknown is not None and now - self._asked_at >= NEED_KEY_NS:
+            self._asked_at = now
+            self.tell(NeedKey(unknown))
+        return end
+
+    def on_plain(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
+        """The frame of a GROUP packet that holds a whole one; None: nothing happened."""
+        if self.is_gone or self._effects or self.opener.has_spoiled:
+            return None
+        frame = self.opener.open_plain(packet)
+        if frame is not None:
+            self.peer.heard(now)
+            self.links.heard(link, now)
+        return frame
+
+    def on_whole(self, run: DatagramBatch, link: int, now: Nanos) -> bytes | None:
+        """The frame, if these packets are its pieces and no others; else nothing happened."""
+        frame = self.opener.open_whole(run, now)
+        if frame is not None:
+            self._heard(link, now)
+        return frame
+
+    def take_forged(self) -> bool:
+        """Whether frames were forged since the last call."""
+        counters = self.opener.counters
+        before, self._forged = self._forged, counters["forged"] + counters["spoiled"]
+        return self._forged > before
+
+    def on_records(self, session: Session, records: list[Record], link: int, now: Nanos) -> None:
+        """Records that opened in one of the peer's sessions."""
+        others = self.peer.on_pair(session, records, now)
+        if others is None:
+            return
+        for record in others:
+            self._on_record(session, record, link, now)
+        if not self.is_gone or any(not isinstance(record, Bye) for record in records):
+            self._heard(link, now)
+
+    def _on_record(self, session: Session, record: Record, link: int, now: Nanos) -> None:
+        match record:
+            case Ping():
+                answer: list[Record] = [Pong(record.link, record.time_ns)]
+                if session is self.peer.current and (ping := self.links.ask_back(link, now)):
+                    answer += probe_records(ping)
+                self._transmit((link,), self.peer.seal(session, answer))
+            case Pong():
+                self.links.on_pong(link, record.time_ns, now)
+            case NeedKey():
+                self.peer.need_key(record.generation)
+            case Spoiled():
+                self.spoiled += record.frames
+            case Unheard():
+                self._reachability.learn(record, self.node, now)
+            case Rotate() if session is self.peer.current:
+                self._effects.append(KeyReceived(self.node, record))
+            case Peers() if session is self.peer.current and self._context.welcomes_strangers:
+                self._effects.append(PeersReceived(self.node, record))
+            case Bye() if session is self.peer.current:
+                self._lose(now)
+            case _:
+                pass
+
+    def _heard(self, link: int, now: Nanos) -> None:
+        self.peer.heard(now)
+        self.links.heard(link, now)
+        if self.is_gone:
+            self.is_gone = False
+            self.is_stale = True
+            self.links.resume(now)
+
+    def _lose(self, now: Nanos) -> None:
+        """The daemon there has ended: whoever answers next is another one, or was slandered."""
+        self.is_gone = True
+        self.links.lost(now)
+        self.peer.greet(now)
+        self._effects.append(PeerGone(self.node))
+
+    def take_started(self) -> bool:
+        """Whether the peer's daemon was heard for the first time since the last call."""
+        started, self.has_started = self.has_started, False
+        return started
+
+    def is_silent(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
+        """Whether nothing of the peer was heard for so long, from `since` on."""
+        heard_at = self.peer.heard_at or self._born
+        return self.is_gone or now - max(heard_at, since) > silence_ns
+
+    @property
+    def was_heard(self) -> bool:
+        """Whether the peer has ever been heard in the life of this daemon."""
+        return bool(self.peer.heard_at)
+
+    def is_one_way(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
+        """Whether the peer answers on no link, although it may be heard.
+
+        Where much is lost, that happens for a while to a link that is of use: it takes longer.
+        """
+        answered_at = max(self.links.answered_at, self._born, since)
+        return now - answered_at > UNANSWERED_TIMES * silence_ns
+
+    def needs_care(self, now: Nanos) -> bool:
+        """Whether frames left something to say, or showed that the peer is there again."""
+        return (
+            self.is_stale
+            or bool(self._effects)
+            or (self.opener.has_spoiled and now - self._spoiled_at >= SPOILED_NS)
+        )
+
+    # -- time and order ----------------------------------------------------------------------------
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When `expire` has something to do; early, if frames came since it was worked out."""
+        if self.is_stale:
+            self.is_stale = False
+            self._due = _earlier(self.peer.deadline, self.links.deadline)
+        return _earlier(self._due, self.opener.deadline)
+
+    def expire(self, now: Nanos) -> None:
+        """Do what is due."""
+        self.opener.expire(now)
+        self.links.expire(now)
+        self.peer.expire(now)
+        self.after(None, now)
+
+    def after(self, link: int | None, now: Nanos) -> None:
+        """After anything that was not a frame: collect what came of it. `link`: where it came."""
+        self.is_stale = True
+        if link is not None:
+            for new in self.peer.news:
+                if isinstance(new, SessionEstablished):
+                    self.has_started |= new.is_new_life
+                    self.links.adopted(link, now)
+                    self.is_gone = False
+        self._effects += self.peer.news
+        self.peer.news.clear()
+        for reach, packet in self.peer.packets:
+            self._transmit(self._links_of(reach, link), packet)
+        self.peer.packets.clear()
+        if now - self._spoiled_at >= SPOILED_NS and (spoiled := self.opener.take_spoiled()):
+            self._spoiled_at = now
+            self.tell(Spoiled(spoiled))
+        for asked in self.links.take_probes():
+            records = probe_records(asked)
+            if not asked.size:  # a heartbeat; others have an exact size
+                if news := self._reachability.told_to(self.node, now):
+                    records += news
+                    self.links.stay_awake(asked.link)
+            probe = self.peer.tell(records)
+            if probe is not None:
+                self._transmit((asked.link,), probe)
+        for number, is_up in self.links.take_changes():
+            event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
+            self._effects.append(Log(event, self.node, number))
+        if self.links.gone and not self.is_gone:
+            self._lose(now)
+            self._effects.append(Log(LogEvent.PEER_GONE, self.node))
+
+    def _links_of(self, reach: Reach, link: int | None) -> tuple[int, ...]:
+        match reach:
+            case Reach.EVERY:
+                return self.links.numbers
+            case Reach.BACK if link is not None:
+                return (link,)
+            case _:
+                return self.links.chosen()
+
+    def _transmit(self, links: Sequence[int], packet: bytes) -> None:
+        ways = tuple((self.node, link) for link in links)
+        self._effects.append(Transmit(ways, [packet]))
+
+    def status(self) -> dict[str, object]:
+        """For people: plain values."""
+        session = self.peer.current
+        return {
+            "node": self.node,
+            "session": session.name if session is not None else "",
+            "key": session.kid.hex() if session is not None else "",
+            "gone": self.is_gone,
+            "clock_ahead_ms": session.clock_ahead_ms if session is not None else None,
+            "links": self.links.status(),
+            "frames": dict(self.opener.counters),
+        }
+
+
+def _earlier(one: Nanos | None, other: Nanos | None) -> Nanos | None:
+    if one is None or other is None:
+        return other if one is None else one
+    return min(one, other)

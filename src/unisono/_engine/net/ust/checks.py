@@ -1,0 +1,168 @@
+"""Checks: whether a command about authkeys may go to the ring now, and what to do if it may not.
+
+Invariants:  an operator who follows the answers never locks a node out without being told which.
+"""
+
+from collections.abc import Sequence
+
+from unisono._base.errors import CsError, UnisonoError, UsageError
+from unisono._base.ids import NodeId
+from unisono._base.keyring_interface import KeyringAsked
+from unisono._base.wire.service.keyring import KID_BYTES, Held, Order
+from unisono._engine.net.ust.authkeys import Authkey, Authkeys
+from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active
+
+
+class Refusal(UnisonoError):
+    """Why a command is not carried out, and what to do instead."""
+
+    def __init__(self, error: CsError, text: str, nodes: Sequence[NodeId] = ()) -> None:
+        super().__init__(text)
+        self.error = error
+        self.nodes = list(nodes)
+
+
+class Checks:
+    """The rules, for one node. All members have spoken when they are asked."""
+
+    __slots__ = ("_cluster", "_member_keys", "nodes")
+
+    def __init__(self, member_keys: MemberKeys, cluster: str, nodes: Sequence[NodeId]) -> None:
+        self._member_keys = member_keys
+        self._cluster = cluster
+        self.nodes = tuple(sorted(nodes))
+        """Those of the configuration."""
+
+    def check(
+        self, order: Order, command: KeyringAsked, keys: Authkeys
+    ) -> tuple[bytes, Authkey | None]:
+        """The fingerprint that the order is about, and the key if it is new; Refusal."""
+        match order:
+            case Order.INSTALL:
+                return self._install(command, keys)
+            case Order.USE:
+                return self._use(command), None
+            case Order.REMOVE:
+                return self._remove(command, keys), None
+
+    def absent(self) -> list[NodeId]:
+        """Nodes of the configuration that are not here."""
+        return [node for node in self.nodes if node not in self._member_keys.members]
+
+    def by_hand(self) -> list[NodeId]:
+        """Absent nodes that are not known to have the present key: without it they stay out."""
+        member_keys = self._member_keys
+        active = agreed_active(member_keys.reports.values())
+        return [
+            node
+            for node in self.absent()
+            if node not in member_keys.known or active not in member_keys.known[node].accepted
+        ]
+
+    def _install(self, command: KeyringAsked, keys: Authkeys) -> tuple[bytes, Authkey | None]:
+        member_keys = self._member_keys
+        if not command.argument:
+            if member_keys.wanted is None:
+                raise Refusal(CsError.NOT_EXIST, "no key is being installed: name a file with one")
+            return member_keys.wanted, None
+        try:
+            key = Authkey.of(command.argument, self._cluster)
+        except UsageError as error:
+            raise Refusal(CsError.INVALID_PARAM, str(error)) from None
+        if problem := install_problem(member_keys, key.kid):
+            raise Refusal(CsError.EXIST, problem)
+        if keys.previous is not None and not command.is_forced:
+            text = (
+                f"the previous key {keys.previous.kid.hex()} is still accepted: "
+                "`unisono keyring remove` it first, or --force"
+            )
+            raise Refusal(CsError.BAD_OPERATION, text)
+        return key.kid, key
+
+    def _use(self, command: KeyringAsked) -> bytes:
+        member_keys = self._member_keys
+        reports = member_keys.reports.values()
+        kid = _given(command) or member_keys.wanted
+        if kid is None:
+            text = "there is no next key: `unisono keyring install` one first"
+            raise Refusal(CsError.NOT_EXIST, text)
+        if kid != member_keys.wanted:
+            what = "is active already" if kid == agreed_active(reports) else "is not the next key"
+            raise Refusal(CsError.NOT_EXIST, f"{kid.hex()} {what}")
+        lacking = member_keys.lacking(kid)
+        if len(lacking) == len(member_keys.members):
+            text = f"nobody holds {kid.hex()} yet: `unisono keyring install` it first"
+            raise Refusal(CsError.NOT_EXIST, text)
+        if lacking and not command.is_forced:
+            text = (
+                "these nodes do not hold it yet: `unisono keyring install` without a file goes on "
+                "telling them; with --force they learn it later"
+            )
+            raise Refusal(CsError.BAD_OPERATION, text, lacking)
+        return kid
+
+    def _remove(self, command: KeyringAsked, keys: Authkeys) -> bytes:
+        member_keys = self._member_keys
+        reports = member_keys.reports
+        kid = _given(command)
+        if kid is None:
+            known = [keys.previous.kid] if keys.previous is not None else []
+            known += [held.previous for held in reports.values() if held.previous is not None]
+            if not known:
+                raise Refusal(CsError.NOT_EXIST, "there is no previous key")
+            kid = known[0]
+        if member_keys.is_active(kid):
+            using = sorted(node for node, held in reports.items() if held.active == kid)
+            text = "these nodes still begin with it: `unisono keyring use` the next key first"
+            raise Refusal(CsError.BAD_OPERATION, text, using)
+        if kid != member_keys.wanted and not any(kid in held.accepted for held in reports.values()):
+            raise Refusal(CsError.NOT_EXIST, f"nobody holds {kid.hex()}")
+        return kid
+
+
+def install_problem(member_keys: MemberKeys, kid: bytes) -> str:
+    """Why the key may not become the next one; "" when it may. Alike at all members."""
+    shown = kid.hex()
+    if role := member_keys.role_elsewhere(kid):
+        return f"key {shown} {role}: make a new one with `unisono keygen` or --generate"
+    if member_keys.wanted not in (None, kid):
+        return (
+            f"key {member_keys.wanted.hex() if member_keys.wanted else ''} is being installed: "
+            "`unisono keyring use` it, or `remove` it by its fingerprint"
+        )
+    return ""
+
+
+def show(member_keys: MemberKeys, nodes: Sequence[NodeId], keys: Authkeys) -> dict[str, object]:
+    """Who holds what, as fingerprints: plain values only."""
+    listed = sorted({*nodes, *member_keys.members})
+    return {
+        **_row(keys.held(0)),
+        "is_settled": member_keys.is_complete
+        and len({held.active for held in member_keys.reports.values()}) == 1
+        and (member_keys.wanted is None or not member_keys.lacking(member_keys.wanted)),
+        "nodes": [
+            {
+                "node": node,
+                "is_present": node in member_keys.members,
+                **(_row(member_keys.known[node]) if node in member_keys.known else {}),
+            }
+            for node in listed
+        ],
+    }
+
+
+def _row(held: Held) -> dict[str, object]:
+    return {
+        "active": held.active.hex(),
+        "next": held.next.hex() if held.next else None,
+        "previous": held.previous.hex() if held.previous else None,
+        "retired": [kid.hex() for kid in held.retired],
+    }
+
+
+def _given(command: KeyringAsked) -> bytes | None:
+    """The fingerprint that was named, if one was; Refusal."""
+    if command.argument and len(command.argument) != KID_BYTES:
+        raise Refusal(CsError.INVALID_PARAM, "a fingerprint has 8 hexadecimal digits")
+    return command.argument or None

@@ -1,0 +1,203 @@
+"""Keyring commands: they wait for the ring, from the question to the last acknowledgement.
+
+Invariants:  an order is sent when every member has spoken, and again when it was delivered before
+             that; what is answered is what the members have on their disks.
+Must not:    changes a key: orders do, at their place in the ring's order (rotation).
+"""
+
+from enum import Enum
+from typing import Final
+
+from unisono._base.errors import CsError
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.keyring_interface import KeyringAsked
+from unisono._base.limits import KEYRING_COMMANDS_MAX, KEYRING_SECONDS_MAX
+from unisono._base.ring_interface import Multicast
+from unisono._base.wire.service.extension import encode_keyring
+from unisono._base.wire.service.header import GROUP_EXTENSION
+from unisono._base.wire.service.keyring import Order, Ordered, encode_ordered
+from unisono._base.wire.stream_protocol import Verb
+from unisono._engine.net.ust.authkeys import Authkey, Authkeys
+from unisono._engine.net.ust.checks import Checks, Refusal, show
+from unisono._engine.net.ust.keyring_messages import Answered, Effect, Progress
+from unisono._engine.net.ust.member_keys import MemberKeys
+
+_ORDERS: Final[dict[int, Order]] = {
+    Verb.INSTALL: Order.INSTALL,
+    Verb.USE: Order.USE,
+    Verb.REMOVE: Order.REMOVE,
+}
+
+
+class _Phase(Enum):
+    READY = "ready"
+    """To be checked and sent as soon as every member has spoken."""
+    SENT = "sent"
+    RUNNING = "running"
+    """Ordered: the members do it."""
+
+
+class _Pending:
+    """One command on its way."""
+
+    __slots__ = ("command", "deadline", "done", "key", "kid", "order", "phase")
+
+    def __init__(self, command: KeyringAsked, order: Order, now: Nanos) -> None:
+        self.command = command
+        self.order = order
+        self.deadline = Nanos(now + min(command.timeout_ms * MS, KEYRING_SECONDS_MAX * SECOND))
+        self.phase = _Phase.READY
+        self.kid = b""
+        self.key: Authkey | None = None
+        self.done: list[NodeId] | None = None
+        """The members that were last told to have done it."""
+
+
+class KeyringCommands:
+    """The commands of one node's operators."""
+
+    __slots__ = ("_checks", "_pending", "_member_keys", "effects")
+
+    def __init__(self, member_keys: MemberKeys, checks: Checks) -> None:
+        self._member_keys = member_keys
+        self._checks = checks
+        self._pending: list[_Pending] = []
+        self.effects: list[Effect] = []
+
+    # -- from the rotation -------------------------------------------------------------------------
+
+    def submit(self, command: KeyringAsked, keys: Authkeys, now: Nanos) -> None:
+        """Take a command; its answer comes now or later."""
+        order = _ORDERS.get(command.verb)
+        if command.verb == Verb.SHOW:
+            self._answer(command, CsError.OK, show(self._member_keys, self._checks.nodes, keys))
+        elif order is None:
+            self._answer(command, CsError.NOT_SUPPORTED, {"text": "this daemon cannot do that"})
+        elif len(self._pending) >= KEYRING_COMMANDS_MAX:
+            text = "too many commands wait for other nodes: try again later"
+            self._answer(command, CsError.TRY_AGAIN, {"text": text})
+        else:
+            self._pending.append(_Pending(command, order, now))
+            self.step(keys)
+
+    def ordered(self, message: Ordered, refusal: str | None) -> Authkey | None:
+        """An own order has its place; returns the key when it was the order to install one.
+
+        `refusal` says why the order is without effect, "" if it has one; None: it came before every
+        member had spoken, and is sent again.
+        """
+        for pending in self._pending:
+            if pending.phase is not _Phase.SENT:
+                continue
+            if (pending.order, pending.kid) != (message.order, message.kid):
+                continue
+            if refusal is None:
+                pending.phase = _Phase.READY
+            elif refusal:
+                self._end(pending, CsError.BUSY, {"text": refusal})
+            else:
+                pending.phase = _Phase.RUNNING
+                return pending.key
+            break
+        return None
+
+    def step(self, keys: Authkeys) -> None:
+        """Something changed: send what can be sent, tell how far it is, end what is done."""
+        if not self._member_keys.is_complete:
+            return
+        for pending in list(self._pending):
+            if pending.phase is _Phase.RUNNING:
+                self._follow(pending)
+            if pending.phase is _Phase.READY:
+                self._send(pending, keys)
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When the first of them has waited for long enough."""
+        return min((pending.deadline for pending in self._pending), default=None)
+
+    def expire(self, now: Nanos) -> None:
+        """End those that have waited for long enough."""
+        for pending in list(self._pending):
+            if pending.deadline <= now:
+                self._end(pending, CsError.TIMEOUT, self._overdue(pending))
+
+    # -- inside ------------------------------------------------------------------------------------
+
+    def _send(self, pending: _Pending, keys: Authkeys) -> None:
+        try:
+            pending.kid, pending.key = self._checks.check(pending.order, pending.command, keys)
+        except Refusal as refusal:
+            body: dict[str, object] = {"text": str(refusal), "missing": refusal.nodes}
+            self._end(pending, refusal.error, body)
+            return
+        pending.phase = _Phase.SENT
+        body_bytes = encode_ordered(Ordered(pending.order, pending.kid))
+        self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
+
+    def _follow(self, pending: _Pending) -> None:
+        member_keys = self._member_keys
+        if pending.order is Order.INSTALL and self._is_forgotten(pending.kid):
+            pending.phase = _Phase.READY
+            return
+        missing = self._missing(pending)
+        done = [node for node in member_keys.members if node not in missing]
+        if not missing:
+            self._end(pending, CsError.OK, self._finished(pending))
+        elif done != pending.done:
+            pending.done = done
+            body: dict[str, object] = {
+                "kid": pending.kid.hex(),
+                "done": done,
+                "missing": missing,
+            }
+            command = pending.command
+            self.effects.append(Progress(command.client, command.request, body))
+
+    def _is_forgotten(self, kid: bytes) -> bool:
+        """Whether the ring changed before anybody had the key: its installation begins anew."""
+        member_keys = self._member_keys
+        return member_keys.wanted != kid and not any(
+            kid in held.accepted for held in member_keys.reports.values()
+        )
+
+    def _missing(self, pending: _Pending) -> list[NodeId]:
+        member_keys, kid = self._member_keys, pending.kid
+        match pending.order:
+            case Order.INSTALL:
+                return member_keys.lacking(kid)
+            case Order.USE:
+                return member_keys.not_using(kid)
+            case Order.REMOVE:
+                return member_keys.keeping(kid)
+
+    def _finished(self, pending: _Pending) -> dict[str, object]:
+        body: dict[str, object] = {
+            "kid": pending.kid.hex(),
+            "done": list(self._member_keys.members),
+            "missing": [],
+            "absent": self._checks.absent(),
+        }
+        if pending.order is Order.REMOVE:
+            body["by_hand"] = self._checks.by_hand()
+        return body
+
+    def _overdue(self, pending: _Pending) -> dict[str, object]:
+        member_keys = self._member_keys
+        body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._checks.absent()}
+        silent = [node for node in member_keys.members if node not in member_keys.reports]
+        if silent or not member_keys.members:
+            body |= {"text": "these nodes did not say what they hold", "missing": silent}
+        else:
+            missing = self._missing(pending)
+            text = "these nodes did not acknowledge in time; their logs tell why"
+            body |= {"text": text, "missing": missing}
+            body["done"] = [node for node in member_keys.members if node not in missing]
+        return body
+
+    def _end(self, pending: _Pending, error: CsError, body: dict[str, object]) -> None:
+        self._pending.remove(pending)
+        self._answer(pending.command, error, body)
+
+    def _answer(self, command: KeyringAsked, error: CsError, body: dict[str, object]) -> None:
+        self.effects.append(Answered(command.client, command.request, error, body))

@@ -1,0 +1,472 @@
+"""The machine of the secure transport: the ring's datagrams in and out, packets on the other side.
+
+Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`.
+See also:    libknet, between totemknet.c and the sockets.
+Invariants:  nothing unauthenticated becomes a frame; every packet that is dropped is counted by
+             its reason; no failed handshake takes anything from a peer that works.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from unisono._base.datagram_batch import DatagramBatch
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._engine.net.links.events import (
+    EVERYBODY,
+    Begin,
+    Farewell,
+    FramesReceived,
+    Path,
+    PathLimit,
+    Paused,
+    Reconfigure,
+    Transmit,
+    Unreachable,
+)
+from unisono._engine.net.links.link_config import LinkConfig
+from unisono._engine.net.links.links import Links
+from unisono._engine.net.links.rejected_packets import Reason
+from unisono._engine.net.ust.channel import Channel
+from unisono._engine.net.ust.context import Context
+from unisono._engine.net.ust.events import Effect, KeysChanged, LeftOut, Request, Tell
+from unisono._engine.net.ust.frames import SEAL_BYTES, FrameSealer
+from unisono._engine.net.ust.key_epochs import KeyEpochs
+from unisono._engine.net.ust.packet_input import Origin, PacketInput
+from unisono._engine.net.ust.reachability import Reachability
+from unisono._engine.net.ust.sender_keys import OwnKey
+from unisono._engine.net.ust.wire.header import is_group
+
+LOOKS_PER_SILENCE: Final = 8
+"""How often it is seen who is heard, within the time after which somebody is not."""
+
+
+class Recipients(NamedTuple):
+    """Who gets a frame, and the largest UDP payload that all their links carry."""
+
+    ways: tuple[Path, ...]
+    max_payload: int
+    links: tuple[Links, ...]
+
+
+class SecureTransport:
+    """One node's secure transport."""
+
+    __slots__ = (
+        "_channels", "_context", "_deadline", "_effects", "_is_stale", "_keys", "_limits",
+        "_listens_since", "_looked_at", "_reachability", "_reception", "_recipients", "_sealer",
+        "_silence_ns", "_speaks", "_takes_turns", "_unheard",
+    )  # fmt: skip
+
+    def __init__(self, plan: LinkConfig, context: Context, now: Nanos) -> None:
+        self._context = context
+        self._limits: dict[int, int] = {}
+        """UDP payloads that the interfaces take, by link."""
+        self._reachability = Reachability(context.me, now, is_open=context.welcomes_strangers)
+        self._reachability.replan(plan.links.keys(), plan.votes, plan.silence_ns)
+        self._silence_ns = plan.silence_ns
+        self._looked_at = self._listens_since = now
+        self._channels = {node: self._open_channel(node, plan, now) for node in plan.links}
+        self._keys = KeyEpochs(context.cipher, context.me, context.entropy, now)
+        self._sealer = FrameSealer(context.entropy)
+        self._reception = PacketInput(context, self._channels, self._keys)
+        self._effects: list[Effect] = []
+        self._speaks = False
+        self._takes_turns = plan.link_mode == "rr"
+        """Whether each frame chooses its link."""
+        self._deadline: Nanos | None = None
+        self._is_stale = True
+        """Whether `_deadline` must be worked out anew."""
+        self._recipients: dict[NodeId, Recipients] = {}
+        """Who gets a frame for a node, or for all, until anything but a frame happens."""
+        self._unheard = 0
+        """Frames for which nobody had the key."""
+        for channel in self._channels.values():
+            channel.peer.share(self._keys.shared, now)
+
+    # -- the verbs ---------------------------------------------------------------------------------
+
+    def submit(self, request: Request, now: Nanos) -> None:
+        """Take a request; none is ever refused: what cannot be sent is dropped as a network may."""
+        match request:
+            case SendAll():
+                self._send(request.datagrams, EVERYBODY, now)
+                return
+            case SendTo():
+                self._send([request.datagram], request.target, now)
+                return
+            case Begin():
+                self._speaks = True
+            case Farewell():
+                self._farewell()
+            case Unreachable():
+                if (channel := self._channels.get(request.node)) is not None:
+                    channel.links.suspect(now)
+                    self._after(channel, None, now)
+            case PathLimit():
+                self._limits[request.link] = request.bytes
+                for channel in self._channels.values():
+                    channel.links.limit(request.link, request.bytes, now)
+                    channel.is_stale = True
+            case Paused():
+                self._keys.distrust(now)
+                self._share(now)
+                for channel in self._channels.values():
+                    channel.peer.renew(now)
+                    channel.is_stale = True
+            case Tell():
+                if (channel := self._channels.get(request.node)) is not None:
+                    channel.tell(request.record)
+                    self._effects += channel.take_effects()
+            case Reconfigure():
+                self._replan(request.plan, now)
+            case KeysChanged():
+                pass
+        self._changed()
+
+    def receive(
+        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
+    ) -> None:
+        """Take the packets of one read, all from one address (`source`, as text with its port).
+
+        `node` is who has that address by the configuration, None if nobody has. The packets'
+        memory must not change. Never raises for what they contain.
+        """
+        if not self._speaks:
+            return
+        origin = Origin(source, node, link)
+        if isinstance(batch, DatagramBatch):
+            if self._on_whole(batch, origin, now):
+                return
+            batch = batch.cut()
+        count = len(batch)
+        at = 0
+        while at < count:
+            if is_group(batch[at]):
+                at = self._on_group(batch, at, origin, now)
+            else:
+                self._on_other(batch[at], origin, now)
+                at += 1
+
+    def expire(self, now: Nanos) -> None:
+        """Do what is due."""
+        self._changed()
+        if not self._speaks:
+            return
+        if self._keys.is_due(now):
+            self._renew_keys(now)
+        for channel in self._channels.values():
+            due = channel.deadline
+            if due is not None and due <= now:
+                channel.expire(now)
+                self._after(channel, None, now)
+        self._settle(now)
+        if self._look_at <= now:
+            self._look_who_is_there(now)
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called next."""
+        if self._is_stale:
+            self._is_stale = False
+            self._deadline = None
+            if self._speaks:
+                earliest = min(self._look_at, self._keys.deadline)
+                for channel in self._channels.values():
+                    due = channel.deadline
+                    if due is not None and due < earliest:
+                        earliest = due
+                self._deadline = earliest
+        return self._deadline
+
+    def drain(self) -> list[Effect]:
+        """Hand over the effects so far, in order."""
+        effects, self._effects = self._effects, []
+        return effects
+
+    def status(self, now: Nanos) -> dict[str, object]:
+        """What people want to know: plain values, no secrets."""
+        ring = self._context.keyring
+        return {
+            "key": ring.active.fingerprint,
+            "key_next": ring.next.fingerprint if ring.next is not None else "",
+            "key_previous": ring.previous.fingerprint if ring.previous is not None else "",
+            "generation": self._keys.current.generation,
+            "seals_each_piece": self._sealer.each_until > now,
+            "left_out": [
+                node
+                for node, channel in self._channels.items()
+                if node in self._reachability.apart and not channel.is_gone
+            ],
+            "peers": [channel.status() for channel in self._channels.values()],
+            "dropped": {**self._reception.counters, "no_peer": self._unheard},
+            "complaints": self._reception.status(now),
+        }
+
+    # -- a datagram that is alone ------------------------------------------------------------------
+
+    def send_alone(
+        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    ) -> Transmit | None:
+        """`submit` and `drain` of one small datagram for all, or one node; None changed nothing."""
+        recipients = self._recipients.get(target)
+        if recipients is None or self._effects:
+            return None
+        ways, max_payload, used = recipients
+        if len(datagram) + SEAL_BYTES > max_payload:
+            return None
+        packets = self._sealer.seal(self._keys.current, datagram, max_payload, now, target or None)
+        for links in used:
+            links.frames_sent += 1
+        return Transmit(ways, packets)
+
+    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+        """`receive` and `drain` of one packet that holds a whole frame; None changed nothing."""
+        channel = self._channels.get(node)
+        if channel is None or not self._speaks or self._effects or self._reachability.apart:
+            return None
+        return channel.on_plain(packet, link, now)
+
+    # -- whom to reach -----------------------------------------------------------------------------
+
+    def _open_channel(self, node: NodeId, plan: LinkConfig, now: Nanos) -> Channel:
+        links = Links(
+            plan.links_to(node),
+            plan.link_mode,
+            mtu_bytes=plan.mtu_bytes,
+            mtu_interval_ns=plan.mtu_interval_ns,
+            now=now,
+            yields=self._context.me > node,
+        )
+        self._tell_limits(links, now)
+        return Channel(self._context, node, links, self._reachability, now)
+
+    def _tell_limits(self, links: Links, now: Nanos) -> None:
+        for link, payload in self._limits.items():
+            links.limit(link, payload, now)
+
+    def _replan(self, plan: LinkConfig, now: Nanos) -> None:
+        self._silence_ns = plan.silence_ns
+        self._takes_turns = plan.link_mode == "rr"
+        self._reachability.replan(plan.links.keys(), plan.votes, plan.silence_ns)
+        for node, channel in list(self._channels.items()):
+            if node in plan.links:
+                channel.replan(plan.links_to(node), plan.link_mode, now)
+                self._tell_limits(channel.links, now)
+                self._after(channel, None, now)
+            else:
+                self._close_channel(channel)
+        for node in plan.links:
+            if node not in self._channels:
+                channel = self._channels[node] = self._open_channel(node, plan, now)
+                channel.peer.share(self._keys.shared, now)
+        self._reception.replan()
+
+    def _close_channel(self, channel: Channel) -> None:
+        """A node that is out of the list from now on."""
+        channel.farewell()
+        self._effects += channel.take_effects()
+        del self._channels[channel.node]
+        sessions = self._context.sessions
+        for index in [index for index, (node, _) in sessions.items() if node == channel.node]:
+            del sessions[index]
+
+    @property
+    def _look_at(self) -> Nanos:
+        return Nanos(self._looked_at + self._silence_ns // LOOKS_PER_SILENCE)
+
+    def _changed(self) -> None:
+        """Something but a frame: see anew who can be sent to, and when something is due."""
+        self._is_stale = True
+        self._recipients.clear()
+
+    def _look_who_is_there(self, now: Nanos) -> None:
+        silence = self._silence_ns
+        if now - self._looked_at > silence // 2:  # this process stood still
+            self._listens_since = now
+        self._looked_at = now
+        since = self._listens_since
+        silent: list[NodeId] = []
+        one_way: list[NodeId] = []
+        unheard: list[NodeId] = []
+        for node, channel in self._channels.items():
+            if channel.is_silent(silence, since, now):
+                silent.append(node)
+            elif not channel.was_heard:
+                unheard.append(node)
+            elif channel.is_one_way(silence, since, now):
+                one_way.append(node)
+        reachability = self._reachability
+        started = [node for node, channel in self._channels.items() if channel.take_started()]
+        left_out = reachability.look(silent, one_way, now, unheard, started)
+        self._effects += map(LeftOut, sorted(left_out))
+        self._effects += reachability.log_events
+        reachability.log_events.clear()
+        if reachability.has_news:
+            reachability.has_news = False
+            for channel in self._channels.values():
+                channel.tell_who_is_unheard(now)
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def _find_recipients(self, target: NodeId) -> Recipients | None:
+        """Those that can open what we seal now; None if nobody can."""
+        known = self._recipients.get(target)
+        if known is not None or not self._speaks:
+            return known
+        channels = self._channels.values() if target == EVERYBODY else [self._channels.get(target)]
+        generation = self._keys.current.generation
+        ways: list[Path] = []
+        used: list[Links] = []
+        max_payload = UDP_PAYLOAD_BYTES_MAX
+        may_hear = self._reachability.may_hear
+        for channel in channels:
+            if channel is not None and channel.has_key(generation) and may_hear(channel.node):
+                links = channel.links.chosen()
+                max_payload = min(max_payload, channel.links.max_payload(links))
+                ways += [(channel.node, link) for link in links]
+                used.append(channel.links)
+        if not ways:
+            return None
+        found = Recipients(tuple(ways), max_payload, tuple(used))
+        if not self._takes_turns:
+            self._recipients[target] = found
+        return found
+
+    def _send(self, frames: Sequence[bytes], target: NodeId, now: Nanos) -> None:
+        recipients = self._find_recipients(target)
+        if recipients is None:
+            self._unheard += len(frames) if self._speaks else 0
+            return
+        own, (ways, max_payload, used) = self._keys.current, recipients
+        for links in used:
+            links.frames_sent += len(frames)
+        for packets in self._batches(own, frames, max_payload, target or None, now):
+            self._effects.append(Transmit(ways, packets))
+        if own.is_worn:
+            self._changed()
+
+    def _batches(
+        self, own: OwnKey, frames: Sequence[bytes], max_payload: int, to: NodeId | None, now: Nanos
+    ) -> Iterator[Sequence[bytes]]:
+        """Packets that leave together: those of one large frame, or several small frames."""
+        small: list[bytes] = []
+        for frame in frames:
+            packets = self._sealer.seal(own, frame, max_payload, now, to)
+            if len(packets) == 1:
+                small += packets
+                continue
+            if small:
+                yield small
+                small = []
+            yield packets
+        if small:
+            yield small
+
+    def _farewell(self) -> None:
+        for channel in self._channels.values():
+            channel.farewell()
+            self._effects += channel.take_effects()
+        self._speaks = False
+
+    def _renew_keys(self, now: Nanos) -> None:
+        if self._keys.renew(now):
+            self._share(now)
+
+    def _share(self, now: Nanos) -> None:
+        for channel in self._channels.values():
+            channel.peer.share(self._keys.shared, now)
+            self._after(channel, None, now)
+
+    def _settle(self, now: Nanos) -> None:
+        """Use the coming key once all have it who are there."""
+
+        def has_all(generation: int) -> bool:
+            present = [c for c in self._channels.values() if c.links.any_up and not c.is_gone]
+            return all(channel.has_key(generation) for channel in present)
+
+        if self._keys.settle(now, has_all):
+            self._effects.append(Log(LogEvent.SENDER_KEY_RENEWED, self._keys.current.generation))
+            self._share(now)
+
+    def _after(self, channel: Channel, link: int | None, now: Nanos) -> None:
+        channel.after(link, now)
+        self._take(channel, now)
+
+    def _take(self, channel: Channel, now: Nanos) -> None:
+        self._effects += channel.take_effects()
+        if channel.spoiled:
+            channel.spoiled = 0
+            if self._sealer.on_spoiled(now):
+                self._effects.append(Log(LogEvent.FRAMES_SPOILED, channel.node))
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def _channel_of(self, packet: Buffer, origin: Origin) -> Channel | None:
+        """That of the node at this address; where none is known, of the node that is named."""
+        node = origin.node
+        if node is None:
+            node = NodeId(int.from_bytes(packet[8:12], "big"))
+        return self._channels.get(node)
+
+    def _on_whole(self, run: DatagramBatch, origin: Origin, now: Nanos) -> bool:
+        """Whether these packets were one frame; if not, nothing has happened."""
+        if not is_group(run.data):
+            return False
+        channel = self._channel_of(run.data, origin)
+        frame = None if channel is None else channel.on_whole(run, origin.link, now)
+        if channel is None or frame is None:
+            return False
+        self._arrived(channel.node, [frame])
+        self._care(channel, origin.link, now)
+        return True
+
+    def _on_group(self, batch: Sequence[Buffer], at: int, origin: Origin, now: Nanos) -> int:
+        """Frames from `at` on; where they end."""
+        channel = self._channel_of(batch[at], origin)
+        if channel is None:
+            self._reception.counters["stranger"] += 1
+            return at + 1
+        frames: list[Buffer] = []
+        end = channel.on_frames(batch, at, frames, origin.link, now)
+        if frames:
+            self._arrived(channel.node, frames)
+        elif channel.take_forged():
+            self._reception.complain(Reason.CORRUPT_OR_FORGED, origin, now)
+            self._take_reception()
+        self._care(channel, origin.link, now)
+        return end
+
+    def _arrived(self, node: NodeId, frames: list[Buffer]) -> None:
+        """What one node sends in a row is handed on in one effect."""
+        if node in self._reachability.apart:
+            return
+        last = self._effects[-1] if self._effects else None
+        if isinstance(last, FramesReceived) and last.node == node:
+            last.frames += frames
+        else:
+            self._effects.append(FramesReceived(node, frames))
+
+    def _care(self, channel: Channel, link: int, now: Nanos) -> None:
+        """After frames: what they left to say, and when the next deadline is."""
+        if channel.needs_care(now):
+            self._changed()
+            self._after(channel, link, now)
+        due = channel.opener.deadline
+        if due is not None and (self._deadline is None or due < self._deadline):
+            self._deadline = due  # the rest is as it was
+
+    def _on_other(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
+        channel = self._reception.receive(packet, origin, now)
+        self._take_reception()
+        if channel is not None:
+            self._changed()
+            self._take(channel, now)
+            self._settle(now)
+            if channel.has_started or self._reachability.is_stale:
+                self._look_who_is_there(now)
+
+    def _take_reception(self) -> None:
+        self._effects += self._reception.effects
+        self._reception.effects.clear()

@@ -1,0 +1,263 @@
+"""CFG: an administrator's orders to nodes, and what tools ask about nodes and their addresses.
+
+Interface:   service 1 on the ring; CFG requests of local clients.
+Corosync:    corosync exec/cfg.c.
+Invariants:  only the node that an order names obeys it; the others note that it was given.
+Must not:    re-enables links (answered "not supported", as Corosync does).
+"""
+
+from collections.abc import Callable, Mapping
+from ipaddress import ip_address
+from typing import Any, Final, NamedTuple
+
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    CryptoStep,
+    CryptoStepDue,
+    ReloadAsked,
+)
+from unisono._base.config.settings import NodeSettings
+from unisono._base.errors import CsError
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.ipc_interface import ReopenLogs, ShutDown
+from unisono._base.ipc_interface import Service as ServiceId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Delivered, Guarantee
+from unisono._base.wire.ipc import cfg as ipc
+from unisono._base.wire.ipc import cfg_status
+from unisono._base.wire.ipc.cfg import Request, Response
+from unisono._base.wire.ipc.qb import encode_status
+from unisono._base.wire.service import cfg as wire
+from unisono._base.wire.service import extension
+from unisono._engine.services.access import Role
+from unisono._engine.services.cfg.reload import Reload
+from unisono._engine.services.cfg.shutdown import Shutdown
+from unisono._engine.services.service import (
+    EXIT_KILLED,
+    Connection,
+    Handler,
+    Service,
+    ServiceContext,
+    always,
+)
+
+_CRYPTO_STEPS: Final = frozenset(CryptoStep)
+_BY_WILL: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
+
+
+class LinkState(NamedTuple):
+    """A link to another node."""
+
+    is_up: bool
+    mtu_bytes: int
+
+
+class Cfg(Service):
+    """The service."""
+
+    id = ServiceId.CFG
+
+    def __init__(self, context: ServiceContext) -> None:
+        super().__init__(context)
+        self.reload = Reload(context)
+        self.link_states: Callable[[], Mapping[tuple[NodeId, int], LinkState]] = dict
+        """By node and link, as the transport sees them; empty with one that does not know."""
+        self._shutdown = Shutdown(context, self._stop)
+        unsupported, admin = CsError.NOT_SUPPORTED, Role.ADMIN
+        self.requests = {
+            Request.RINGSTATUSGET: Handler(self._on_ring_status),
+            Request.RINGREENABLE: always(Response.RINGREENABLE, unsupported),
+            Request.KILLNODE: Handler(self._on_killnode, Role.WRITE, Response.KILLNODE),
+            Request.TRYSHUTDOWN: Handler(self._on_try_shutdown, admin, Response.TRYSHUTDOWN),
+            Request.REPLYTOSHUTDOWN: Handler(self._on_reply_to_shutdown),
+            Request.GET_NODE_ADDRS: Handler(self._on_get_node_addrs),
+            Request.LOCAL_GET: Handler(self._on_local_get),
+            Request.RELOAD_CONFIG: Handler(self._on_reload, admin, Response.RELOAD_CONFIG),
+            Request.REOPEN_LOG_FILES: Handler(self._on_reopen, admin, Response.REOPEN_LOG_FILES),
+            Request.NODESTATUSGET: Handler(self._on_node_status),
+            Request.TRACKSTART: Handler(self._on_track_start),
+            Request.TRACKSTOP: Handler(self._on_track_stop),
+        }
+        self.messages = {
+            wire.RINGREENABLE: self.on_sourced,
+            wire.KILLNODE: self.on_killnode,
+            wire.SHUTDOWN: self.on_shutdown,
+            wire.RELOAD_CONFIG: self.on_reload_config,
+            wire.CRYPTO_RECONFIG: self.on_crypto_reconfig,
+            extension.RELOAD: self.reload.on_extension,
+        }
+        self.reports = {
+            ConfigurationRead: self.reload.read,
+            ReloadAsked: lambda _: self.reload.ask(self._log_reload),
+        }
+
+    def status(self) -> dict[str, object]:
+        """Members whose settings of the ring or the votes are not those of the rest."""
+        return {"settings_differ": self.reload.differing}
+
+    def sync_init(self, survivors: frozenset[NodeId]) -> None:
+        """A reload that runs is begun anew."""
+        self.reload.change()
+
+    def resumed(self) -> None:
+        """Members that were apart compare their settings; a reload that waits is begun."""
+        self.reload.resume()
+
+    def deadline(self) -> Nanos | None:
+        """When the vote about a shutdown is over."""
+        return self._shutdown.deadline
+
+    def expire(self, now: Nanos) -> None:
+        """Time is up for those who have not voted."""
+        del now
+        self._shutdown.expire()
+
+    def gone(self, connection: Connection) -> None:
+        """Who has gone does not mind."""
+        self._shutdown.untrack(connection)
+
+    # -- the ring ----------------------------------------------------------------------------------
+
+    def on_killnode(self, event: Delivered) -> None:
+        """A node must end at once. WireError."""
+        order, origin = wire.decode_killnode(event.payload), event.origin
+        reason = order.reason.decode(errors="replace")
+        self.context.on_log(LogEvent.NODE_KILLED, order.node_id, origin, reason)
+        if order.node_id == self.context.node_id:
+            why = f"killed by node {origin}: {reason}"
+            effect = ShutDown(reason=why, clean=False, status=EXIT_KILLED)
+            self.context.effects.append(effect)
+
+    def on_shutdown(self, event: Delivered) -> None:
+        """The sender leaves by its administrator's will. WireError."""
+        wire.decode_shutdown(event.payload)
+        if event.origin == self.context.node_id:
+            self.context.effects.append(_BY_WILL)
+
+    def on_reload_config(self, event: Delivered) -> None:
+        """Every node reads its configuration again, and changes for itself. WireError."""
+        wire.decode_sourced(event.payload)
+        self.reload.on_reload_config(event.origin)
+
+    def on_sourced(self, event: Delivered) -> None:
+        """Ringreenable: noted only. WireError."""
+        wire.decode_sourced(event.payload)
+        self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin)
+
+    def on_crypto_reconfig(self, event: Delivered) -> None:
+        """A step in the change of knet's keys: each node goes by its own messages. WireError."""
+        step = wire.decode_crypto_reconfig(event.payload)
+        is_own = event.origin == self.context.node_id
+        if not is_own or self.context.settings.transport.knet is None or step not in _CRYPTO_STEPS:
+            self.context.on_log(LogEvent.SERVICE_ORDER_IGNORED, event.origin, step)
+            return
+        self.context.effects.append(CryptoStepDue(CryptoStep(step)))
+        if step == CryptoStep.SWITCH:
+            self.context.multicast(wire.encode_crypto_reconfig(CryptoStep.FINISH), Guarantee.SAFE)
+
+    # -- local clients -----------------------------------------------------------------------------
+
+    def _stop(self) -> None:
+        """Tell the other nodes that this one leaves by will; alone, leave at once."""
+        if self.context.is_agreed:
+            self.context.multicast(wire.encode_shutdown())
+        else:
+            self.context.effects.append(_BY_WILL)
+
+    def _on_try_shutdown(self, client: Connection, message: memoryview) -> bytes | None:
+        error = self._shutdown.ask(client, ipc.decode_tryshutdown(message))
+        return None if error is None else encode_status(Response.TRYSHUTDOWN, error)
+
+    def _on_reply_to_shutdown(self, client: Connection, message: memoryview) -> bytes:
+        agrees = ipc.decode_reply_to_shutdown(message) == 1
+        error = self._shutdown.answer(client, agrees=agrees)
+        return encode_status(Response.REPLYTOSHUTDOWN, error)
+
+    def _on_track_start(self, client: Connection, _message: memoryview) -> bytes:
+        self._shutdown.track(client)
+        return encode_status(Response.TRACKSTART, CsError.OK)
+
+    def _on_track_stop(self, client: Connection, _message: memoryview) -> bytes:
+        self._shutdown.untrack(client)
+        return encode_status(Response.TRACKSTOP, CsError.OK)
+
+    def _find(self, node_id: int) -> NodeSettings | None:
+        for node in self.context.settings.nodes:
+            if node.node_id == node_id:
+                return node
+        return None
+
+    def _on_local_get(self, _client: Connection, _message: memoryview) -> bytes:
+        return ipc.encode_local_get_reply(self.context.node_id)
+
+    def _on_killnode(self, _client: Connection, message: memoryview) -> bytes:
+        order = ipc.decode_killnode(message)
+        if order.node_id not in self.context.members:
+            return encode_status(Response.KILLNODE, CsError.NOT_EXIST)
+        killnode = wire.encode_killnode(wire.KillNode(order.node_id, order.reason))
+        self.context.multicast(killnode, Guarantee.SAFE)
+        return encode_status(Response.KILLNODE, CsError.OK)
+
+    def _on_reload(self, client: Connection, _message: memoryview) -> None:
+        def answer(error: CsError, _outcome: object) -> None:
+            self.context.reply(client.client, encode_status(Response.RELOAD_CONFIG, error))
+
+        self.reload.ask(answer)
+
+    def _log_reload(self, error: CsError, outcome: dict[str, Any]) -> None:
+        """Whoever asked by a signal reads the log."""
+        done = "done" if error is CsError.OK else "failed"
+        text = f"{done}; {outcome['text']}" if outcome["text"] else done
+        self.context.on_log(LogEvent.RELOAD_ENDED, error, text=text)
+
+    def _on_reopen(self, _client: Connection, _message: memoryview) -> bytes:
+        self.context.effects.append(ReopenLogs())
+        return encode_status(Response.REOPEN_LOG_FILES, CsError.OK)
+
+    def _on_get_node_addrs(self, _client: Connection, message: memoryview) -> bytes:
+        node = self._find(ipc.decode_get_node_addrs(message) or self.context.node_id)
+        if node is None or not any(node.addresses):
+            return ipc.encode_get_node_addrs_reply(ipc.AF_INET, [], CsError.NOT_EXIST)
+        addresses = [ip_address(address) for address in node.addresses if address]
+        family = ipc.AF_INET6 if addresses[0].version == 6 else ipc.AF_INET
+        packed = [one.packed for one in addresses if one.version == addresses[0].version]
+        return ipc.encode_get_node_addrs_reply(family, packed)
+
+    def _on_ring_status(self, _client: Connection, _message: memoryview) -> bytes:
+        node = self._find(self.context.node_id)
+        addresses = node.addresses if node is not None else ()
+        states = self.link_states()
+        rings = [
+            (f"{link} {address}", self._letters(link, states) if states else "OK")
+            for link, address in enumerate(addresses)
+            if address
+        ]
+        return cfg_status.encode_ring_status_reply(rings)
+
+    def _letters(self, link: int, states: Mapping[tuple[NodeId, int], LinkState]) -> str:
+        """A letter for each node, as Corosync has them over knet: n for this one, 3 for up."""
+        return "".join(
+            "n" if node == self.context.node_id else "3" if state and state.is_up else "1"
+            for node in sorted(node.node_id for node in self.context.settings.nodes)
+            for state in (states.get((node, link)),)
+        )
+
+    def _on_node_status(self, _client: Connection, message: memoryview) -> bytes:
+        node_id, version = cfg_status.decode_node_status_get(message)
+        if version != cfg_status.NODE_STATUS_VERSION:
+            return cfg_status.encode_node_status_failure(CsError.NOT_SUPPORTED)
+        node = self._find(node_id)
+        own = self._find(self.context.node_id)
+        if node is None or own is None:
+            return cfg_status.encode_node_status_failure(CsError.FAILED_OPERATION)
+        reachable = node_id in self.context.members
+        unknown = LinkState(reachable, self.context.settings.ring.net_mtu_bytes)
+        states = self.link_states()
+        links: list[cfg_status.Link | None] = []
+        for number, (source, destination) in enumerate(
+            zip(own.addresses, node.addresses, strict=False)
+        ):
+            state = states.get((node.node_id, number), unknown)
+            link = cfg_status.Link(state.is_up, state.mtu_bytes, source, destination)
+            links.append(link if source and destination else None)
+        return cfg_status.encode_node_status_reply(node_id, links, reachable=reachable)

@@ -1,0 +1,331 @@
+"""The maps that clients read and write: the configuration, what follows from it, and other keys.
+
+Interface:   CMAP requests; `read` for other services; `statistics`, the second map.
+Corosync:    corosync exec/cmap.c, exec/icmap.c, exec/stats.c; exec/main.c (main_dump...).
+Invariants:  a key that the daemon goes by is checked as if it stood in the configuration file, and
+             holds when the client gets its answer. What a provider says goes before what the file
+             says, and what a client wrote before both. Nothing that a client writes ends a node.
+"""
+
+from collections import Counter
+from json import dumps
+from typing import Final
+
+from unisono._base.config.directive import U8
+from unisono._base.config.key_map import written_row
+from unisono._base.config.settings import AccessSettings
+from unisono._base.errors import CsError, WireError
+from unisono._base.ipc_interface import DumpAsked, DumpReport
+from unisono._base.limits import (
+    CMAP_LISTED_KEYS_PER_USER_MAX,
+    CMAP_VALUE_BYTES_MAX,
+    ITERATIONS_PER_CLIENT_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import FormAnew
+from unisono._base.wire.ipc import cmap as ipc
+from unisono._base.wire.ipc.cmap import Map, Request, Response, Track, ValueType
+from unisono._base.wire.ipc.qb import encode_status
+from unisono._engine.services.access import Role
+from unisono._engine.services.cfg import Cfg
+from unisono._engine.services.cmap.client import CmapClient
+from unisono._engine.services.cmap.computed import ComputedKeys, Provider
+from unisono._engine.services.cmap.names import is_valid, role_to_write
+from unisono._engine.services.cmap.statistics import Statistics
+from unisono._engine.services.cmap.trackers import Tracker, Trackers
+from unisono._engine.services.cmap.written import Value, Written
+from unisono._engine.services.config_version import ConfigVersion
+from unisono._engine.services.service import Handler, ServiceContext
+from unisono._engine.services.votequorum import Votequorum
+
+_DUMP: Final = "runtime.blackbox.dump_flight_data"
+_STATE: Final = "runtime.blackbox.dump_state"
+_GATHER: Final = "runtime.force_gather"
+_GRANTS: Final = "uidgid."
+_CANCEL_WAITING: Final = "quorum.cancel_wait_for_all"
+_TRACK_FLAGS: Final = int(Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX)
+
+
+class Cmap(ConfigVersion):
+    """The maps of this node."""
+
+    connection = CmapClient
+
+    def __init__(self, context: ServiceContext) -> None:
+        super().__init__(context)
+        self.requests = {
+            Request.SET: Handler(self._on_set, Role.WRITE, Response.SET),
+            Request.DELETE: Handler(self._on_delete, Role.WRITE, Response.DELETE),
+            Request.GET: Handler(self._on_get),
+            Request.ADJUST_INT: Handler(self._on_adjust_int, Role.WRITE, Response.ADJUST_INT),
+            Request.ITER_INIT: Handler(self._on_iter_init),
+            Request.ITER_NEXT: Handler(self._on_iter_next),
+            Request.ITER_FINALIZE: Handler(self._on_iter_finalize),
+            Request.TRACK_ADD: Handler(self._on_track_add),
+            Request.TRACK_DELETE: Handler(self._on_track_delete),
+            Request.SET_CURRENT_MAP: Handler(self._on_set_current_map),
+        }
+        self._providers = ComputedKeys(self).providers
+        self._written = Written()
+        self._listed: Counter[int] = Counter()
+        """Keys that open iterations have still to tell, by uid."""
+        self._trackers = Trackers(lambda: self.read(Map.ICMAP, ""))
+        self.statistics = Statistics(context)
+        context.key = self._key
+        context.keys_changed = self._keys_changed
+
+    def provide(self, prefix: str, provider: Provider) -> None:
+        """Ask `provider` for the keys that begin with `prefix`."""
+        self._providers[prefix] = provider
+
+    def read(self, which: Map, prefix: str) -> dict[str, Value]:
+        """The keys of one map that begin with `prefix`; only those who know them are asked."""
+        if which is Map.STATS:
+            return self.statistics.read(prefix)
+        keys = self.context.settings.keys.items()
+        found: dict[str, Value] = {
+            name: (key.kind, key.value) for name, key in keys if name.startswith(prefix)
+        }
+        for start, provider in self._providers.items():
+            if start.startswith(prefix) or prefix.startswith(start):
+                for name, kind, value in provider():
+                    if name.startswith(prefix):
+                        found[name] = kind, value
+        written = self._written.values.items()
+        found |= {name: value for name, value in written if name.startswith(prefix)}
+        for name in self._written.deleted & found.keys():
+            del found[name]
+        return found
+
+    def _key(self, name: str) -> float | str | bytes | None:
+        found = self.read(Map.ICMAP, name).get(name)
+        return None if found is None else found[1]
+
+    def gone(self, connection: CmapClient) -> None:
+        """Nobody hears of changes any more, nor asks for the rest of a list."""
+        self._listed[connection.credentials.uid] -= sum(map(len, connection.iterations.values()))
+        trackers = self._trackers_for(connection)
+        for handle in trackers.of(connection):
+            trackers.remove(handle)
+
+    # -- what may change keys ----------------------------------------------------------------------
+
+    def _keys_changed(self, prefix: str) -> None:
+        if prefix.startswith("stats."):  # a client came or went; values are compared in time
+            self.statistics.trackers.tell(Track.ADD | Track.DELETE)
+        else:
+            self._trackers.tell()
+
+    def sync_init(self, survivors: frozenset[int]) -> None:
+        """Members came and went."""
+        super().sync_init(survivors)  # type: ignore[arg-type]  # node ids
+        self._trackers.tell()
+
+    def quorum_known(self) -> None:
+        """Votes and versions are known."""
+        self._trackers.tell()
+
+    def reconfigure(self) -> None:
+        """The file was read again: what it says holds, and no longer what clients made of it."""
+        super().reconfigure()
+        self._written.forget(set(self.context.settings.keys))
+        self._grant()
+        self._trackers.tell()
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def _on_set(self, client: CmapClient, message: memoryview) -> bytes | None:
+        try:
+            request = ipc.decode_set(message)
+        except ipc.NameTooLong:
+            return encode_status(Response.SET, CsError.NAME_TOO_LONG)
+        if not is_valid(request.key):
+            return encode_status(Response.SET, CsError.NAME_TOO_LONG)
+        try:
+            kind = ValueType(request.type)
+            value = kind, ipc.decode_value(kind, request.value, "surrogateescape")
+        except (ValueError, WireError):
+            return encode_status(Response.SET, CsError.INVALID_PARAM)
+        error = self._write(client, request.key.decode(), value, Response.SET)
+        return None if error is None else encode_status(Response.SET, error)
+
+    def _on_delete(self, client: CmapClient, message: memoryview) -> bytes | None:
+        try:
+            name = ipc.decode_key_request(message).decode("ascii", "replace")
+        except ipc.NameTooLong:
+            return encode_status(Response.DELETE, CsError.NAME_TOO_LONG)
+        error: CsError | None = CsError.NOT_EXIST
+        if client.map is Map.STATS:
+            error = CsError.ACCESS
+        elif name in self.read(Map.ICMAP, name):
+            error = self._write(client, name, None, Response.DELETE)
+        return None if error is None else encode_status(Response.DELETE, error)
+
+    def _on_adjust_int(self, client: CmapClient, message: memoryview) -> bytes | None:
+        try:
+            key, step = ipc.decode_adjust_int(message)
+        except ipc.NameTooLong:
+            return encode_status(Response.ADJUST_INT, CsError.NAME_TOO_LONG)
+        name = key.decode("ascii", "replace")
+        if client.map is Map.STATS:
+            return encode_status(Response.ADJUST_INT, CsError.ACCESS)
+        kind, value = self.read(Map.ICMAP, name).get(name, (None, 0))
+        if kind is None:
+            return encode_status(Response.ADJUST_INT, CsError.NOT_EXIST)
+        if not isinstance(value, int):
+            return encode_status(Response.ADJUST_INT, CsError.INVALID_PARAM)
+        sum_ = ipc.wrap(kind, value + step)
+        error = self._write(client, name, (kind, sum_), Response.ADJUST_INT)
+        return None if error is None else encode_status(Response.ADJUST_INT, error)
+
+    def _write(
+        self, client: CmapClient, name: str, value: Value | None, response: Response
+    ) -> CsError | None:
+        """Set a key, or delete it (None); None when the client is answered later."""
+        role = role_to_write(name)
+        if role not in client.roles:
+            return CsError.ACCESS
+        if client.map is Map.STATS:
+            return self.statistics.write(name)
+        if name == _DUMP:
+            self.context.effects.append(DumpAsked(client.client, response, for_libqb=True))
+            return None
+        if name == _STATE:
+            state = dumps(self.context.status(), separators=(",", ":"))
+            self.context.on_log(LogEvent.STATE_RECORDED, text=state)
+            return CsError.OK
+        if name == _GATHER:
+            self.context.effects.append(FormAnew())
+            return CsError.OK
+        if name == _CANCEL_WAITING and value is not None and value[1]:  # an order, nothing to keep
+            self.context.find(Votequorum).cancel_wait_for_all()
+            return CsError.OK
+        row = written_row(name)
+        if row is not None:
+            if value is not None and value[0] is not row.kind:
+                return CsError.INVALID_PARAM
+            text = None if value is None else str(value[1])
+            self.context.find(Cfg).reload.write(
+                name, text, lambda error: self._end_write(client, response, error)
+            )
+            return None
+        if value is None:
+            self._written.delete(name, in_file=name in self.context.settings.keys)
+        elif (error := self._written.put(name, value, client.credentials.uid)) is not CsError.OK:
+            return error
+        if name.startswith(_GRANTS):
+            self._grant()
+        self._trackers.tell()
+        return CsError.OK
+
+    def _end_write(self, client: CmapClient, response: Response, error: CsError) -> None:
+        self.context.reply(client.client, encode_status(response, error))
+
+    def dumped(self, client: CmapClient, report: DumpReport) -> None:
+        """The blackbox is in a file now, or cannot be."""
+        self.context.reply(client.client, encode_status(report.request, report.error))
+
+    def _grant(self) -> None:
+        """Who may connect from now on: as the file says, and `uidgid.uid.N` and `uidgid.gid.N`."""
+        numbers: dict[str, set[int]] = {"uid": set(), "gid": set()}
+        for name, value in self._written.values.items():
+            kind, _, number = name.removeprefix(_GRANTS).partition(".")
+            if name.startswith(_GRANTS) and kind in numbers and value[0] is U8 and value[1]:
+                numbers[kind].update(map(int, filter(str.isdigit, [number])))
+        access = self.context.settings.access
+        self.context.access = AccessSettings(
+            uids=access.uids | numbers["uid"], gids=access.gids | numbers["gid"]
+        )
+
+    # -- tracking ----------------------------------------------------------------------------------
+
+    def _trackers_for(self, client: CmapClient) -> Trackers:
+        """Those of the map that the client looks at; it cannot change it while it tracks."""
+        return self.statistics.trackers if client.map is Map.STATS else self._trackers
+
+    def _on_track_add(self, client: CmapClient, message: memoryview) -> bytes:
+        try:
+            request = ipc.decode_track_add(message)
+        except ipc.NameTooLong:
+            return ipc.encode_track_add_reply(0, CsError.NAME_TOO_LONG)
+        if request.flags & ~_TRACK_FLAGS:
+            return ipc.encode_track_add_reply(0, CsError.INVALID_PARAM)
+        if self._trackers_for(client).is_full(client):
+            return ipc.encode_track_add_reply(0, CsError.NO_RESOURCES)
+        name, flags = request.key.decode("ascii", "replace"), Track(request.flags)
+        if not name:
+            flags |= Track.PREFIX
+        add = self.statistics.track if client.map is Map.STATS else self._trackers.add
+        handle = add(Tracker(client, name, flags, request.token))
+        if handle is None:
+            return ipc.encode_track_add_reply(0, CsError.EXIST)
+        return ipc.encode_track_add_reply(handle)
+
+    def _on_track_delete(self, client: CmapClient, message: memoryview) -> bytes:
+        handle = ipc.decode_track_delete(message)
+        trackers = self._trackers_for(client)
+        if handle not in trackers.of(client):
+            return ipc.encode_track_delete_reply(0, CsError.BAD_HANDLE)
+        tracker = trackers.remove(handle)
+        assert tracker is not None
+        return ipc.encode_track_delete_reply(tracker.token)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def _on_get(self, client: CmapClient, message: memoryview) -> bytes:
+        try:
+            key, buffer_bytes = ipc.decode_get(message)
+        except ipc.NameTooLong:
+            return ipc.encode_get_failure(CsError.NAME_TOO_LONG)
+        name = key.decode("ascii", "replace")
+        found = self.read(client.map, name).get(name)
+        if found is None:
+            return ipc.encode_get_failure(CsError.NOT_EXIST)
+        kind, value = found[0], ipc.encode_value(*found)
+        if buffer_bytes and buffer_bytes < len(value):
+            return ipc.encode_get_failure(CsError.INVALID_PARAM)
+        return ipc.encode_get_reply(kind, value, min(buffer_bytes, CMAP_VALUE_BYTES_MAX))
+
+    def _on_iter_init(self, client: CmapClient, message: memoryview) -> bytes:
+        try:
+            prefix = ipc.decode_iter_init(message)
+        except ipc.NameTooLong:
+            return ipc.encode_iter_init_reply(0, CsError.NAME_TOO_LONG)
+        if len(client.iterations) >= ITERATIONS_PER_CLIENT_MAX:
+            return ipc.encode_iter_init_reply(0, CsError.NO_RESOURCES)
+        found = self.read(client.map, prefix.decode("ascii", "replace"))
+        uid = client.credentials.uid
+        if self._listed[uid] + len(found) > CMAP_LISTED_KEYS_PER_USER_MAX:
+            return ipc.encode_iter_init_reply(0, CsError.NO_RESOURCES)
+        self._listed[uid] += len(found)
+        handle = next(client.handles)
+        client.iterations[handle] = [
+            (name, kind, len(ipc.encode_value(kind, value)))
+            for name, (kind, value) in sorted(found.items(), reverse=True)
+        ]
+        return ipc.encode_iter_init_reply(handle)
+
+    def _on_iter_next(self, client: CmapClient, message: memoryview) -> bytes:
+        listed = client.iterations.get(ipc.decode_iter_handle(message))
+        if listed is None:
+            return ipc.encode_iter_next_reply(error=CsError.BAD_HANDLE)
+        if not listed:
+            return ipc.encode_iter_next_reply(error=CsError.NO_SECTIONS)
+        name, kind, value_bytes = listed.pop()
+        self._listed[client.credentials.uid] -= 1
+        return ipc.encode_iter_next_reply(name.encode(), value_bytes, kind)
+
+    def _on_iter_finalize(self, client: CmapClient, message: memoryview) -> bytes:
+        found = client.iterations.pop(ipc.decode_iter_handle(message), None)
+        self._listed[client.credentials.uid] -= len(found or ())
+        error = CsError.OK if found is not None else CsError.BAD_HANDLE
+        return encode_status(Response.ITER_FINALIZE, error)
+
+    def _on_set_current_map(self, client: CmapClient, message: memoryview) -> bytes:
+        number = ipc.decode_set_current_map(message)
+        if client.iterations or self._trackers_for(client).of(client):
+            return encode_status(Response.SET_CURRENT_MAP, CsError.BUSY)
+        if number not in (Map.ICMAP, Map.STATS):
+            return encode_status(Response.SET_CURRENT_MAP, CsError.NOT_EXIST)
+        client.map = Map(number)
+        return encode_status(Response.SET_CURRENT_MAP, CsError.OK)

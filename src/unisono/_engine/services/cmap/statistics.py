@@ -1,0 +1,148 @@
+"""Statistics: the second map, of what this node has counted, and who hears when it changes.
+
+Interface:   `sources`, by what `stats.clear.` calls them; `read`, `write`, `trackers`.
+Corosync:    corosync exec/stats.c; man page cmap_keys(7), stats.*.
+Invariants:  a value is worked out when it is read, and compared only while somebody tracks it.
+             Counting never stops or starts again: who clears, remembers where it stood.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+from unisono._base.config.directive import U8, U32, U64
+from unisono._base.errors import CsError
+from unisono._base.ids import MS, Nanos
+from unisono._base.wire.ipc.cmap import Track
+from unisono._engine.services.cmap.computed import Keys
+from unisono._engine.services.cmap.trackers import Tracker, Trackers
+from unisono._engine.services.cmap.written import Value
+from unisono._engine.services.service import ServiceContext
+
+INTERVAL_NS: Final = 1_500 * MS
+"""How often tracked values are compared, as Corosync does."""
+CLEAR: Final = "stats.clear."
+_PARTS: Final = ("totem", "ipc", "knet", "schedmiss")
+_CONSENSUS_TIMEOUTS_MAX: Final = 3
+"""In a row: then something keeps the nodes from hearing each other (MAX_NO_CONT_GATHER)."""
+
+
+class Source(Protocol):
+    """Knows some of the statistics."""
+
+    def keys(self, prefix: str) -> Keys:
+        """At least those that begin with `prefix`, as they are now."""
+
+    def clear(self) -> None:
+        """Tell from now on what is counted from now on."""
+
+
+class Statistics:
+    """The map of one node."""
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._due = Nanos(0)
+        self.sources: dict[str, Source] = {}
+        self.trackers = Trackers(lambda: self.read("stats."))
+
+    def read(self, prefix: str) -> dict[str, Value]:
+        """The keys that begin with `prefix`."""
+        return {
+            name: (kind, value)
+            for source in self.sources.values()
+            for name, kind, value in source.keys(prefix)
+            if name.startswith(prefix)
+        }
+
+    def write(self, name: str) -> CsError:
+        """Whatever the value: the only keys that can be written are orders to clear."""
+        if not name.startswith(CLEAR):
+            return CsError.ACCESS
+        part = name.removeprefix(CLEAR)
+        if part not in (*_PARTS, "all"):
+            return CsError.NOT_SUPPORTED
+        for each, source in self.sources.items():
+            if part in (each, "all"):
+                source.clear()
+        return CsError.OK
+
+    # -- tracking ----------------------------------------------------------------------------------
+
+    def track(self, tracker: Tracker) -> int | None:
+        """As `Trackers.add`. Who tracks a prefix hears which keys come and go, not each count."""
+        if tracker.flags & Track.PREFIX:
+            tracker = tracker._replace(flags=tracker.flags & ~Track.MODIFY)
+        handle = self.trackers.add(tracker)
+        if handle is not None and self not in self._context.timed:
+            self._context.timed.append(self)
+            self._due = Nanos(self._context.now + INTERVAL_NS)
+        return handle
+
+    def deadline(self) -> Nanos | None:
+        """When to compare next."""
+        return self._due
+
+    def expire(self, now: Nanos) -> None:
+        """Compare, unless nobody tracks any more."""
+        if self.trackers:
+            self.trackers.tell()
+            self._due = Nanos(now + INTERVAL_NS)
+        else:
+            self._context.timed.remove(self)
+
+
+# -- the ring --------------------------------------------------------------------------------------
+
+_COUNTS: Final = {
+    "commit_entered": "commit_entered",
+    "commit_token_lost": "commit_token_lost",
+    "consensus_timeouts": "consensus_timeouts",
+    "gather_entered": "gather_entered",
+    "gather_token_lost": "gather_token_lost",
+    "mcast_retx": "retransmitted",
+    "mcast_rx": "messages_received",
+    "mcast_tx": "messages_sent",
+    "memb_commit_token_rx": "commit_tokens_received",
+    "memb_commit_token_tx": "commit_tokens_sent",
+    "memb_join_rx": "joins_received",
+    "memb_join_tx": "joins_sent",
+    "memb_merge_detect_rx": "merge_detects_received",
+    "memb_merge_detect_tx": "merge_detects_sent",
+    "operational_entered": "operational_entered",
+    "operational_token_lost": "operational_token_lost",
+    "orf_token_rx": "token_visits",
+    "orf_token_tx": "tokens_originated",
+    "recovery_entered": "recovery_entered",
+    "recovery_token_lost": "recovery_token_lost",
+    "rx_msg_dropped": "messages_unexpected",
+    "token_hold_cancel_rx": "hold_cancels_received",
+    "token_hold_cancel_tx": "hold_cancels_sent",
+}
+"""Corosync's names, and those of the ring's counters."""
+
+
+class RingStatistics:
+    """What the ring has counted; `facts` are `Totem.statistics`."""
+
+    def __init__(self, facts: Callable[[], Mapping[str, int]]) -> None:
+        self._facts = facts
+        self._cleared: Mapping[str, int] = dict.fromkeys(_COUNTS.values(), 0)
+
+    def keys(self, prefix: str) -> Keys:
+        """All, or none."""
+        start = "stats.srp."
+        if not (prefix.startswith(start) or start.startswith(prefix)):
+            return
+        facts, cleared = self._facts(), self._cleared
+        for name, counter in _COUNTS.items():
+            yield start + name, U64, facts[counter] - cleared[counter]
+        timeouts = facts["consensus_timeouts_in_a_row"]
+        yield start + "continuous_gather", U32, timeouts
+        is_cut_off = timeouts > _CONSENSUS_TIMEOUTS_MAX
+        yield start + "firewall_enabled_or_nic_failure", U8, int(is_cut_off)
+        yield start + "mtt_rx_token", U32, facts["token_interval_ns"] // MS
+        yield start + "time_since_token_last_received", U64, facts["token_silence_ns"] // MS
+
+    def clear(self) -> None:
+        """What the ring is like now remains: that is no count."""
+        self._cleared = self._facts()

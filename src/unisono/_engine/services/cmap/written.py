@@ -1,0 +1,71 @@
+"""Written keys: what clients have set and deleted since the daemon started.
+
+Corosync:    corosync exec/icmap.c.
+Invariants:  what one user has written is bounded, in keys and in bytes; who deletes or replaces a
+             key frees its space.
+"""
+
+from collections import Counter
+
+from unisono._base.errors import CsError
+from unisono._base.limits import (
+    CMAP_BYTES_PER_USER_MAX,
+    CMAP_KEYS_PER_USER_MAX,
+    CMAP_VALUE_BYTES_MAX,
+)
+from unisono._base.wire.ipc.cmap import ValueType, encode_value
+
+Value = tuple[ValueType, float | str | bytes]
+
+
+class Written:
+    """Goes before what the configuration file says, until the file is read again."""
+
+    __slots__ = ("_bytes", "_keys", "_owners", "deleted", "values")
+
+    def __init__(self) -> None:
+        self.values: dict[str, Value] = {}
+        self.deleted: set[str] = set()
+        """Keys of the configuration file that were deleted."""
+        self._owners: dict[str, tuple[int, int]] = {}
+        """The uid that pays for a key, and its bytes."""
+        self._keys: Counter[int] = Counter()
+        self._bytes: Counter[int] = Counter()
+
+    def put(self, name: str, value: Value, uid: int) -> CsError:
+        """Keep a value, or say why not."""
+        size = len(name) + len(encode_value(*value))
+        if size - len(name) > CMAP_VALUE_BYTES_MAX:
+            return CsError.INVALID_PARAM
+        owner, before = self._owners.get(name, (uid, 0))
+        own = before if owner == uid else 0
+        keys = self._keys[uid] + (not own)
+        if keys > CMAP_KEYS_PER_USER_MAX or self._bytes[uid] - own + size > CMAP_BYTES_PER_USER_MAX:
+            return CsError.NO_SPACE
+        self._free(name)
+        self._owners[name] = uid, size
+        self._keys[uid] += 1
+        self._bytes[uid] += size
+        self.values[name] = value
+        self.deleted.discard(name)
+        return CsError.OK
+
+    def delete(self, name: str, *, in_file: bool) -> None:
+        """Forget a value; hide the one that the configuration file has, until it is read again."""
+        self._free(name)
+        self.values.pop(name, None)
+        if in_file:
+            self.deleted.add(name)
+
+    def forget(self, names: set[str]) -> None:
+        """The configuration file, which has these, was read again: what it says holds."""
+        for name in names & self.values.keys():
+            self._free(name)
+            del self.values[name]
+        self.deleted.clear()
+
+    def _free(self, name: str) -> None:
+        uid, size = self._owners.pop(name, (None, 0))
+        if uid is not None:
+            self._keys[uid] -= 1
+            self._bytes[uid] -= size

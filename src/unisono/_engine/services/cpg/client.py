@@ -1,0 +1,50 @@
+"""CPG clients: what is kept of one libcpg connection, and what it is told.
+
+Corosync:    corosync exec/cpg.c (struct cpg_pd).
+"""
+
+from itertools import count
+
+from unisono._base.ids import ClientId, NodeId, Pid
+from unisono._base.ipc_interface import Credentials
+from unisono._base.wire.ipc.cpg import encode_totem_confchg
+from unisono._engine.services.cpg.groups import Group
+from unisono._engine.services.cpg.member import GroupChange, LocalMember
+from unisono._engine.services.service import Service
+
+
+class CpgClient(LocalMember):
+    """One libcpg connection."""
+
+    __slots__ = ("changes", "changes_at_first", "handles", "iterations")
+
+    def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
+        super().__init__(service, client, credentials)
+        self.iterations: dict[int, list[tuple[bytes, NodeId, Pid]]] = {}
+        self.handles = count(1)
+        self.changes = 0
+        """Group changes that the client was told of; a message in fragments must not span one."""
+        self.changes_at_first = 0
+
+    def attach(self, group: Group) -> None:
+        """Deliveries as DELIVER events."""
+        group.libcpg.append(self.client)
+
+    def detach(self, group: Group) -> None:
+        """No more of them."""
+        if self.client in group.libcpg:
+            group.libcpg.remove(self.client)
+
+    def group_changed(self, change: GroupChange) -> None:
+        """A CONFCHG event."""
+        self.changes += 1
+        self.context.notify(self.client, change.as_confchg())
+
+    def ring_changed(self, *, joined: bool) -> None:
+        """A TOTEM_CONFCHG event: after a join when asked for, after a synchronisation always."""
+        if self.wants_rings or not joined:
+            context = self.context
+            context.notify(self.client, encode_totem_confchg(context.ring, context.members))
+
+    def tell_changes(self, quorate: bool | None) -> None:
+        """Nothing waits: libcpg's views have no verdict."""

@@ -1,0 +1,527 @@
+"""CPG: process groups over the ring; joins, leaves and messages in one order at every node.
+
+Interface:   service 2: procjoin, procleave, mcast, partial_mcast, joinlist, downlist; the requests
+             of libcpg, of which the IPC server serves those about zero-copy buffers.
+Corosync:    corosync exec/cpg.c.
+Invariants:  joinlists are the truth about other nodes' processes, whatever was known before them;
+             a join and a leave take effect when they are delivered, at every node alike;
+             a client joins as the process that the kernel says it is, and sends what is there.
+Must not:    stream frames (stream).
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.ids import NodeId, Pid
+from unisono._base.ipc_interface import Notify, ReadersBehind
+from unisono._base.ipc_interface import Service as ServiceId
+from unisono._base.limits import (
+    CPG_LISTED_PER_USER_MAX,
+    CPG_PROCESSES_MAX,
+    ITERATIONS_PER_CLIENT_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
+from unisono._base.wire.batch import encode_batch
+from unisono._base.wire.ipc import cpg as ipc
+from unisono._base.wire.ipc.cpg import Member, Reason, Request, Response
+from unisono._base.wire.ipc.qb import encode_status
+from unisono._base.wire.service import cpg as wire
+from unisono._base.wire.service import extension
+from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._base.wire.stream_protocol import batch_header
+from unisono._engine.services.access import Role
+from unisono._engine.services.cpg.client import CpgClient
+from unisono._engine.services.cpg.groups import Group, Groups
+from unisono._engine.services.cpg.held_groups import HeldGroups
+from unisono._engine.services.cpg.joinlists import Joinlists
+from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState
+from unisono._engine.services.service import Handler, Service, ServiceContext
+
+_SAFE: Final = ipc.GUARANTEE_SAFE
+_Listed = tuple[bytes, NodeId, Pid]
+
+
+class Cpg(Service):
+    """The service; its `members` are the local clients of every kind."""
+
+    id = ServiceId.CPG
+    connection = CpgClient
+    has_phase = True
+
+    def __init__(self, context: ServiceContext) -> None:
+        super().__init__(context)
+        self.groups = Groups()
+        self.members: dict[int, LocalMember] = {}
+        """Every CPG and stream connection, by client."""
+        self._keyed: dict[tuple[bytes, Pid], LocalMember] = {}
+        """Local members from the request to join until the leave is delivered."""
+        self._joinlists = Joinlists()
+        self._leaves: list[bytes] = []
+        """Leaves that wait for the end of a synchronisation: what is sent during one overtakes all
+        that the ring has not sent before, and so would the leave overtake its own join."""
+        self.held = HeldGroups(context)
+        """To which nobody may send at present."""
+        self._listed: Counter[int] = Counter()
+        """Processes that open iterations have still to tell, by uid."""
+        self.delivered = 0
+        """Messages of groups seen, whether or not a local member got them."""
+        self.requests = {
+            Request.JOIN: Handler(self._on_join, Role.WRITE, Response.JOIN),
+            Request.LEAVE: Handler(self._on_leave, Role.WRITE, Response.LEAVE),
+            Request.MCAST: Handler(self._on_send, Role.WRITE, Response.MCAST),
+            Request.PARTIAL_MCAST: Handler(
+                self._on_partial_send, Role.WRITE, Response.PARTIAL_SEND
+            ),
+            Request.MEMBERSHIP: Handler(self._on_membership),
+            Request.LOCAL_GET: Handler(self._on_local_get),
+            Request.ITERATION_INITIALIZE: Handler(self._on_iteration_initialize),
+            Request.ITERATION_NEXT: Handler(self._on_iteration_next),
+            Request.ITERATION_FINALIZE: Handler(self._on_iteration_finalize),
+            Request.FINALIZE: Handler(self._on_finalize),
+            Request.ZC_EXECUTE: Handler(self._on_zc_send, Role.WRITE, Response.MCAST),
+        }
+        self.messages = {
+            wire.PROCJOIN: self.on_procjoin,
+            wire.PROCLEAVE: self.on_procleave,
+            wire.JOINLIST: self.on_joinlist,
+            wire.MCAST: self.on_mcast,
+            wire.DOWNLIST: self.on_downlist,
+            wire.PARTIAL_MCAST: self.on_partial_mcast,
+            extension.HELD: self.on_held,
+        }
+        self.reports = {ReadersBehind: self._on_readers_behind}
+
+    def connected(self, connection: LocalMember) -> None:
+        """A client may join."""
+        self.members[connection.client] = connection
+
+    def gone(self, connection: LocalMember) -> None:
+        """It leaves, if it had not, and does not ask for the rest of a list."""
+        self.depart(connection)
+        if isinstance(connection, CpgClient):
+            listed = sum(map(len, connection.iterations.values()))
+            self._listed[connection.credentials.uid] -= listed
+
+    def status(self) -> dict[str, object]:
+        """Groups and their processes."""
+        groups = {
+            name.decode("utf-8", "backslashreplace"): [
+                {"node": member.node_id, "pid": member.pid} for member in group.members
+            ]
+            for name, group in sorted(self.groups.by_name.items())
+        }
+        held = [name.decode("utf-8", "backslashreplace") for name in sorted(self.held.names)]
+        return {"groups": groups, "groups_held": held}
+
+    # -- joins and leaves of local clients ---------------------------------------------------------
+
+    def join(self, member: LocalMember, name: bytes) -> CsError:
+        """Start to join; OK means that a change which contains the client follows."""
+        if member.is_gone:  # it has said FINALIZE, and speaks on
+            return CsError.BAD_HANDLE
+        key = (name, member.pid)
+        other = self._keyed.get(key)
+        if other is not None:
+            return CsError.TRY_AGAIN if other.is_gone else CsError.EXIST
+        if self.groups.has(name, self.context.node_id, member.pid):
+            return CsError.TRY_AGAIN
+        if member.state is MemberState.LEAVE_STARTED:
+            return CsError.BUSY
+        if self.groups.count >= CPG_PROCESSES_MAX:
+            return CsError.NO_RESOURCES
+        if member.state is not MemberState.UNJOINED:
+            return CsError.EXIST
+        member.state = MemberState.JOIN_STARTED
+        member.name = name
+        member.headers = wire.McastHeaders(name, member.pid, self.context.node_id)
+        self._keyed[key] = member
+        self.context.multicast(wire.encode_procjoin(name, member.pid, Reason.JOIN))
+        return CsError.OK
+
+    def leave(self, member: LocalMember) -> CsError:
+        """Start to leave; OK means that a change which shows the leave follows."""
+        if member.state is MemberState.JOIN_STARTED:
+            return CsError.BUSY
+        if member.state is not MemberState.JOINED:
+            return CsError.NOT_EXIST
+        self._start_leave(member, Reason.LEAVE)
+        return CsError.OK
+
+    def depart(self, member: LocalMember) -> None:
+        """The client is gone without a leave, or says that it goes."""
+        if member.is_gone:
+            return
+        member.is_gone = True
+        self.members.pop(member.client, None)
+        self.held.forget(member.client)
+        group = self.groups.by_name.get(member.name)
+        if group is not None and member.state is not MemberState.UNJOINED:
+            member.detach(group)
+        if member.headers is not None:
+            self._start_leave(member, Reason.PROCDOWN)
+
+    def _start_leave(self, member: LocalMember, reason: int) -> None:
+        member.state = MemberState.LEAVE_STARTED
+        member.headers = None
+        self._send_leave(member, reason)
+
+    def _send_leave(self, member: LocalMember, reason: int) -> None:
+        if member.batches:
+            member.leave_reason = reason
+            return
+        member.leave_reason = None
+        leave = wire.encode_procleave(member.name, member.pid, reason)
+        if self.context.is_agreed:
+            self.context.multicast(leave)
+        else:
+            self._leaves.append(leave)
+
+    # -- requests of libcpg ------------------------------------------------------------------------
+
+    def _on_send(self, client: CpgClient, message: memoryview) -> None:
+        # Every message passes here; Corosync answers none.
+        guarantee, payload = ipc.decode_mcast(message)
+        headers = client.headers
+        if headers is not None:
+            multicast = Multicast(GROUP_SERVICES, headers.header(len(payload)) + payload)
+            if guarantee == _SAFE:
+                multicast.guarantee = Guarantee.SAFE
+            self.context.effects.append(multicast)
+            if client.name in self.held.names:
+                self.held.hold(client.client, client.name)
+
+    def _on_zc_send(self, client: CpgClient, message: memoryview) -> bytes:
+        """A message that waited in a buffer of the client; unlike others it is answered."""
+        guarantee, payload = ipc.decode_zc_send(message)
+        if client.headers is None:
+            return encode_status(Response.MCAST, CsError.NOT_EXIST)
+        is_safe = guarantee == _SAFE
+        self.context.multicast(
+            client.headers.header(len(payload)) + payload,
+            Guarantee.SAFE if is_safe else Guarantee.AGREED,
+        )
+        if client.name in self.held.names:
+            self.held.hold(client.client, client.name)
+        return encode_status(Response.MCAST, CsError.OK)
+
+    def _on_partial_send(self, client: CpgClient, message: memoryview) -> bytes:
+        partial = ipc.decode_partial_mcast(message)
+        headers = client.headers
+        if headers is None:
+            return encode_status(Response.PARTIAL_SEND, CsError.NOT_EXIST)
+        if partial.fragment == ipc.Fragment.FIRST:
+            client.changes_at_first = client.changes
+        if client.changes != client.changes_at_first:
+            return encode_status(Response.PARTIAL_SEND, CsError.INTERRUPT)
+        payload = partial.payload
+        head = headers.partial_header(partial.message_bytes, len(payload), partial.fragment)
+        guarantee = Guarantee.SAFE if partial.guarantee == _SAFE else Guarantee.AGREED
+        self.context.multicast(head + payload, guarantee)
+        if client.name in self.held.names and partial.fragment == ipc.Fragment.LAST:
+            self.held.hold(client.client, client.name)
+        return encode_status(Response.PARTIAL_SEND, CsError.OK)
+
+    def _on_join(self, client: CpgClient, message: memoryview) -> bytes:
+        try:
+            join = ipc.decode_join(message)
+        except ipc.NameTooLong:
+            return encode_status(Response.JOIN, CsError.NAME_TOO_LONG)
+        error = CsError.INVALID_PARAM
+        if join.pid == client.pid:
+            error = self.join(client, join.name)
+        if error is CsError.OK:
+            client.wants_rings = bool(join.flags & ipc.JOIN_DELIVER_INITIAL_TOTEM_CONF)
+        return encode_status(Response.JOIN, error)
+
+    def _on_leave(self, client: CpgClient, message: memoryview) -> bytes:
+        try:
+            leave = ipc.decode_leave(message)
+        except ipc.NameTooLong:
+            return encode_status(Response.LEAVE, CsError.NOT_EXIST)
+        if leave.pid != client.pid:
+            error = CsError.INVALID_PARAM
+        elif client.name and leave.name != client.name:
+            error = CsError.NOT_EXIST
+        else:
+            error = self.leave(client)
+        return encode_status(Response.LEAVE, error)
+
+    def _on_finalize(self, client: CpgClient, _message: memoryview) -> None:
+        self.context.reply(client.client, encode_status(Response.FINALIZE, CsError.OK))
+        self.depart(client)
+
+    def _on_membership(self, _client: CpgClient, message: memoryview) -> bytes:
+        group = self.groups.by_name.get(ipc.decode_membership_get(message))
+        return ipc.encode_membership_reply(group.members if group is not None else [])
+
+    def _on_local_get(self, _client: CpgClient, _message: memoryview) -> bytes:
+        return ipc.encode_local_get_reply(self.context.node_id)
+
+    def _on_iteration_initialize(self, client: CpgClient, message: memoryview) -> bytes:
+        kind, name = ipc.decode_iteration_initialize(message)
+        if len(client.iterations) >= ITERATIONS_PER_CLIENT_MAX:
+            return ipc.encode_iteration_initialize_reply(0, CsError.NO_RESOURCES)
+        listed, uid = self._list(kind, name)[::-1], client.credentials.uid
+        if self._listed[uid] + len(listed) > CPG_LISTED_PER_USER_MAX:
+            return ipc.encode_iteration_initialize_reply(0, CsError.NO_RESOURCES)
+        self._listed[uid] += len(listed)
+        handle = next(client.handles)
+        client.iterations[handle] = listed
+        return ipc.encode_iteration_initialize_reply(handle)
+
+    def _list(self, kind: int, name: bytes) -> list[_Listed]:
+        if kind == ipc.IterationType.NAME_ONLY:
+            return [(one, NodeId(0), Pid(0)) for one in sorted(self.groups.by_name)]
+        return [
+            (one, member.node_id, member.pid)
+            for one, member in self.groups.processes()
+            if kind == ipc.IterationType.ALL or one == name
+        ]
+
+    def _on_iteration_next(self, client: CpgClient, message: memoryview) -> bytes:
+        listed = client.iterations.get(ipc.decode_iteration_handle(message))
+        if listed is None:
+            return ipc.encode_iteration_next_reply(error=CsError.LIBRARY)
+        if not listed:
+            return ipc.encode_iteration_next_reply(error=CsError.NO_SECTIONS)
+        self._listed[client.credentials.uid] -= 1
+        return ipc.encode_iteration_next_reply(*listed.pop())
+
+    def _on_iteration_finalize(self, client: CpgClient, message: memoryview) -> bytes:
+        found = client.iterations.pop(ipc.decode_iteration_handle(message), None)
+        self._listed[client.credentials.uid] -= len(found or ())
+        error = CsError.OK if found is not None else CsError.LIBRARY
+        return encode_status(Response.ITERATION_FINALIZE, error)
+
+    # -- batches on their way (stream) -------------------------------------------------------------
+
+    def local(self, name: bytes, pid: Pid) -> LocalMember | None:
+        """The local client behind a member of this node, from its join to its last word."""
+        return self._keyed.get((name, pid))
+
+    def batch_ordered(self, member: LocalMember) -> None:
+        """A batch of the client is ordered, and taken off its list; a leave may have waited."""
+        if member.leave_reason is not None and not member.batches:
+            self._send_leave(member, member.leave_reason)
+
+    # -- joins and leaves on the ring --------------------------------------------------------------
+
+    def on_procjoin(self, event: Delivered) -> None:
+        """A process joined. WireError."""
+        origin, change = event.origin, wire.decode_process(event.payload)
+        name, pid = change.name, change.pid
+        self._joinlists.joined(origin, wire.Process(name, pid))
+        own = self._own(origin, name, pid, MemberState.JOIN_STARTED)
+        if self.groups.add(name, origin, pid) is None:
+            self.context.on_log(LogEvent.GROUP_JOIN_IGNORED, origin, pid)
+            if own is None or not self.groups.has(name, origin, pid):
+                return
+        group = self.groups.by_name[name]
+        if own is not None:
+            own.state = MemberState.JOINED
+            own.attach(group)
+        self._announce(group, joined=[Member(origin, pid, Reason.JOIN)])
+        if own is not None:
+            own.ring_changed(joined=True)
+
+    def on_procleave(self, event: Delivered) -> None:
+        """A process left, or its connection died. WireError."""
+        origin, change = event.origin, wire.decode_process(event.payload)
+        self._joinlists.left(origin, wire.Process(change.name, change.pid))
+        own = self._own(origin, change.name, change.pid, MemberState.LEAVE_STARTED)
+        group = self.groups.remove(change.name, origin, change.pid)
+        if group is not None:
+            self._announce(group, left=[Member(origin, change.pid, change.reason)])
+        if own is not None:
+            if group is not None:
+                own.detach(group)
+            del self._keyed[change.name, change.pid]
+            own.reset()
+
+    def _own(self, origin: NodeId, name: bytes, pid: Pid, state: MemberState) -> LocalMember | None:
+        """The local client that waits in `state` for this delivery."""
+        if origin != self.context.node_id:
+            return None
+        own = self._keyed.get((name, pid))
+        return own if own is not None and own.state is state else None
+
+    def _announce(
+        self, group: Group, left: Iterable[Member] = (), joined: Iterable[Member] = ()
+    ) -> None:
+        change = GroupChange(group, tuple(left), tuple(joined))
+        for client in (*group.libcpg, *group.stream):
+            self.members[client].group_changed(change)
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def on_mcast(self, event: Delivered) -> None:
+        """A message, for local members if the sender's node has a member. WireError."""
+        origin = event.origin
+        field, pid, payload = wire.decode_mcast(event.payload)
+        group = self.groups.by_field.get(field) or self.groups.find_field(field)
+        self.delivered += 1
+        if group is None or origin not in group.nodes:
+            self.context.on_log(LogEvent.SENDER_UNKNOWN, origin, pid)
+            return
+        if group.libcpg:
+            self.deliver_libcpg(group, origin, pid, payload)
+        if group.stream:
+            self._deliver_to_stream(group, origin, pid, payload)
+
+    def deliver_libcpg(
+        self, group: Group, origin: NodeId, pid: Pid, payload: bytes | memoryview
+    ) -> None:
+        """One message to the group's libcpg members, one list of pieces for all."""
+        effects = self.context.effects
+        pieces: list[Buffer] = [group.headers.header(origin, pid, len(payload)), payload]
+        for client in group.libcpg:
+            effects.append(Notify(client, pieces))
+
+    def _deliver_to_stream(
+        self, group: Group, origin: NodeId, pid: Pid, payload: memoryview | bytearray
+    ) -> None:
+        batch = encode_batch([payload])
+        flags = self.context.is_transitional
+        pieces: list[Buffer] = [batch_header(origin, pid, len(batch), flags), batch]
+        for client in group.stream:
+            self.context.effects.append(Notify(client, pieces))
+
+    def on_partial_mcast(self, event: Delivered) -> None:
+        """A fragment: libcpg members get it as it is, stream ones the whole. WireError."""
+        origin, partial = event.origin, wire.decode_partial_mcast(event.payload)
+        group = self.groups.find_field(partial.name_field)
+        self.delivered += 1
+        if group is None or origin not in group.nodes:
+            self.context.on_log(LogEvent.SENDER_UNKNOWN, origin, partial.pid)
+            return
+        if group.libcpg:
+            self.deliver_partial(group, origin, partial)
+        if group.stream and group.has(origin, partial.pid):
+            part = partial.fragment, partial.message_bytes, partial.payload
+            try:
+                whole = group.assembler.add((origin, partial.pid), *part)
+            except WireError as error:
+                self.context.on_log(LogEvent.FRAGMENT_DROPPED, origin, partial.pid, str(error))
+                return
+            if whole is not None:
+                self._deliver_to_stream(group, origin, partial.pid, whole)
+
+    def deliver_partial(self, group: Group, origin: NodeId, partial: wire.PartialMcast) -> None:
+        """One fragment to the group's libcpg members."""
+        head = ipc.partial_deliver_header(
+            ipc.encode_name(group.name),
+            origin,
+            partial.pid,
+            message_bytes=partial.message_bytes,
+            payload_bytes=len(partial.payload),
+            fragment=partial.fragment,
+        )
+        for client in group.libcpg:
+            self.context.effects.append(Notify(client, [head, partial.payload]))
+
+    # -- members that are behind -------------------------------------------------------------------
+
+    def _on_readers_behind(self, report: ReadersBehind) -> None:
+        members = (self.members.get(client) for client in sorted(report.clients))
+        self.held.report({one.client: one.name for one in members if one is not None and one.name})
+
+    def on_held(self, event: Delivered) -> None:
+        """The groups in which members of another node, or of this one, are behind. WireError."""
+        self.held.learn(event.origin, extension.decode_held(event.payload))
+
+    # -- synchronisation ---------------------------------------------------------------------------
+
+    def on_joinlist(self, event: Delivered) -> None:
+        """The processes of another node; outside the phase it is stale. WireError."""
+        processes = wire.decode_joinlist(event.payload)
+        if not self._joinlists.listed(event.origin, processes):
+            self.context.on_log(LogEvent.JOINLIST_STALE, event.origin)
+
+    def on_downlist(self, event: Delivered) -> None:
+        """What another node believes left: every node knows that by itself. WireError."""
+        wire.decode_downlist(event.payload)
+
+    def quorum_known(self) -> None:
+        """Members hear of the verdict, and of the changes that waited for it."""
+        for member in self.members.values():
+            member.tell_changes(self.context.is_quorate)
+
+    def resumed(self) -> None:
+        """Send the leaves that waited."""
+        for leave in self._leaves:
+            self.context.multicast(leave)
+        self._leaves = []
+        self.held.resumed()
+
+    def sync_init(self, survivors: frozenset[NodeId]) -> None:
+        """Remember who stayed with us."""
+        self.held.begin()
+        self._joinlists.begin(survivors)
+
+    def sync_process(self) -> None:
+        """Tell who left, and which processes are here."""
+        down = sorted(self._joinlists.down)
+        self.context.multicast(wire.encode_downlist(len(self._joinlists.old_members), down))
+        self._joinlists.open()
+        own = self.context.node_id
+        processes = [
+            wire.Process(name, member.pid)
+            for name, member in self.groups.processes()
+            if member.node_id == own
+        ]
+        if processes:
+            self.context.multicast(wire.encode_joinlist(processes))
+
+    def sync_abort(self) -> None:
+        """Forget the joinlists of the configuration that is no more."""
+        self._joinlists.close()
+        for member in self.members.values():
+            member.tell_changes(None)  # nobody knows whether that ring was quorate
+
+    def sync_activate(self) -> None:
+        """Node-downs, node-ups, process-downs, then the ring, to local members in this order."""
+        members = frozenset(self.context.members)
+        told = self._joinlists.close()
+        self._remove_downs(members)
+        self._add_ups(told, members)
+        self._remove_ghosts(told)
+        self._joinlists.install(members)
+        for member in self.members.values():
+            member.ring_changed(joined=False)
+
+    def _remove_downs(self, members: frozenset[NodeId]) -> None:
+        own = self.context.node_id
+        stayed = (self._joinlists.survivors & members) | {own}
+        left: dict[Group, list[Member]] = {}
+        for name, member in self.groups.processes():
+            if member.node_id not in stayed:
+                group = self.groups.remove(name, member.node_id, member.pid)
+                assert group is not None
+                gone = Member(member.node_id, member.pid, Reason.NODEDOWN)
+                left.setdefault(group, []).append(gone)
+        for group, gone_members in left.items():
+            self._announce(group, left=gone_members)
+
+    def _add_ups(self, told: dict[NodeId, set[wire.Process]], members: frozenset[NodeId]) -> None:
+        joined: dict[Group, list[Member]] = {}
+        for node_id in sorted(told.keys() & members - {self.context.node_id}):
+            for name, pid in sorted(told[node_id]):
+                group = self.groups.add(name, node_id, pid)
+                if group is not None:
+                    joined.setdefault(group, []).append(Member(node_id, pid, Reason.NODEUP))
+        for group in sorted(joined, key=lambda group: group.name):
+            self._announce(group, joined=joined[group])
+
+    def _remove_ghosts(self, told: dict[NodeId, set[wire.Process]]) -> None:
+        for name, member in list(self.groups.processes()):
+            node_id, pid, _ = member
+            if node_id == self.context.node_id:
+                continue
+            if wire.Process(name, pid) not in told.get(node_id, ()):
+                group = self.groups.remove(name, node_id, pid)
+                assert group is not None
+                self.context.on_log(LogEvent.GHOST_REMOVED, node_id, pid)
+                self._announce(group, left=[Member(node_id, pid, Reason.PROCDOWN)])

@@ -1,0 +1,170 @@
+"""QUORUM: tells local clients whether this partition is quorate, and who is in it.
+
+Interface:   requests 0-4 and events 3, 6, 7 of the quorum service; on the ring only barriers.
+Corosync:    corosync exec/vsf_quorum.c.
+Invariants:  without a provider the partition is always quorate and the type is "free".
+"""
+
+from typing import Final
+
+from unisono._base.errors import CsError
+from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
+from unisono._base.ipc_interface import Credentials
+from unisono._base.ipc_interface import Service as ServiceId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import RingLost
+from unisono._base.wire.ipc import quorum as ipc
+from unisono._base.wire.ipc.qb import encode_status
+from unisono._base.wire.ipc.quorum import Request, Response
+from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
+
+_VERDICTS: Final = {
+    True: "This node is within the primary component and will provide service.",
+    False: "This node is within the non-primary component and will NOT provide any services.",
+}
+"""Corosync's own lines: monitoring looks for them in logs."""
+
+
+class QuorumClient(Connection):
+    """One connection."""
+
+    __slots__ = ("model", "tracks")
+
+    def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
+        super().__init__(service, client, credentials)
+        self.tracks = False
+        self.model = 0
+
+
+class Quorum(Service):
+    """The service: the verdict, the membership, and who tracks them."""
+
+    id = ServiceId.QUORUM
+    connection = QuorumClient
+    has_phase = True
+
+    def __init__(self, context: ServiceContext) -> None:
+        super().__init__(context)
+        self.clients: dict[ClientId, QuorumClient] = {}
+        self.provided = context.settings.quorum.votequorum
+        self.members: tuple[NodeId, ...] = ()
+        """Members of the last configuration that was agreed upon."""
+        self._judged: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
+        """The ring that the verdict is about, and its members: while another one forms, clients who
+        ask hear of this one."""
+        self._stayed: frozenset[NodeId] = frozenset()
+        """Those of them that were with this node in every configuration since."""
+        self.requests = {
+            Request.GETQUORATE: Handler(self._on_getquorate),
+            Request.TRACKSTART: Handler(self._on_trackstart),
+            Request.TRACKSTOP: Handler(self._on_trackstop),
+            Request.GETTYPE: Handler(self._on_gettype),
+            Request.MODEL_GETTYPE: Handler(self._on_model_gettype),
+        }
+        self.reports = {RingLost: self._on_ring_lost}
+
+    @property
+    def type(self) -> int:
+        """Type of the provider."""
+        return ipc.TYPE_SET if self.provided else ipc.TYPE_FREE
+
+    def connected(self, connection: QuorumClient) -> None:
+        """A client may track."""
+        self.clients[connection.client] = connection
+
+    def gone(self, connection: QuorumClient) -> None:
+        """It tracks no more."""
+        del self.clients[connection.client]
+
+    def set_quorate(self, quorate: bool) -> None:
+        """The provider's verdict; every tracker hears of it, and the log when it is another."""
+        self._judged = self.context.ring, self.members
+        self._take_verdict(quorate)
+
+    def _take_verdict(self, quorate: bool) -> None:
+        context = self.context
+        if quorate != context.is_quorate:
+            context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _VERDICTS[quorate])
+        context.is_quorate = quorate
+        for client in self.clients.values():
+            if client.tracks:
+                self._tell_quorum(client)
+        if context.is_agreed:  # else they all hear of it then
+            for service in context.services:
+                service.quorum_known()
+
+    def _on_ring_lost(self, _report: RingLost) -> None:
+        """Others may be quorate by now: so is nobody here, until the services agree once more."""
+        if self.provided and self.context.is_quorate:
+            self._take_verdict(False)
+
+    # -- synchronisation ---------------------------------------------------------------------------
+
+    def sync_init(self, survivors: frozenset[NodeId]) -> None:
+        """Whoever was away is another daemon now, or knows nothing of what happened here."""
+        self._stayed &= survivors
+
+    def sync_activate(self) -> None:
+        """The new membership, for trackers; without a provider that is the verdict as well.
+
+        A node that went and came since the last one has both left and joined.
+        """
+        members = self.context.members
+        joined = tuple(node for node in members if node not in self._stayed)
+        left = tuple(node for node in self.members if node not in self._stayed)
+        self.members = members
+        self._stayed = frozenset(members)
+        for client in self.clients.values():
+            if client.tracks and client.model:
+                self._tell_nodes(client, joined, left)
+        if not self.provided:
+            self.set_quorate(True)
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    def _on_getquorate(self, _client: QuorumClient, _message: memoryview) -> bytes:
+        return ipc.encode_getquorate_reply(self.context.is_quorate)
+
+    def _on_gettype(self, _client: QuorumClient, _message: memoryview) -> bytes:
+        return ipc.encode_gettype_reply(self.type)
+
+    def _on_model_gettype(self, client: QuorumClient, message: memoryview) -> bytes:
+        model = ipc.decode_model_gettype(message)
+        if model not in (0, 1):
+            return ipc.encode_model_gettype_reply(self.type, CsError.INVALID_PARAM)
+        client.model = model
+        return ipc.encode_model_gettype_reply(self.type)
+
+    def _on_trackstart(self, client: QuorumClient, message: memoryview) -> bytes:
+        flags = ipc.decode_trackstart(message)
+        # The events of the current state come before the answer, even when that is a refusal.
+        if flags & (ipc.TRACK_CURRENT | ipc.TRACK_CHANGES):
+            if client.model:
+                self._tell_nodes(client, (), ())
+            self._tell_quorum(client)
+        error = CsError.OK
+        if flags & (ipc.TRACK_CHANGES | ipc.TRACK_CHANGES_ONLY):
+            error = CsError.EXIST if client.tracks else CsError.OK
+            client.tracks = True
+        return encode_status(Response.TRACKSTART, error)
+
+    def _on_trackstop(self, client: QuorumClient, _message: memoryview) -> bytes:
+        client.tracks = False
+        return encode_status(Response.TRACKSTOP, CsError.OK)
+
+    def _tell_quorum(self, client: QuorumClient) -> None:
+        """The event of the connection's model: the verdict, and the ring that it is about."""
+        ring, members = self._judged
+        if client.model:
+            event = ipc.encode_v1_quorum(self.context.is_quorate, ring, members)
+        else:
+            event = ipc.encode_notification(self.context.is_quorate, ring.seq, members)
+        self.context.notify(client.client, event)
+
+    def _tell_nodes(
+        self, client: QuorumClient, joined: tuple[NodeId, ...], left: tuple[NodeId, ...]
+    ) -> None:
+        """The membership event of model 1."""
+        context = self.context
+        event = ipc.encode_v1_nodelist(context.ring, context.members, joined, left)
+        self.context.notify(client.client, event)

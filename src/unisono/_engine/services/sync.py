@@ -1,0 +1,190 @@
+"""Sync: after a configuration change the services agree one after the other, barriers between.
+
+Interface:   service_build and barrier of the group "sync"; our hello of the group "unisono".
+Corosync:    corosync exec/sync.c.
+Invariants:  everything is keyed by the ring id; a new configuration aborts every service in any
+             phase; all are initialised when the configuration comes, not when their phase does.
+Must not:    waits for anybody who is not a member; has a time-out (the ring finds the dead).
+"""
+
+from enum import Enum
+
+from unisono._base.ids import NO_RING, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    Multicast,
+    SyncFinished,
+)
+from unisono._base.wire.service.extension import Hello, decode_hello, encode_hello
+from unisono._base.wire.service.header import GROUP_EXTENSION, GROUP_SYNC
+from unisono._base.wire.service.sync import (
+    Barrier,
+    decode_sync,
+    encode_barrier,
+    encode_service_build,
+)
+from unisono._engine.services.service import ServiceContext
+
+
+class SyncState(Enum):
+    """Where the synchronisation of the current configuration stands."""
+
+    WAITING = "waiting"
+    """No regular configuration is installed."""
+    BUILDING = "building"
+    """Service lists are coming in."""
+    RUNNING = "running"
+    """A service's phase is on; its barriers are coming in."""
+    FINISHED = "finished"
+
+
+class Sync:
+    """The synchronisation of one node."""
+
+    __slots__ = (
+        "_context",
+        "_heard",
+        "_parts",
+        "_phase",
+        "_services",
+        "_survivors",
+        "aborted",
+        "state",
+    )
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        context.end_phase = self.end_phase
+        self._parts = {service.id: service for service in context.services if service.has_phase}
+        self._services: list[int] = []
+        """The union of all members' services, ascending once the phases run."""
+        self._heard: set[NodeId] = set()
+        """Members whose service list or barrier of the current phase is in."""
+        self._survivors: frozenset[NodeId] = frozenset()
+        self._phase = 0
+        self.state = SyncState.WAITING
+        self.aborted = 0
+
+    @property
+    def phase_service(self) -> int | None:
+        """The service whose phase runs now, if any."""
+        return self._services[self._phase] if self.state is SyncState.RUNNING else None
+
+    def status(self) -> dict[str, object]:
+        """Plain values."""
+        return {
+            "state": self.state.value,
+            "service": self.phase_service,
+            "aborted": self.aborted,
+        }
+
+    # -- configurations ----------------------------------------------------------------------------
+
+    def change(self, event: ConfigurationChanged) -> None:
+        """Abort what runs (transitional), or begin anew (regular)."""
+        self._context.is_agreed = False
+        self._context.is_transitional = event.kind is ConfigurationKind.TRANSITIONAL
+        self._abort()
+        if event.kind is ConfigurationKind.TRANSITIONAL:
+            self._survivors = frozenset(event.members)
+        else:
+            self._begin(event)
+
+    def _abort(self) -> None:
+        if self.state in (SyncState.BUILDING, SyncState.RUNNING):
+            self.aborted += 1
+            self._context.on_log(
+                LogEvent.SYNC_ABORTED, self._context.ring.rep, self._context.ring.seq
+            )
+            for service in self._context.services:
+                service.sync_abort()
+        self.state = SyncState.WAITING
+
+    def _begin(self, event: ConfigurationChanged) -> None:
+        context = self._context
+        context.ring = event.ring
+        context.members = tuple(sorted(event.members))
+        self.state = SyncState.BUILDING
+        self._services = []
+        self._heard.clear()
+        context.hellos.begin(context.members)
+        context.on_log(LogEvent.SYNC_STARTED, event.ring.rep, event.ring.seq)
+        survivors = self._survivors.intersection(event.members)
+        self._survivors = frozenset()
+        for service in context.services:
+            service.sync_init(survivors)
+        hello = Hello(event.ring, context.settings_held)
+        own = encode_service_build(event.ring, sorted(self._parts))
+        context.effects.append(Multicast(GROUP_SYNC, own))
+        context.effects.append(Multicast(GROUP_EXTENSION, encode_hello(hello)))
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def receive(self, event: Delivered) -> None:
+        """One message of the group "sync"; those of other rings are of the past. WireError."""
+        message, origin = decode_sync(event.payload), event.origin
+        if message.ring != self._context.ring or origin not in self._context.members:
+            return
+        if isinstance(message, Barrier):
+            if self.state is SyncState.RUNNING:
+                self._heard.add(origin)
+                if self._is_complete():
+                    self._activate()
+        elif self.state is SyncState.BUILDING:
+            self._heard.add(origin)
+            self._services.extend(message.services)
+            if self._is_complete():
+                self._services = sorted(set(self._services))
+                self._phase = -1
+                self.state = SyncState.RUNNING
+                self._next_phase()
+
+    def hello(self, event: Delivered) -> None:
+        """A member says, within the synchronisation of a ring, that it is Unisono. WireError."""
+        context, hello = self._context, decode_hello(event.payload)
+        if hello.ring == context.ring and not context.is_agreed:
+            context.hellos.report(event.origin, hello)
+
+    def _is_complete(self) -> bool:
+        return len(self._heard) == len(self._context.members)
+
+    # -- phases ------------------------------------------------------------------------------------
+
+    def _activate(self) -> None:
+        part = self._parts.get(self._services[self._phase])
+        if part is not None:
+            part.sync_activate()
+        self._next_phase()
+
+    def _next_phase(self) -> None:
+        self._heard.clear()
+        self._phase += 1
+        if self._phase == len(self._services):
+            self._finish()
+            return
+        # A service that only others have is a phase without messages of ours: its barrier alone.
+        part = self._parts.get(self._services[self._phase])
+        if part is not None:
+            part.sync_process()
+        if part is None or not part.holds_phase:
+            self.end_phase()
+
+    def end_phase(self) -> None:
+        """This node has said all that it has to say in the phase that runs."""
+        self._context.effects.append(Multicast(GROUP_SYNC, encode_barrier(self._context.ring)))
+
+    def _finish(self) -> None:
+        context = self._context
+        self.state = SyncState.FINISHED
+        context.all_unisono = context.hellos.is_complete
+        context.all_unisono_ring = context.ring if context.all_unisono else NO_RING
+        context.is_agreed = True
+        for service in context.services:
+            service.quorum_known()
+        context.effects.append(SyncFinished(all_unisono=context.all_unisono, ring=context.ring))
+        context.on_log(LogEvent.SYNC_FINISHED, context.ring.rep, context.ring.seq)
+        for service in context.services:
+            service.resumed()

@@ -1,0 +1,352 @@
+"""The machine's five verbs: everything a driver may call.
+
+Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`.
+Invariants:  one exit for effects; every input passes the transition table.
+"""
+
+from collections.abc import Collection
+from typing import TypeAlias
+
+from unisono._base.config.settings import RingSettings
+from unisono._base.errors import WireError
+from unisono._base.event import event
+from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
+from unisono._base.limits import (
+    MULTICAST_BYTES_MAX,
+    SELF_DELIVERY_ROUNDS_MAX,
+    SEND_QUEUE_BYTES_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    Buffer,
+    FormAnew,
+    Leave,
+    Log,
+    Multicast,
+    NodeDown,
+    Submitted,
+    SyncFinished,
+    Throttle,
+)
+from unisono._engine.totem.context import Context
+from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.ring import Ring
+from unisono._engine.totem.sort_queue import SortQueue
+from unisono._engine.totem.states import Input, State
+from unisono._engine.totem.timers import Timer
+from unisono._engine.totem.token_visit import TokenVisit
+from unisono._engine.totem.totempg_send import SendQueue
+from unisono._engine.totem.wire.srp import (
+    CommitToken,
+    HoldCancel,
+    Join,
+    Mcast,
+    MergeDetect,
+    Receipt,
+    RingMessage,
+    Token,
+    decode,
+)
+
+
+@event
+class Start:
+    """Begin: after the interface delay the node looks for others."""
+
+
+@event
+class Reconfigure:
+    """Other settings hold; `known` as for Totem."""
+
+    settings: RingSettings
+    known: Collection[NodeId] | None
+
+
+Request: TypeAlias = (
+    Start | Multicast | SyncFinished | Leave | FormAnew | Throttle | NodeDown | Reconfigure
+)
+
+
+class Totem:
+    """One node of the ring. `ring_seq` is the stored ring sequence plus one.
+
+    `known` bounds who may join (None: anybody); `jitter` (0 to 1) places this node's joins within
+    send_join.
+    """
+
+    __slots__ = ("_context", "_delivery", "_ring", "_visit", "receive_alone", "send_alone")
+
+    def __init__(
+        self,
+        settings: RingSettings,
+        node_id: NodeId,
+        ring_seq: int,
+        *,
+        known: Collection[NodeId] | None = None,
+        jitter: float = 0.0,
+    ) -> None:
+        context = self._context = Context(settings, node_id)
+        store = SortQueue(RingId(node_id, RingSeq(ring_seq)))
+        self._delivery = Delivery(context.effects)
+        self._visit = TokenVisit(context, self._delivery, store)
+        known = None if known is None else frozenset(known)
+        self._ring = Ring(context, self._visit, self._delivery, store, known=known, jitter=jitter)
+        # Two more verbs, for the message that most are: no call more than need be.
+        self.send_alone = self._visit.send_alone
+        self.receive_alone = self._visit.receive_alone
+
+    # -- the verbs --------------------------------------------------------------------------------
+
+    def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
+        """Take one UDP payload, whose memory must not change; never raises for bad bytes."""
+        ring = self._ring
+        if ring.state is State.STARTING or ring.state is State.LEFT:
+            return
+        try:
+            message = decode(datagram, ring.id)
+        except WireError as error:
+            log = Log(LogEvent.DATAGRAM_MALFORMED, source or 0, len(datagram), str(error))
+            self._context.effects.append(log)
+            return
+        if type(message) is Join and source not in (None, message.system_from):
+            log = Log(LogEvent.SOURCE_DIFFERS, message.system_from, source or 0)
+            self._context.effects.append(log)
+        self._dispatch(message, now)
+        if self._context.to_self:
+            self._run_to_self(now)
+
+    def submit(self, request: Request, now: Nanos) -> Submitted:
+        """Take a request; only a Multicast can be refused, when the send queue is full."""
+        match request:
+            case Multicast():
+                return self._submit_multicast(request, now)
+            case SyncFinished():
+                self._finish_sync(request, now)
+            case Start():
+                self._ring.pause.tick(now)
+                start = now + self._context.settings.start_delay_ns
+                self._context.timers.row[Timer.START] = start
+            case Leave():
+                self._ring.leave(now)
+            case Throttle():
+                self._visit.set_pace(request.level, now)
+            case FormAnew():
+                self._context.effects.append(Log(LogEvent.GATHER_ORDERED))
+                self._ring.step(Input.GATHER_ORDERED, now)
+            case NodeDown():
+                self._ring.member_silent(request.node, now)
+            case Reconfigure():
+                self._context.settings = request.settings
+                self._ring.known = None if request.known is None else frozenset(request.known)
+                self._visit.reconfigure(now)
+        if self._context.to_self:
+            self._run_to_self(now)
+        return Submitted.ACCEPTED
+
+    def expire(self, now: Nanos) -> None:
+        """Act on every timer that is due at `now`."""
+        pause = self._ring.pause
+        if pause.has_missed_token(now):
+            pause.flush_stale_input(now)
+            # Before all that is due as well: a token that was kept here meanwhile is not used.
+            self._context.timers.row[Timer.TOKEN] = 0
+        for _ in range(2 * len(Timer)):
+            timer = self._context.timers.take_expired(now)
+            if timer is None:
+                break
+            self._on_timer(timer, now)
+        self._visit.use_rest(now)
+        if self._context.to_self:
+            self._run_to_self(now)
+
+    def deadline(self) -> Nanos | None:
+        """When `expire` wants to be called next; 0 means at once."""
+        visit = self._visit
+        if self._context.to_self or (
+            visit.rest is not None and visit.queue_in_use() and not visit.held_back()
+        ):
+            return Nanos(0)
+        deadline = self._context.timers.deadline()
+        return None if deadline is None else Nanos(deadline)
+
+    def drain(self, now: Nanos | None = None) -> list[object]:
+        """Hand over the effects so far, in order; empty only when nothing is left to hand out.
+
+        With `now`, messages that were submitted while the token rests here leave first, packed
+        together. While the services synchronise, one packet is handed out at a time, so that
+        `SyncFinished` takes effect exactly behind the message that caused it, at every member.
+        """
+        if now is not None and self._visit.rest is not None:
+            if self._ring.pause.has_missed_token(now):
+                self.expire(now)
+            self._visit.use_rest(now)
+            if self._context.to_self:
+                self._run_to_self(now)
+        if not self._context.effects and not self._delivery.waiting:
+            return []
+        return self._delivery.take_effects()
+
+    # -- facts for drivers and people -------------------------------------------------------------
+
+    @property
+    def state(self) -> State:
+        """Where in its life the node is."""
+        return self._ring.state
+
+    @property
+    def ring(self) -> RingId:
+        """The ring this node is on or tries to form."""
+        return self._ring.id
+
+    @property
+    def members(self) -> tuple[NodeId, ...]:
+        """Members of the last regular configuration, ascending; empty before the first."""
+        return self._ring.members
+
+    @property
+    def awaited(self) -> list[NodeId]:
+        """Who has not agreed yet, while a ring forms."""
+        return self._ring.awaited
+
+    @property
+    def all_unisono(self) -> bool:
+        """Whether every member is known to be Unisono."""
+        return self._visit.all_unisono
+
+    @property
+    def counters(self) -> dict[str, int]:
+        """What happened so often."""
+        return self._context.counters
+
+    def statistics(self, now: Nanos) -> dict[str, int]:
+        """The counters, and what follows from them; nothing else is kept for it."""
+        interval, silence = self._visit.rhythm(now)
+        return {
+            **self._context.counters,
+            "token_interval_ns": interval,
+            "token_silence_ns": silence,
+        }
+
+    @property
+    def queue_level(self) -> float:
+        """How full the send queue is, 0 to 1 (0.75 is critical)."""
+        return self._visit.queue.bytes_waiting / SEND_QUEUE_BYTES_MAX
+
+    @property
+    def listens_to_all_at(self) -> Nanos:
+        """When nobody is ignored any more who asked for rings that did not come about."""
+        return self._ring.doubts.until
+
+    def has_room(self, payload_bytes: int) -> bool:
+        """Whether a Multicast of that many bytes would be accepted now."""
+        return not self._is_closed() and self._queue_for_new().has_room(payload_bytes)
+
+    # -- requests ---------------------------------------------------------------------------------
+
+    def _submit_multicast(self, request: Multicast, now: Nanos) -> Submitted:
+        size = len(request.payload)
+        queue = self._queue_for_new()
+        if self._is_closed() or size > MULTICAST_BYTES_MAX or not queue.has_room(size):
+            self._context.effects.append(Log(LogEvent.QUEUE_FULL, size))
+            return Submitted.FULL
+        is_first = not queue
+        queue.push(request.group, request.payload, safe=bool(request.guarantee))
+        if is_first:
+            self._visit.ask(now)
+        return Submitted.ACCEPTED
+
+    def _queue_for_new(self) -> SendQueue:
+        """The services' place in time counts: they may still finish with a ring that is gone."""
+        return self._visit.sync_queue if self._delivery.is_told else self._visit.queue
+
+    def _is_closed(self) -> bool:
+        """A leaver takes nothing new, except what ends a synchronisation: others wait for it."""
+        return self._visit.is_leaving and not self._visit.syncing
+
+    def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:
+        ring = self._ring
+        self._delivery.sync_finished(request.ring)
+        if request.ring == ring.id and ring.state is State.OPERATIONAL:
+            ring.sync_finished()
+            self._visit.sync_finished(now, all_unisono=request.all_unisono)
+
+    # -- dispatch ---------------------------------------------------------------------------------
+
+    def _dispatch(self, message: RingMessage, now: Nanos) -> None:
+        ring = self._ring
+        match message:
+            case Mcast():
+                if message.ring is ring.id or message.ring == ring.id:
+                    self._visit.take_mcast(message, now)
+                else:
+                    ring.hear_foreign(message.system_from, message.ring.seq, now)
+            case Token():
+                if ring.pause.has_missed_token(now):
+                    self.expire(now)
+                ring.take_token(message, now)
+                if (
+                    self._visit.is_leaving
+                    and ring.state is State.OPERATIONAL
+                    and self._visit.has_said_all()
+                ):
+                    ring.step(Input.LEAVE_DUE, now)
+            case Join():
+                self._context.counters["joins_received"] += 1
+                ring.take_join(message, now)
+            case CommitToken():
+                self._context.counters["commit_tokens_received"] += 1
+                ring.take_commit_token(message, now)
+            case MergeDetect():
+                self._context.counters["merge_detects_received"] += 1
+                if message.ring != ring.id:
+                    self._context.effects.append(Log(LogEvent.MERGE_DETECTED, message.system_from))
+                    ring.hear_foreign(message.system_from, message.ring.seq, now)
+            case HoldCancel():
+                self._context.counters["hold_cancels_received"] += 1
+                if message.ring == ring.id:
+                    self._visit.take_hold_cancel(message.sender, now)
+            case Receipt():
+                if message.ring == ring.id:
+                    self._visit.take_receipt(message, now)
+
+    def _run_to_self(self, now: Nanos) -> None:
+        """A ring of one passes its tokens to itself; the bound keeps one call short."""
+        to_self = self._context.to_self
+        for _ in range(SELF_DELIVERY_ROUNDS_MAX):
+            if not to_self:
+                return
+            self._dispatch(to_self.popleft(), now)
+
+    def _on_timer(self, timer: Timer, now: Nanos) -> None:
+        ring = self._ring
+        match timer:
+            case Timer.START:
+                ring.step(Input.INTERFACE_UP, now)
+            case Timer.JOIN | Timer.SEND_JOIN:
+                ring.step(Input.JOIN_TIMER, now)
+            case Timer.CONSENSUS:
+                ring.step(Input.CONSENSUS_TIMEOUT, now)
+            case Timer.TOKEN:
+                self._context.effects.append(Log(LogEvent.TOKEN_LOST, *ring.id))
+                ring.step(Input.TOKEN_LOST, now)
+            case Timer.RETRANSMIT:
+                self._visit.repeat(now)
+            case Timer.REST:
+                self._visit.release_rest(now)
+            case Timer.GATHER:
+                if self._visit.early is not None:
+                    ring.take_token(self._visit.early, now)
+            case Timer.MERGE:
+                ring.send_merge_detect()
+            case Timer.ASK:
+                if self._visit.needs_token:
+                    self._visit.ask(now)
+            case Timer.PAUSE_TICK:
+                ring.pause.tick(now)
+            case Timer.LEAVE:
+                ring.step(Input.LEAVE_DUE, now)
+            case Timer.SYNC:
+                self._context.effects.append(Log(LogEvent.SYNC_OVERDUE, *ring.id))
+                ring.step(Input.SYNC_OVERDUE, now)
+            case Timer.NO_RING:
+                ring.report_ring_lost()

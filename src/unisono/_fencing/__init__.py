@@ -1,0 +1,1 @@
+"""Fencing of virtual machines, compatible with fence_virt."""

@@ -1,0 +1,78 @@
+"""Confirmation server: an administrator of this host says that a lost host is off.
+
+Interface:   a Unix socket; one JSON object in, one out, and the connection is closed:
+             {"host": NAME} asks what a confirmation would mean, with "is_sure": true it is one.
+             The answer has "text", or "error".
+Invariants:  the kernel says who is connected, and only root and the daemon's own user are heard.
+"""
+
+import asyncio
+import json
+import os
+import socket
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.limits import FENCING_CONFIRMATION_BYTES_MAX, FENCING_CONFIRMATION_SECONDS_MAX
+from unisono._fencing.daemon.confirmation import Confirmer
+from unisono._linux.credentials import peer_credentials
+from unisono._linux.listen_socket import Listener
+
+MODE: Final = 0o600
+PAUSE_SECONDS: Final = 0.5
+
+
+class ConfirmationServer:
+    """Answers one after the other until it is closed."""
+
+    def __init__(self, path: Path, confirmer: Confirmer) -> None:
+        """NotListening."""
+        self._confirmer = confirmer
+        self._listener = Listener(f"unix:{path}")
+        path.chmod(MODE)
+
+    def close(self) -> None:
+        """Remove the socket."""
+        self._listener.close()
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                stream, _ = await loop.sock_accept(self._listener.socket)
+            except OSError:  # no descriptor is left: whoever asks waits for one
+                await asyncio.sleep(PAUSE_SECONDS)
+                continue
+            with stream:
+                stream.setblocking(False)
+                answer = await self._answer(stream)
+                try:
+                    async with asyncio.timeout(1):
+                        await loop.sock_sendall(stream, json.dumps(answer).encode())
+                except (OSError, TimeoutError):
+                    continue  # who has asked is gone
+
+    async def _answer(self, stream: socket.socket) -> dict[str, Any]:
+        uid = peer_credentials(stream).uid
+        try:
+            async with asyncio.timeout(FENCING_CONFIRMATION_SECONDS_MAX):
+                data = await asyncio.get_running_loop().sock_recv(
+                    stream, FENCING_CONFIRMATION_BYTES_MAX
+                )
+                if uid not in (0, os.geteuid()):
+                    return {"error": f"user {uid} may not confirm anything: do it as root"}
+                match json.loads(data):
+                    case {"host": str(host), "is_sure": True}:
+                        await self._confirmer.confirm(host)
+                        return {"text": f"{host} counts as off now"}
+                    case {"host": str(host)}:
+                        return {"text": self._confirmer.explain(host)}
+        except (UsageError, CommitUnknown) as reason:
+            return {"error": str(reason)}
+        except TimeoutError:
+            return {"error": "the hosts do not agree in time: see the log of unisono-fenced"}
+        except (OSError, ValueError):
+            pass
+        return {"error": "unisono and unisono-fenced are of different versions"}

@@ -1,0 +1,1 @@
+"""The shared-memory rings of libqb, used by both ends of a connection."""

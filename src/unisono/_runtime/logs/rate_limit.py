@@ -1,0 +1,88 @@
+"""Rate limit: an event that comes too often is told a few times, then counted; the last is told.
+
+Invariants:  one window per log event, and LOG_SUBJECTS_MAX more for those that are about many links
+             or settings; what the log says last of anything is how it is.
+"""
+
+from collections.abc import Callable, Hashable, Iterator
+from typing import Final
+
+from unisono._base.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX, LOG_WINDOW_SECONDS
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._runtime.logs.log_messages import LOG_MESSAGES
+
+_EACH: Final = frozenset(event for event, line in LOG_MESSAGES.items() if line.is_each)
+
+
+class _Window:
+    """How often something was told lately."""
+
+    __slots__ = ("last", "suppressed", "told", "until")
+
+    def __init__(self) -> None:
+        self.until = 0.0
+        self.told = 0
+        self.suppressed = 0
+        self.last: Log | None = None
+        """The newest of the suppressed."""
+
+
+class RateLimit:
+    """Decides which log events become lines."""
+
+    __slots__ = ("_clock", "_subjects", "_windows")
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._windows: dict[LogEvent, _Window] = {}
+        self._subjects: dict[Hashable, _Window] = {}
+        """Of log events that are counted for each subject."""
+
+    def admit(self, entry: Log) -> int | None:
+        """Lines suppressed since the last one told, or None when this one must not be told now."""
+        now = self._clock()
+        window = self._window(entry, now)
+        if now >= window.until:
+            window.until = now + LOG_WINDOW_SECONDS
+            window.told = 0
+        if window.told >= LOG_LINES_PER_EVENT:
+            window.suppressed += 1
+            window.last = entry
+            return None
+        window.told += 1
+        suppressed, window.suppressed = window.suppressed, 0
+        return suppressed
+
+    def wait_seconds(self, entry: Log) -> float | None:
+        """Until `overdue` must be asked, if this one has just begun to be suppressed."""
+        now = self._clock()
+        window = self._window(entry, now)
+        return max(0.0, window.until - now) if window.suppressed == 1 else None
+
+    def overdue(self, *, at_end: bool = False) -> Iterator[tuple[Log, int]]:
+        """The last event of each window that is over, or all `at_end`, and how many went before."""
+        now = self._clock()
+        for window in (*self._windows.values(), *self._subjects.values()):
+            if window.last is not None and window.suppressed and (at_end or now >= window.until):
+                before, window.suppressed = window.suppressed - 1, 0
+                window.until = now + LOG_WINDOW_SECONDS
+                window.told = 1
+                yield window.last, before
+
+    def _window(self, entry: Log, now: float) -> _Window:
+        if entry.event in _EACH:
+            subject = entry.event, entry.a, entry.b, entry.text
+            if len(self._subjects) >= LOG_SUBJECTS_MAX and subject not in self._subjects:
+                self._forget(now)
+            if subject in self._subjects or len(self._subjects) < LOG_SUBJECTS_MAX:
+                return self._subjects.setdefault(subject, _Window())
+        return self._windows.setdefault(entry.event, _Window())
+
+    def _forget(self, now: float) -> None:
+        """Windows that are over, and have told everything."""
+        self._subjects = {
+            subject: window
+            for subject, window in self._subjects.items()
+            if window.suppressed or now < window.until
+        }

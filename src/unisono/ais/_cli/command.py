@@ -1,0 +1,120 @@
+"""`unisono ais`: the arguments, and what is printed."""
+
+import argparse
+import json
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.errors import UnisonoError
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, refuse
+from unisono._runtime.printable import printable
+from unisono.ais import blocking
+from unisono.ais._cli.audit import LOG_FILE, read_audit
+from unisono.ais._cli.objects import OPERATIONS, list_objects, may
+
+EXIT_DENIED: Final = 3
+AUDIT_LINES: Final = 20
+ACTIONS: Final = {
+    "list": "show objects with their owners and rights; NAME: only those whose names begin so",
+    "may": "USER OPERATION OBJECT: say whether a user may do something, and why",
+    "audit": "show who created, changed or was denied what, from a log FILE; by default from "
+    f"{LOG_FILE}, or the journal without it",
+}
+
+
+def parser() -> CommandParser:
+    """The arguments."""
+    parser = CommandParser(
+        "ais",
+        "Checkpoints, event channels, message queues and locks that programs of several nodes "
+        "share: whose they are, and who may use them.",
+        {0: "done; may: allowed", EXIT_FAILED: "failed", EXIT_DENIED: "may: not allowed"},
+    )
+    meanings = "; ".join(f"{action}: {about}" for action, about in ACTIONS.items())
+    parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=meanings)
+    parser.add_argument(
+        "what", metavar="ARGUMENT", nargs="*", help=f"operations are {', '.join(OPERATIONS)}"
+    )
+    parser.add_argument(
+        "--admin", action="store_true",
+        help="as root: all objects, whatever their policies say; the audit log tells it",
+    )  # fmt: skip
+    parser.add_argument("--denied", action="store_true", help="audit: only what was refused")
+    parser.add_argument("--follow", action="store_true", help="audit: go on with what comes")
+    parser.add_argument(
+        "--lines", type=int, default=AUDIT_LINES, metavar="COUNT",
+        help=f"audit: how many (default: {AUDIT_LINES})",
+    )  # fmt: skip
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    add_instance(parser)
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Ask the daemon of this node, or read its log."""
+    arguments_parser = parser()
+    given = arguments_parser.parse_intermixed_args(arguments)
+    wanted = {"list": (0, 1), "may": (3, 3), "audit": (0, 1)}[given.action]
+    if not wanted[0] <= len(given.what) <= wanted[1]:
+        arguments_parser.error(ACTIONS[given.action])
+    if given.action == "may" and given.what[1] not in OPERATIONS:
+        arguments_parser.error(f"{given.what[1]!r} is none of {', '.join(OPERATIONS)}")
+    try:
+        return _ACTIONS[given.action](given)
+    except UnisonoError as error:
+        return refuse("ais", error, as_json=given.json)
+
+
+def _list(given: argparse.Namespace) -> int:
+    with blocking.connect(given.instance) as session:
+        found = list_objects(session, "".join(given.what), as_admin=given.admin)
+    if given.json:
+        print(json.dumps(found, indent=2))
+        return 0
+    if not found:
+        print("There are no objects whose status you may see.")
+        return 0
+    rows = [(each["kind"], each["name"], each["owner"], str(each["open"])) for each in found]
+    rows.insert(0, ("KIND", "NAME", "OWNER", "OPEN"))
+    widths = [max(len(printable(row[column])) for row in rows) for column in range(4)]
+    for row, policy in zip(rows, [["RIGHTS"], *(each["policy"] for each in found)], strict=True):
+        cells = (f"{printable(cell):{width}}" for cell, width in zip(row, widths, strict=True))
+        print("  ".join((*cells, printable("; ".join(policy)))))
+    return 0
+
+
+def _may(given: argparse.Namespace) -> int:
+    user, operation, name = given.what
+    with blocking.connect(given.instance) as session:
+        verdicts = may(session, user, operation, name, as_admin=given.admin)
+    if given.json:
+        print(json.dumps(verdicts, indent=2))
+    else:
+        for each in verdicts:
+            answer = "yes" if each["is_allowed"] else "no"
+            print(printable(f"{answer}: {each['kind']} {name}: {each['reason']}"))
+    return 0 if all(each["is_allowed"] for each in verdicts) else EXIT_DENIED
+
+
+def _audit(given: argparse.Namespace) -> int:
+    file = Path(given.what[0]) if given.what else None
+    for line in read_audit(file, given.lines, is_followed=given.follow, only_denied=given.denied):
+        print(json.dumps(line) if given.json else _sentence(line), flush=given.follow)
+    return 0
+
+
+def _sentence(line: Mapping[str, Any]) -> str:
+    """One line for people."""
+    who = f"uid {line.get('uid')} on node {line.get('onode')}"
+    verdict = "denied" if line.get("res") == "deny" else "allowed"
+    what = " ".join(str(line[key]) for key in ("op", "kind", "obj") if key in line)
+    why = f": {line['why']}" if line.get("why") else ""
+    return printable(f"{line['time']}  {verdict:7}  {who}: {what}{why}")
+
+
+_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace], int]]] = {
+    "list": _list,
+    "may": _may,
+    "audit": _audit,
+}

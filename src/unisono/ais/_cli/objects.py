@@ -1,0 +1,105 @@
+"""Objects of the cluster, and what a user may do with them, as values for people and JSON."""
+
+import os
+import pwd
+from collections.abc import Iterator
+from typing import Any, Final
+
+from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono.ais import Refusal, blocking
+from unisono.ais._services.entry_text import write_entry
+from unisono.ais._wire.identity import ANY, Principal, Right
+from unisono.ais._wire.objects import AskObjects, Kind, MayAsk, ObjectInfo, Objects
+
+OPERATIONS: Final = {
+    "read": ((Kind.CHECKPOINT,), Right.OPEN | Right.READ),
+    "write": ((Kind.CHECKPOINT,), Right.OPEN | Right.WRITE),
+    "publish": ((Kind.CHANNEL,), Right.OPEN | Right.SEND),
+    "subscribe": ((Kind.CHANNEL,), Right.OPEN | Right.RECEIVE),
+    "send": ((Kind.QUEUE,), Right.SEND),
+    "receive": ((Kind.QUEUE,), Right.OPEN | Right.RECEIVE),
+    "lock": ((Kind.RESOURCE,), Right.OPEN | Right.LOCK),
+    "status": (tuple(Kind), Right.STATUS),
+    "manage": (tuple(Kind), Right.MANAGE),
+}
+"""What users do: with which kinds of objects, and the rights that it takes."""
+
+
+def list_objects(
+    session: blocking.Session, prefix: str, *, as_admin: bool = False
+) -> list[dict[str, Any]]:
+    """Those that the caller may see, by kind and name."""
+    return [
+        {
+            "kind": kind.name.lower(),
+            "name": _text(each.name),
+            "owner": _user(each.owner),
+            "uid": each.owner.uid,
+            "realm": each.owner.realm,
+            "node": each.owner.node,
+            "open": each.openings,
+            "policy": [write_entry(entry) for entry in each.policy],
+        }
+        for kind in Kind
+        for each in sorted(_objects(session, kind, as_admin))
+        if each.name.startswith(os.fsencode(prefix))
+    ]
+
+
+def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[ObjectInfo]:
+    last = 0
+    while True:
+        found: Objects = session.ask(AskObjects(kind, last, as_admin))
+        yield from found.objects
+        last = found.last
+        if not last:
+            return
+
+
+def may(
+    session: blocking.Session, user: str, operation: str, name: str, *, as_admin: bool = False
+) -> list[dict[str, Any]]:
+    """Verdicts about all objects of this name that the operation is for. ClusterError NOT_EXIST."""
+    kinds, rights = OPERATIONS[operation]
+    who = _principal(user, session.node_id)
+    verdicts = []
+    for kind in kinds:
+        try:
+            verdict = session.ask(MayAsk(kind, os.fsencode(name), who, rights, as_admin))
+        except Refusal as reason:
+            if reason.code is not CsError.NOT_EXIST:
+                raise
+            continue
+        reason_text = _text(verdict.reason)
+        facts = {"kind": kind.name.lower(), "is_allowed": verdict.is_allowed}
+        verdicts.append({**facts, "reason": reason_text})
+    if not verdicts:
+        what = " or ".join(kind.name.lower() for kind in kinds)
+        raise ClusterError(
+            CsError.NOT_EXIST, f"there is no {what} {name!r}: `unisono ais list` shows all"
+        )
+    return verdicts
+
+
+def _principal(user: str, node: int) -> Principal:
+    """The user as this node's daemon would describe him."""
+    try:
+        known = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+    except KeyError:
+        raise UsageError(f"there is no user {user!r} on this node") from None
+    groups = tuple(sorted(os.getgrouplist(known.pw_name, known.pw_gid)))
+    return Principal(node, known.pw_uid, known.pw_gid, realm=ANY, groups=groups)
+
+
+def _user(who: Principal) -> str:
+    """A user's name, where this node can know it."""
+    if who.user:
+        return _text(who.user)
+    try:
+        return pwd.getpwuid(who.uid).pw_name if not who.realm else f"{who.uid}@{who.realm}"
+    except (KeyError, OverflowError):
+        return str(who.uid)
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")

@@ -1,0 +1,223 @@
+"""A program's way to the AIS daemon: one connection after the other, and each request done once.
+
+Interface:   `ask_once` and `next` go on through another connection when the daemon was lost.
+Invariants:  what the program had open, it has again before anything else is asked; a request whose
+             answer was lost is asked for by its number, and repeated only if it was not done.
+See:         `unisono.ais._client.holdings` for what outlives a connection, and what does not.
+"""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono.ais._client.aio.backend import Connection, Turn, now, open_connection, sleep
+from unisono.ais._client.core import WAITING, Refusal, may_wait, read_answer, result_of
+from unisono.ais._client.holdings import REPEATABLE
+from unisono.ais._client.inbox import Inbox
+from unisono.ais._wire.msg import Received, Send
+from unisono.ais._wire.objects import AskOutcome, Fate, Outcome
+
+TIMEOUT_SECONDS: Final = 15.0
+RETRY_SECONDS: Final = 0.05
+
+
+class Link:
+    """What `Session` is built on."""
+
+    def __init__(self, directory: Path | None, timeout: float, *, reconnects: bool) -> None:
+        self.timeout = timeout
+        self.reconnects = reconnects
+        self._directory = directory
+        self._connection: Connection | None = None
+        self._turn = Turn()
+        """Of whoever connects again."""
+        self._is_closed = False
+
+    async def open(self) -> None:
+        """Connect; ConnectionLost without a daemon, ClusterError when it refuses."""
+        if self._connection is not None:
+            raise UsageError("open already")
+        self._connection = await self._connect(now() + self.timeout)
+
+    def close(self) -> None:
+        """End the connection."""
+        self._is_closed = True
+        if self._connection is not None:
+            self._connection.close()
+
+    @property
+    def connection(self) -> Connection:
+        """For the objects of this package; after a loss it is another one."""
+        if self._connection is None:
+            raise UsageError("not open: use `async with ais.connect() as session`")
+        return self._connection
+
+    # -- one connection ----------------------------------------------------------------------------
+
+    async def _connect(self, deadline: float) -> Connection:
+        connection = await open_connection(self._directory, deadline)
+        try:
+            connection.order(lambda: None)
+            while connection.core.welcome is None:
+                seen = connection.core.version
+                connection.core.check()
+                if connection.core.welcome is None:
+                    await connection.progress(seen, deadline)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def _try(
+        self, connection: Connection, request: Any, deadline: float | None
+    ) -> tuple[int, Any]:
+        """The request's number, 0 if it was not sent; result or Refusal, None if both are lost."""
+        core = connection.core
+        async with nullcontext() if type(request) in WAITING else connection.turns:
+            try:
+                number = connection.order(lambda: core.ask(request))
+            except ConnectionLost:
+                return 0, None
+            try:
+                await connection.flush(deadline)
+                await connection.answer(number, deadline)
+            except BaseException:
+                connection.order(lambda: core.abandon(number))
+                raise
+            return number, connection.order(lambda: core.forget(number))
+
+    async def ask_here(self, connection: Connection, request: Any, deadline: float | None) -> Any:
+        """The result on this connection and no other. Refusal, ConnectionLost."""
+        _, found = await self._try(connection, request, deadline)
+        if found is None:
+            connection.core.check()
+        return result_of(found)
+
+    async def _insist(self, connection: Connection, request: Any, deadline: float | None) -> Any:
+        """The same, again while the cluster is busy: for requests that may be repeated."""
+        while True:
+            try:
+                return await self.ask_here(connection, request, deadline)
+            except Refusal as reason:
+                is_late = deadline is not None and now() + RETRY_SECONDS > deadline
+                if reason.code is not CsError.TRY_AGAIN or is_late:
+                    raise
+            await sleep(RETRY_SECONDS)
+
+    # -- whatever connection there is --------------------------------------------------------------
+
+    async def ask_once(self, request: Any, deadline: float | None) -> Any:
+        """The result of a request; a Refusal is one, too. ClusterError TIMEOUT, ConnectionLost."""
+        while True:
+            connection = self.connection
+            if connection.core.lost is None:
+                connection.core.holdings.check()
+            number, found = await self._try(connection, request, deadline)
+            if found is not None:
+                return result_of(found)
+            await self.reconnect(connection, deadline)
+            if number and type(request) not in REPEATABLE:
+                assert connection.core.welcome is not None
+                question = AskOutcome(connection.core.welcome.connection, number)
+                if (found := await self._find_outcome(question, request, deadline)) is not None:
+                    return result_of(found)
+
+    async def next(self, inbox: Inbox, deadline: float | None = None) -> Any:
+        """The next notice. ClusterError TIMEOUT, or why there will be none."""
+        while True:
+            connection = self.connection
+            seen = connection.core.version
+            value = connection.order(inbox.take)
+            if value is not None:
+                return value
+            if connection.core.lost is None:
+                connection.core.holdings.check()
+                await connection.progress(seen, deadline)
+            else:
+                await self.reconnect(connection, deadline)
+
+    async def _find_outcome(
+        self, question: AskOutcome, request: Any, deadline: float | None
+    ) -> Any:
+        """What came of a request of a lost connection; None: nothing, and nothing will."""
+        outcome: Outcome | None = None
+        while outcome is None:
+            connection = self.connection
+            try:
+                outcome = await self._insist(connection, question, deadline)
+            except Refusal as reason:
+                text = "The AIS daemon was lost, and nobody knows whether the last request was done"
+                raise ConnectionLost(f"{text}: {reason}") from reason
+            except ConnectionLost:
+                await self.reconnect(connection, deadline)
+        if outcome.answer is not None:
+            return read_answer(outcome.answer)
+        if outcome.fate is Fate.ENDED and isinstance(request, Send) and may_wait(request):
+            raise ClusterError(
+                CsError.TIMEOUT, "The message was sent; the daemon was lost before the reply came"
+            )
+        return None
+
+    # -- from one connection to the next -----------------------------------------------------------
+
+    async def reconnect(self, lost: Connection, deadline: float | None) -> None:
+        """Another connection instead of this one. ConnectionLost, unless that is wanted."""
+        if not self.reconnects or lost.core.is_over or self._is_closed:
+            lost.core.check()
+        lost.core.holdings.check()
+        async with self._turn:
+            while self._connection is lost:
+                try:
+                    await self._replace(lost, deadline)
+                except ConnectionLost:
+                    is_late = deadline is not None and now() + RETRY_SECONDS > deadline
+                    if self._is_closed or is_late:
+                        raise
+                    await sleep(RETRY_SECONDS)  # it may start again
+
+    async def _replace(self, lost: Connection, deadline: float | None) -> None:
+        if not isinstance(lost.core.lost, ConnectionLost):
+            lost.core.check()  # the daemon does not want the program
+        fresh = await self._connect(now() + self.timeout if deadline is None else deadline)
+        try:
+            messages = fresh.core.follow(lost.core)
+            await self._renew(fresh, deadline)
+            assert lost.core.welcome is not None
+            for number, queue in messages.items():
+                question = AskOutcome(lost.core.welcome.connection, number)
+                await self._return_message(fresh, question, queue, deadline)
+        except BaseException:
+            fresh.close()
+            raise
+        self._connection = fresh
+        if self._is_closed:
+            fresh.close()
+
+    async def _renew(self, fresh: Connection, deadline: float | None) -> None:
+        """Open, subscribe and track again whatever the program has."""
+        core = fresh.core
+        for number, request in list(core.holdings.openings.items()):
+            try:
+                core.renewed(number, await self._insist(fresh, request, deadline))
+            except Refusal as reason:
+                core.end(number, reason)
+        for key, request in list(core.holdings.notices.items()):
+            try:
+                core.told_again(key, await self._insist(fresh, request, deadline))
+            except Refusal as reason:
+                core.end(key, reason)
+
+    async def _return_message(
+        self, fresh: Connection, question: AskOutcome, queue: int, deadline: float | None
+    ) -> None:
+        """A message that was taken for somebody who did not wait for it any more."""
+        try:
+            outcome: Outcome = await self._insist(fresh, question, deadline)
+        except Refusal:
+            return
+        found = outcome.answer and read_answer(outcome.answer)
+        if isinstance(found, Received):
+            fresh.core.give_back(queue, found)

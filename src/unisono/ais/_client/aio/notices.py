@@ -1,0 +1,79 @@
+"""What a program is told unasked: `async with` begins and ends it, `async for` waits for it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+from unisono._base.errors import ClusterError, UsageError
+from unisono.ais._client.aio.backend import now
+from unisono.ais._client.inbox import Inbox, Key
+
+if TYPE_CHECKING:
+    from unisono.ais._client.aio.session import Session
+
+T = TypeVar("T")
+
+
+class Notices(Generic[T]):
+    """Notices of one kind, in the order in which they came."""
+
+    def __init__(
+        self, session: Session, key: Key, begin: Any, end: Any, *, events_max: int = 0
+    ) -> None:
+        self._session = session
+        self._key = key
+        self._begin = begin
+        self._end = end
+        self._events_max = events_max
+        self._inbox: Inbox | None = None
+
+    async def __aenter__(self) -> Self:
+        await self._start()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._forget()
+        with suppress(ClusterError):  # it has ended with its object, or with the connection
+            await self._session.end(self._end)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self.next()
+
+    async def next(self, timeout: float | None = None) -> T:
+        """The next one. ClusterError TIMEOUT, or why there will be none."""
+        if self._inbox is None:
+            raise UsageError("not begun: use `async with`")
+        deadline = None if timeout is None else now() + timeout
+        return self.read(await self._session.next(self._inbox, deadline))
+
+    def read(self, notice: Any) -> T:
+        """What the program gets of a notice."""
+        value: T = notice
+        return value
+
+    async def _start(self) -> None:
+        connection = self._session.connection
+        if self._key in connection.core.inboxes:
+            raise UsageError("this connection is told of it already: use one reader for all")
+        self._inbox = connection.order(
+            lambda: connection.core.register(self._key, self._events_max)
+        )
+        try:
+            await self._session.ask(self._begin)
+        except BaseException:
+            self._forget()
+            raise
+
+    def _forget(self) -> None:
+        connection = self._session.connection
+        connection.order(lambda: connection.core.inboxes.pop(self._key, None))

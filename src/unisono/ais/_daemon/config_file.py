@@ -1,0 +1,61 @@
+"""The configuration file and the key of the daemons' group.
+
+Invariants:  a key that others can read is refused with the command that mends it; relative paths
+             are seen from the directory in which the daemon was started.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._base.errors import ConfigError
+from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._linux.key_file import MissingKeyFile, next_path, previous_path, read_key_file
+from unisono._runtime.host import SystemResolver
+from unisono.ais._services.configuration import load
+from unisono.ais._services.settings import DaemonSettings
+
+DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"
+
+
+class Configuration(NamedTuple):
+    """What the daemon goes by."""
+
+    settings: DaemonSettings
+    secrets: tuple[bytes, ...]
+    """Of the daemons' group: the key, and while it is replaced, the next or the previous one."""
+    warnings: list[str]
+
+
+def read_configuration(path: Path, directory: Path) -> Configuration:
+    """Read and check everything that a start needs. ConfigErrors."""
+    try:
+        with path.open("rb") as stream:
+            text = stream.read(CONFIG_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
+    settings, warnings = load(text, str(path), SystemResolver())
+    return Configuration(settings, tuple(_read_keys(directory / settings.key_file)), warnings)
+
+
+def _read_keys(path: Path) -> Iterator[bytes]:
+    yield _read_key(path)
+    for other in (next_path(path), previous_path(path)):
+        if other.exists():
+            yield _read_key(other)
+
+
+def _read_key(path: Path) -> bytes:
+    try:
+        secret = read_key_file(path, AUTHKEY_BYTES_MAX)
+    except MissingKeyFile as error:
+        hint = f"copy it from another node, or make one with `unisono keygen -k {path}`"
+        raise ConfigErrors([f"{error}: {hint}"]) from error
+    except ConfigError as error:
+        raise ConfigErrors([str(error)]) from error
+    if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
+        allowed = f"allowed: {AUTHKEY_BYTES_MIN}..{AUTHKEY_BYTES_MAX}"
+        raise ConfigErrors([f"the key file {path} has {len(secret)} bytes; {allowed}"])
+    return secret

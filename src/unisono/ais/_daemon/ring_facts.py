@@ -1,0 +1,64 @@
+"""Ring facts: what the ring's daemon, ours or Corosync, says about nodes and their protection.
+
+Interface:   `read_nodes`, `find_danger`; both block.
+Corosync:    the keys nodelist.node.N and totem of cmap_keys(7), corosync.conf(5).
+"""
+
+import time
+from typing import Any, Final
+
+from unisono._client.key_map import KeyMap
+from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
+
+NODELIST: Final = "nodelist.node."
+OPEN: Final = ("", "none", None)
+
+
+def boot_time() -> int:
+    """When this node was started, in nanoseconds of the wall clock."""
+    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+
+def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
+    """The nodes of the configuration by their ids. ClusterError."""
+    found: dict[str, dict[str, Any]] = {}
+    with KeyMap(instance) as keys:
+        for key, value in keys.items(NODELIST):
+            position, _, name = key.removeprefix(NODELIST).partition(".")
+            found.setdefault(position, {})[name] = value.content
+    nodes = {}
+    for facts in found.values():
+        ident = int(facts.get("nodeid", 0))
+        addresses = [facts[name] for name in sorted(facts) if name.startswith("ring")]
+        name = str(facts.get("name") or (addresses[0] if addresses else ""))
+        texts = tuple(str(each).encode(errors="surrogateescape") for each in addresses)
+        nodes[ident] = ClusterNode(
+            ident, name.encode(errors="surrogateescape"), texts, False, UNKNOWN_TIME, 0
+        )
+    return nodes
+
+
+def has_quorum_provider(instance: str | None) -> bool:
+    """Whether the ring can tell which part of it may go on when it breaks. ClusterError."""
+    with KeyMap(instance) as keys:
+        return bool(keys.text("quorum.provider"))
+
+
+def find_danger(instance: str | None, status: dict[str, Any] | None) -> str:
+    """Why somebody in the network can pose as a node; empty if not. ClusterError.
+
+    `status` is unisonod's; None: the daemon is Corosync.
+    """
+    if status is not None:
+        transport = status.get("daemon", {}).get("transport", {})
+        kind, crypto = transport.get("kind"), transport.get("crypto", "none")
+        if kind == "knet":
+            return "" if crypto != "none" else "transport knet protects nothing without crypto_hash"
+        return "" if kind == "ust" else f"transport {kind} protects nothing"
+    with KeyMap(instance) as keys:
+        if (kind := keys.text("totem.transport")) in ("udp", "udpu"):
+            return f"transport {kind} protects nothing"
+        is_on = keys.text("totem.secauth") in ("on", "yes")
+        if is_on or keys.text("totem.crypto_hash") not in OPEN:
+            return ""
+    return "neither totem.crypto_hash nor totem.secauth is set"

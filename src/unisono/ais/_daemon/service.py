@@ -1,0 +1,347 @@
+"""The service: programs on one side, the state of the cluster on the other, an audit log between.
+
+Interface:   `serve` until `stop`; `configure` takes over another configuration.
+Invariants:  programs are accepted as soon as this node knows its id, for CLM needs no quorum; the
+             state refuses them until it can serve them.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from socket import socket
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+import unisono
+from unisono._base.crypto.hashing import hmac_sha256
+from unisono._base.errors import ClusterError, ConfigError, CsError
+from unisono._base.limits import (
+    AIS_QUEUED_BYTES_PER_USER_MAX,
+    AIS_REQUESTS_PER_CONNECTION_MAX,
+    LOG_WINDOW_SECONDS,
+)
+from unisono._base.version import VERSION
+from unisono._linux.peer import sees_all_users
+from unisono._linux.wall_clock import wall_time
+from unisono._runtime.blocking_calls import BlockingCalls
+from unisono._runtime.logs.log_messages import Level
+from unisono.ais._daemon.admission import Admission
+from unisono.ais._daemon.host import Host
+from unisono.ais._daemon.members import QUESTIONS, Members
+from unisono.ais._daemon.program import Program
+from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.shared_state import SharedState
+from unisono.ais._daemon.user_names import UserNames
+from unisono.ais._services.audit import AuditLog
+from unisono.ais._services.delivery_queue import Backlog
+from unisono.ais._services.nodes import find_rule
+from unisono.ais._services.settings import DaemonSettings
+from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal
+from unisono.ais._wire.objects import Audit, Notice, Output, Quota, Replies, Reply
+from unisono.ais._wire.records import encode
+
+Tell = Callable[[Level, str, str], None]
+"""Level, subsystem and text of a line for the log."""
+AUDIT: Final = "AUDIT"
+"""Subsystem of the audit log."""
+CONNECT_SECONDS: Final = 1.0
+"""Between two attempts to reach the ring's daemon."""
+RESTART: Final = {
+    name: f"ais.{name}"
+    for name in ("key_file", "allow_insecure_ring", "instance", "group", "nodes")
+} | {"rules": "a section `node`"}
+"""Settings that hold from the start on, and how they are called."""
+
+
+class AisService:
+    """One running daemon."""
+
+    def __init__(
+        self,
+        settings: DaemonSettings,
+        secrets: Sequence[bytes],
+        path: Path,
+        tell: Tell,
+        host: Host | None = None,
+    ) -> None:
+        """`secrets`: keys of the daemons' group, the own one first.
+
+        `path`: of the socket for programs; `host`: by default this machine.
+        """
+        self._settings = settings
+        self._secrets = secrets
+        self._path = path
+        self._tell = tell
+        self._instance = settings.instance or None
+        self._begun = time.monotonic()
+        self._host = host or Host()
+        self._incarnation = wall_time() // 1_000_000
+        self._connections = 0
+        self._requests = 0
+        self._programs: dict[ConnectionId, Program] = {}
+        self._backlogs: WeakValueDictionary[int, Backlog] = WeakValueDictionary()
+        """By user, as long as he has programs."""
+        self._paused: dict[ConnectionId, Program] = {}
+        """Those that are not read at present."""
+        self._audit = AuditLog(0)
+        self._state: SharedState | None = None
+        self._members: Members
+        self._admission: Admission | None = None
+        self._calls = BlockingCalls("ring", 1)
+        self._names = UserNames(self._host.names, self._enter)
+        self.ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+
+    # -- life --------------------------------------------------------------------------------------
+
+    async def serve(self) -> None:
+        """Until cancelled. ConfigError when the ring is not safe; ClusterError when it refuses."""
+        if not sees_all_users():
+            text = "This user namespace has not all users: those without a number are not admitted"
+            self._log(Level.WARNING, text)
+        try:
+            async with await self._reach_ring() as node:
+                await self._check_ring(node)
+                await self._take_part(node)
+        finally:
+            self._calls.close()
+
+    async def _reach_ring(self) -> unisono.Node:
+        """A node that can be opened; until then wait for its daemon."""
+        is_told = False
+        while True:
+            node = unisono.connect(self._instance, reconnect=True)
+            try:
+                await node.open()
+            except ClusterError as reason:
+                if reason.code in (CsError.ACCESS, CsError.SECURITY):
+                    raise
+                if not is_told:
+                    self._log(Level.WARNING, f"Waiting for the ring's daemon: {reason}")
+                    is_told = True
+                await asyncio.sleep(CONNECT_SECONDS)
+            else:
+                node.close()
+                return node
+
+    async def _check_ring(self, node: unisono.Node) -> None:
+        status = await node.status() if node.protocol == "stream" else None
+        nodes = await self._calls.run(self._host.read_nodes, self._instance)
+        if len(nodes) < 2:
+            return
+        if not await self._calls.run(self._host.has_quorum_provider, self._instance):
+            text = "The ring has no quorum provider: two halves of it would grant the same lock"
+            self._log(Level.WARNING, f"{text}; set quorum.provider")
+        if self._settings.allow_insecure_ring:
+            return
+        if danger := await self._calls.run(self._host.find_danger, self._instance, status):
+            raise ConfigError(
+                f"the ring has no authentication ({danger}), so anybody in its network could pose "
+                "as any user: protect it, or set ais.allow_insecure_ring to yes"
+            )
+
+    async def _take_part(self, node: unisono.Node) -> None:
+        settings, ident = self._settings, node.node_id
+        self._audit = AuditLog(ident)
+        read_nodes = partial(self._host.read_nodes, self._instance)
+        self._members = Members(ident, read_nodes, self._deliver)
+        self._state = SharedState(
+            ident, self._incarnation, settings.common, self._deliver, self._log, self._may_answer,
+            self._members.watch, self._read_on, settings.rules,
+        )  # fmt: skip
+        sealed = SealedNode(
+            node, self._bind_rules(), self._host.boot_time(), self._members.learn,
+            partial(self._log, Level.WARNING), self._instance, self._state.found,
+        )  # fmt: skip
+        has_names = find_rule(ident, settings.rules).has_names
+        enter = self._names.enter if has_names else self._enter
+        self._admission = self._host.admission(self._path, ident, enter, self._refuse)
+        self._admit(settings)
+        flushing = asyncio.create_task(self._flush_audit())
+        try:
+            self._admission.open()
+            self.ready.set_result(f"node {ident} accepts programs at {self._path}")
+            await self._state.run(sealed, settings.group, settings.nodes or None)
+        finally:
+            flushing.cancel()
+            self._admission.close()
+            for program in tuple(self._programs.values()):
+                program.end(CsError.LIBRARY, "the AIS daemon of this node ends")
+            for line in self._audit.flush():
+                self._tell(Level.NOTICE, AUDIT, line)
+            await self._names.close()
+            await self._members.close()
+
+    def _bind_rules(self) -> list[bytes]:
+        """Keys for daemons that have the same rules about nodes, and for no others."""
+        rules = encode(tuple[NodeRule, ...], self._settings.rules)
+        return [hmac_sha256(rules, secret) for secret in self._secrets]
+
+    async def _flush_audit(self) -> None:
+        """What was left out is told in time, also when nobody does anything more."""
+        while True:
+            await asyncio.sleep(LOG_WINDOW_SECONDS)
+            for line in self._audit.flush():
+                self._tell(Level.NOTICE, AUDIT, line)
+
+    def configure(self, settings: DaemonSettings) -> None:
+        """Go on with other settings. ConfigError when they need more than that."""
+        former = self._settings
+        for name, what in RESTART.items():
+            if getattr(settings, name) != getattr(former, name):
+                raise ConfigError(f"{what} has changed: restart unisono-aisd")
+        if settings.common != former.common and settings.common.version <= former.common.version:
+            raise ConfigError(
+                "namespaces, quotas or modes have changed, which are common to all nodes: raise "
+                f"ais.version above {former.common.version}"
+            )
+        self._settings = settings
+        if self._state is None or self._admission is None:
+            return
+        self._state.configure(settings.common)
+        self._admit(settings)
+        for program in tuple(self._programs.values()):
+            if reason := self._admission.why_not(program.who):
+                program.end(CsError.ACCESS, reason)
+
+    def status(self) -> dict[str, Any]:
+        """What the daemon tells of itself, without names."""
+        state = self._state
+        replica = state.replica if state else None
+        ais = {
+            "serves": bool(state and state.has_quorum),
+            "programs": len(self._programs),
+            "requests": self._requests,
+            "operations": replica.count if replica else 0,
+            "order": replica.order if replica else "",
+            "rejected": state.state.rejected if state else 0,
+            "differences": state.differences if state else 0,
+        }
+        uptime = time.monotonic() - self._begun
+        return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
+
+    def work(self) -> int:
+        """Requests so far."""
+        return self._requests
+
+    def _log(self, level: Level, text: str) -> None:
+        self._tell(level, "AIS", text)
+
+    def _admit(self, settings: DaemonSettings) -> None:
+        assert self._admission is not None
+        self._admission.admitted = settings.admitted
+        self._admission.connections_max = settings.common.limits[Quota.CONNECTIONS].per_user
+
+    # -- programs come and go ----------------------------------------------------------------------
+
+    def _enter(self, stream: socket, who: Principal) -> None:
+        assert self._state is not None
+        assert self._admission is not None
+        self._connections += 1
+        ident = ConnectionId(who.node, self._state.incarnation, self._connections)
+        backlog = self._backlogs.setdefault(who.uid, Backlog())
+        program = self._programs[ident] = Program(stream, who, ident, self, backlog)
+        if reason := self._admission.why_not(who):  # not any more: its names took long to find
+            program.end(CsError.ACCESS, reason)
+
+    def _refuse(self, who: Principal, reason: str) -> None:
+        self._write_audit(Audit(who, None, b"connect", b"", 0, True, reason.encode()))
+
+    def refused(self, program: Program, reason: str) -> None:
+        """For the program: it has done what only an attacker does."""
+        who, connection = program.who, program.ident.number
+        self._write_audit(Audit(who, None, b"speak", b"", connection, True, reason.encode()))
+
+    def welcome(self, program: Program) -> None:
+        """The same: it has said hello."""
+        assert self._state is not None
+        self._state.connect(program.ident, program.who)
+
+    def gone(self, program: Program, reason: str) -> None:
+        """The same: the connection has ended."""
+        assert self._state is not None
+        assert self._admission is not None
+        del self._programs[program.ident]
+        self._paused.pop(program.ident, None)
+        self._admission.left(program.who)
+        self._members.leave(program.ident)
+        self._state.disconnect(program.ident)
+        who = f"uid {program.who.uid}, process {program.who.pid}"
+        self._log(Level.DEBUG, f"Connection {program.ident.number} ({who}): {reason}")
+
+    # -- what they say -----------------------------------------------------------------------------
+
+    def request(self, program: Program, sequence: int, body: bytes) -> None:
+        """The same: it asks for something."""
+        assert self._state is not None
+        self._requests += 1
+        if body[:2] in QUESTIONS:
+            program.answer(sequence, self._members.ask(program.ident, body))
+        else:
+            self._state.request(program.ident, sequence, body)
+
+    def request_run(self, program: Program, sequence: int, count: int, run: bytes) -> None:
+        """The same: several requests that need no look."""
+        assert self._state is not None
+        self._requests += count
+        self._state.request_run(program.ident, sequence, run)
+
+    def confirm(self, program: Program, sequence: int) -> None:
+        """The same: it has all answers up to this one."""
+        assert self._state is not None
+        self._state.requests.confirm(program.ident, sequence)
+
+    def may_read(self, program: Program) -> bool:
+        """Whether a program may ask for more now."""
+        assert self._state is not None
+        state, ident = self._state, program.ident
+        may = not program.is_slow and (
+            ident not in state.requests
+            or (
+                state.requests.count(ident) < AIS_REQUESTS_PER_CONNECTION_MAX
+                and state.waiting_bytes(program.who) < AIS_QUEUED_BYTES_PER_USER_MAX
+            )
+        )
+        if may:
+            self._paused.pop(ident, None)
+        else:
+            self._paused[ident] = program
+        return may
+
+    def _read_on(self) -> None:
+        for program in tuple(self._paused.values()):
+            program.read_on()
+
+    def caught_up(self, program: Program) -> None:
+        """The same: it has read what it was told."""
+        assert self._state is not None
+        self._state.resume(program.ident)
+        program.read_on()
+
+    def _may_answer(self, connection: ConnectionId) -> bool:
+        program = self._programs.get(connection)
+        return program is not None and not program.is_slow
+
+    # -- what they are told ------------------------------------------------------------------------
+
+    def _deliver(self, output: Output) -> None:
+        if isinstance(output, Audit):
+            self._write_audit(output)
+            return
+        program = self._programs.get(output.connection)
+        if program is None:
+            return
+        if isinstance(output, Reply):
+            program.answer(output.sequence, output.answer)
+            program.read_on()
+        elif isinstance(output, Replies):
+            program.answer_all(output.sequence, output.answers)
+            program.read_on()
+        elif isinstance(output, Notice):
+            program.tell(output.value)
+
+    def _write_audit(self, what: Audit) -> None:
+        now = self._state.now() if self._state else wall_time()
+        for line in self._audit.write(what, now):
+            self._tell(Level.NOTICE, AUDIT, line)

@@ -1,0 +1,437 @@
+"""Shared state: this node's copy of the AIS state, and all that is written to it.
+
+Interface:   `run` takes part in the group; `connect`, `request`, `disconnect` for programs;
+             `deliver` gets what programs and the audit log are told.
+Invariants:  docs/explanation/ais.md, "Duties of the daemon": MEMBERS comes first in every round;
+             nothing is delivered that could be taken back; one TICK serves all that wait.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Final, cast
+
+import unisono
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIFFERENCES_MAX
+from unisono._linux.wall_clock import wall_time
+from unisono._runtime.logs.log_messages import Level
+from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._services.clock import AgreedClock
+from unisono.ais._services.comparison import Comparison
+from unisono.ais._services.nodes import find_rule
+from unisono.ais._services.operation_queue import Account, OperationQueue, pack, unpack
+from unisono.ais._services.outbox import Outbox
+from unisono.ais._services.requests import Requests, with_agreed_time
+from unisono.ais._services.state import State
+from unisono.ais._services.weight import is_costly, weigh
+from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
+from unisono.ais._wire.messages import (
+    Digest,
+    Input,
+    Members,
+    Operation,
+    Part,
+    encode_operation,
+)
+from unisono.ais._wire.objects import (
+    END,
+    Answer,
+    Closed,
+    Notice,
+    Output,
+    QuorumChanged,
+    Reply,
+    Settings,
+)
+from unisono.ais._wire.records import encode
+from unisono.ais._wire.series import split_run
+
+NO_QUORUM: Final = b"this node has no quorum: nothing was done"
+NO_STATE: Final = b"the daemons have no common state yet: nothing was done"
+RING_LOST: Final = b"the ring's daemon on this node was lost: nothing was done"
+LOST: Final = b"this node was cut off: the cluster has ended all that the program had"
+DIFFERS: Final = b"the state of this node was not what the others have, and is copied from them"
+DEFECTIVE: Final = (
+    "the state of this node differs from that of the others again and again: install the same "
+    "version on all nodes, and test the memory of this machine"
+)
+_LATE_SECONDS: Final = 0.001
+"""A timer of the loop can be early by this."""
+
+
+class SharedState:
+    """Of one node."""
+
+    def __init__(
+        self,
+        node: int,
+        incarnation: int,
+        settings: Settings,
+        deliver: Callable[[Output], None],
+        tell: Callable[[Level, str], None],
+        may_answer: Callable[[ConnectionId], bool] = lambda connection: True,
+        heard: Callable[[object], None] = lambda event: None,
+        has_space: Callable[[], None] = lambda: None,
+        rules: tuple[NodeRule, ...] = (),
+    ) -> None:
+        """`tell` takes lines for the log; `may_answer`: whether a program reads what it is told;
+        `heard` gets all that the group tells besides messages; `has_space` is called when fewer
+        requests wait; `rules` are about nodes, and the same on all.
+        """
+        self._loop = asyncio.get_running_loop()
+        self.node = node
+        self.incarnation = incarnation
+        self.state = State(node, rules)
+        self._may_configure = find_rule(node, rules).trust == Trust.FULL
+        self.clock = AgreedClock(wall_time(), self._monotonic())
+        self.has_quorum = False
+        """Whether programs can be served."""
+        self._settings = settings
+        self._theirs = self.state.context.settings
+        """Those of the cluster."""
+        self._deliver = deliver
+        self._tell = tell
+        self._heard = heard
+        self._has_space = has_space
+        self._outbox = Outbox()
+        self._queue = OperationQueue()
+        self._weigh = partial(weigh, self.state)
+        self.requests = Requests(self.state, self._write, may_answer, self._loop.time)
+        self._accounts: dict[ConnectionId, Account] = {}
+        """Of programs that are here."""
+        self._unknown: set[ConnectionId] = set()
+        """Those that the state did not have yet."""
+        self._ticks: dict[bytes, list[ConnectionId]] = {}
+        """TICKs that are on their way, with the programs that wait for each."""
+        self._in_flight: set[bytes] = set()
+        """Messages of this daemon that could still get lost."""
+        self._numbers = 0
+        """Of TICKs and the like: no two operations are equal."""
+        self._comparison = Comparison(self.state)
+        self._own: dict[Input, bytes] = {}
+        """What it has to say in comparisons."""
+        self.differences = 0
+        """How often this node's state was not that of the others."""
+        self._nodes: tuple[int, ...] = ()
+        self._is_in_step = False
+        self._must_tell_members = False
+        self._must_tick = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = END
+        """When it ends."""
+        self._why_not = NO_STATE
+        self._change = asyncio.Event()
+        self.replica: unisono.Replica | None = None
+        self._ring: SealedNode | None = None
+
+    def _monotonic(self) -> int:
+        return int(self._loop.time() * SECOND)
+
+    # -- programs ----------------------------------------------------------------------------------
+
+    def connect(self, connection: ConnectionId, who: Principal) -> None:
+        """A program has come."""
+        self._accounts[connection] = who.account
+        self._unknown.add(connection)
+        self.requests.begin(connection, who.account)
+        self._write(Operation(Input.CONNECT, connection, 0, body=encode(Principal, who)))
+
+    def disconnect(self, connection: ConnectionId) -> None:
+        """It is gone: all that it held ends."""
+        if connection in self._accounts:
+            self.requests.end(connection)
+            # Without quorum nothing is written for long, and programs may come and go all the time.
+            account = self._accounts[connection]
+            if self.has_quorum or not self._queue.withdraw(account, connection):
+                self._write(Operation(Input.DISCONNECT, connection, 0))
+            del self._accounts[connection]
+            self._unknown.discard(connection)
+
+    def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
+        """The program asks for something; `deliver` gets the answer."""
+        if not self.has_quorum:
+            self._deliver(Reply(connection, sequence, Answer(CsError.TRY_AGAIN, self._why_not)))
+            return
+        body = with_agreed_time(body, self._convert)
+        self.requests.add(connection, sequence, body)
+        self._change.set()
+
+    def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
+        """The same of several, of the kinds `TOGETHER`."""
+        may_be_one = self.has_quorum and not is_costly(self.state, run)
+        if may_be_one and self.requests.add_run(connection, sequence, run):
+            return
+        for number, body in enumerate(split_run(run), sequence):
+            self.request(connection, number, body)
+
+    def resume(self, connection: ConnectionId) -> None:
+        """The program has read what it was told."""
+        if connection in self.requests:
+            self.requests.resume(connection)
+            self._change.set()
+
+    def waiting_bytes(self, who: Principal) -> int:
+        """Requests of a user that wait to be written or answered."""
+        return self._queue.size(who.account) + self.requests.size(who.account)
+
+    def _convert(self, wall: int) -> int:
+        return self.clock.convert(wall, wall_time(), self._monotonic())
+
+    def _write(self, operation: Operation) -> None:
+        self._queue.add(self._accounts[operation.connection], operation)
+        self._change.set()
+
+    # -- configuration -----------------------------------------------------------------------------
+
+    def configure(self, settings: Settings) -> None:
+        """Another configuration holds on this node."""
+        self._settings = settings
+        self._change.set()
+
+    def _check_settings(self) -> None:
+        """The cluster has others than before."""
+        theirs = self._theirs = self.state.context.settings
+        if theirs.version == self._settings.version and theirs != self._settings:
+            text = "the configuration differs from the cluster's, which has the same ais.version"
+            hint = "perhaps a user or group has another number here, see node.users"
+            self._tell(Level.WARNING, f"{text}: the cluster's holds; {hint}")
+
+    def _has_news(self) -> bool:
+        """Whether this node's settings are newer than the cluster's, and count there."""
+        return self._may_configure and self._settings.version > self.state.context.settings.version
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    async def run(self, node: SealedNode, group: str, nodes: int | None = None) -> None:
+        """Take part until cancelled. `nodes`: how many have a daemon; None: all of the cluster."""
+        self._ring = node
+        ring = cast("unisono.Node", node)  # it has what is needed
+        async with unisono.replicate(ring, group, self, nodes=nodes, watch=self._watch) as replica:
+            self.replica = replica
+            comparing = asyncio.create_task(self._compare_again())
+            try:
+                while True:
+                    await self._change.wait()
+                    self._change.clear()
+                    while batch := self._take_batch():
+                        self._has_space()
+                        messages = list(pack(batch))
+                        self._in_flight.update(messages)
+                        await replica.commit(*messages)
+                        self._in_flight.difference_update(messages)
+                        self._settle(batch, messages[-1])
+            finally:
+                self.replica = None
+                comparing.cancel()
+                if self._timer is not None:
+                    self._timer.cancel()
+
+    def _take_batch(self) -> list[bytes]:
+        """What is to be written now, in this order."""
+        if not self._is_in_step:
+            return []
+        assert self.replica is not None
+        batch: list[bytes] = []
+        if self._must_tell_members:
+            self._must_tell_members = False
+            members = Members(self._nodes, self.replica.round_name)
+            batch.append(self._encode_own(Input.MEMBERS, encode(Members, members)))
+        if self._has_news():
+            batch.append(self._encode_own(Input.SETTINGS, encode(Settings, self._settings)))
+        while self._own:
+            batch.append(self._encode_own(*self._own.popitem()))
+        for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
+            self.requests.written(operation)
+            batch.append(encode_operation(operation._replace(time=self.now())))
+        waiting = self.requests.take_waiting()
+        if waiting or self._must_tick or (self._outbox.needs_tick and not batch):
+            self._must_tick = False
+            batch.append(self._encode_own(Input.TICK))
+            self._ticks[batch[-1]] = waiting
+        return batch
+
+    def _encode_own(self, kind: Input, body: bytes = b"") -> bytes:
+        self._numbers += 1
+        me = ConnectionId(self.node, self.incarnation, 0)
+        return encode_operation(Operation(kind, me, self.now(), self._numbers, body=body))
+
+    def now(self) -> int:
+        """Agreed time."""
+        return self.clock.read(self._monotonic())
+
+    def _settle(self, batch: list[bytes], last: bytes) -> None:
+        """It cannot get lost any more; `last` is the last message with some of it."""
+        for tick in batch:
+            self.requests.wait_again(self._ticks.pop(tick, ()))
+        for output in self._outbox.certain(last):
+            self._deliver(output)
+        if self._outbox.needs_tick or self.requests.need_tick or self._queue:
+            self._change.set()
+
+    # -- for the replica ---------------------------------------------------------------------------
+
+    def apply(self, message: bytes) -> None:
+        """The next operations of all."""
+        replica = self.replica
+        assert replica is not None
+        assert replica.writer is not None
+        writer, round_name = replica.writer.node_id, replica.round_name
+        outputs: list[Output] = []
+        for operation in unpack(message):
+            self.state.apply(operation, writer, round_name, self._nodes)
+            outputs += self.state.drain()
+            while self.state.compared:
+                self._compare(*self.state.compared.popleft())
+            if waiting := self._ticks.pop(operation, None):
+                outputs += self.requests.examine(waiting)
+        self.clock.follow(self.state.context.now, self._monotonic())
+        assert self._ring is not None
+        released = self._outbox.applied(
+            message, outputs, is_own=message in self._in_flight, is_certain=self._ring.is_certain
+        )
+        for output in released:
+            self._deliver(output)
+        if self._unknown:
+            self._unknown.difference_update(self.state.connections)
+        while self.state.faults:
+            self._tell(Level.ERROR, f"An error in the services: {self.state.faults.popleft()}")
+        if self.state.context.settings is not self._theirs:
+            self._check_settings()
+        self._plan_tick()
+        self._change.set()
+
+    def snapshot(self) -> Iterable[bytes]:
+        """For a daemon that comes."""
+        return self.state.snapshot()
+
+    def restore(self, records: Iterator[bytes]) -> None:
+        """What the others have."""
+        self.state.restore(records)
+        self.clock.adopt(self.state.context.now, self._monotonic())
+        self._outbox.copied(self.state.catch_up(self.node))
+
+    # -- comparison with the other nodes -----------------------------------------------------------
+
+    async def _compare_again(self) -> None:
+        while True:
+            await asyncio.sleep(AIS_COMPARE_SECONDS)
+            if self._is_in_step and self._nodes[:1] == (self.node,):
+                self._own[Input.COMPARE] = encode(Part, self._comparison.next)
+                self._change.set()
+
+    def _compare(self, operation: Operation, what: Part | Digest) -> None:
+        if isinstance(what, Part):
+            digest = self._comparison.measure(operation, what)
+            self._own[Input.DIGEST] = encode(Digest, digest)
+            return
+        for node in self._comparison.hear(operation.connection.node, what, self._nodes):
+            self._tell(Level.ERROR, f"The state of node {node} is not what the others have")
+            if node == self.node:
+                self._copy_again()
+
+    def _copy_again(self) -> None:
+        """What this node's programs know may be wrong, too. ClusterError when it does not help."""
+        assert self.replica is not None
+        self.differences += 1
+        if self.differences > AIS_DIFFERENCES_MAX:
+            raise ClusterError(CsError.FAILED_OPERATION, DEFECTIVE)
+        self._lose(DIFFERS)
+        self._tell_programs(Closed(0, DIFFERS))
+        self.replica.verify()
+
+    # -- the cluster -------------------------------------------------------------------------------
+
+    def _watch(self, event: object) -> None:
+        self._heard(event)
+        match event:
+            case unisono.View(members=members, quorate=quorate):
+                self._nodes = tuple(sorted({member.node_id for member in members}))
+                self._is_in_step = False
+                if quorate is False:
+                    self._lose(NO_QUORUM)
+            case unisono.Gap():
+                self._is_in_step = False
+                self._lose(RING_LOST)
+            case unisono.Waiting(nodes=nodes):
+                self._lose(NO_STATE)
+                self._tell(Level.NOTICE, f"No service before {nodes} more nodes have a daemon")
+            case unisono.Synced(copied_to=copied_to):
+                self._synced(len(copied_to))
+
+    def found(self, is_there: bool) -> None:
+        """The ring's daemon is lost, which the group will tell only later; or it never was."""
+        if not is_there:
+            self._is_in_step = False
+            self._lose(RING_LOST)
+        elif self.replica is not None and self.replica.is_synced:
+            self._synced(0)
+
+    def _synced(self, copied: int) -> None:
+        self._is_in_step = self._must_tell_members = True
+        self._check_incarnation()
+        self._end_unknown()
+        if not self.has_quorum:
+            self.has_quorum = True
+            self._tell(Level.NOTICE, f"Programs are served; nodes: {self._nodes}")
+            self._tell_programs(QuorumChanged(True))
+        if copied:
+            self._tell(Level.INFO, f"{copied} daemons have taken over the state")
+        self._due = -1  # the clock may be another one
+        self._plan_tick()
+        self._change.set()
+
+    def _lose(self, why: bytes) -> None:
+        """Tell the programs at once: what they hold may be somebody else's soon."""
+        self._why_not = why
+        if self.has_quorum:
+            self.has_quorum = False
+            self._tell(Level.WARNING, f"Programs are not served: {why.decode()}")
+            self._tell_programs(QuorumChanged(False))
+        for reply in self.requests.refuse(CsError.TRY_AGAIN, why):
+            self._deliver(reply)
+        for each in self._queue.drop_requests():
+            self.requests.written(each)
+            messages = split_run(each.body) if each.input == Input.REQUESTS else (each.body,)
+            for sequence, _ in enumerate(messages, each.sequence):
+                self._deliver(Reply(each.connection, sequence, Answer(CsError.TRY_AGAIN, why)))
+        self._has_space()
+
+    def _tell_programs(self, value: object) -> None:
+        for connection in tuple(self._accounts):
+            self._deliver(Notice(connection, value))
+
+    def _end_unknown(self) -> None:
+        """Programs that the cluster has given up while this node was not there."""
+        for connection in tuple(self._accounts):
+            if connection not in self._unknown and connection not in self.state.connections:
+                self._deliver(Notice(connection, Closed(0, LOST)))
+
+    def _check_incarnation(self) -> None:
+        """Each daemon of a node has a larger number than those before, whatever its clock says."""
+        before = [each.incarnation for each in self.state.connections if each.node == self.node]
+        if before and max(before) > self.incarnation:
+            for connection in tuple(self._accounts):
+                self._deliver(Notice(connection, Closed(0, b"the clock was set back: try again")))
+            self.incarnation = max(before) + 1
+
+    def _plan_tick(self) -> None:
+        """The node with the lowest id says that time has passed, when that changes something."""
+        is_ours = self._is_in_step and self._nodes[:1] == (self.node,)
+        due = self.state.deadline() if is_ours else END
+        if due == self._due:
+            return
+        self._due = due
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if due < END:
+            seconds = max(0, due - self.now()) / SECOND + _LATE_SECONDS
+            self._timer = self._loop.call_later(seconds, self._on_due)
+
+    def _on_due(self) -> None:
+        self._timer = None
+        self._due = END
+        self._must_tick = True
+        self._change.set()

@@ -1,0 +1,171 @@
+"""CLM: the members of the cluster, from the ring's own word. It answers without quorum, too.
+
+Interface:   `Membership`, one on each node, with its own view: `change_view` when a ring forms,
+             `learn` what a node says of itself; `ask` for programs; `deadline`, `expire`, `drain`.
+Invariants:  a node speaks for itself alone; programs cannot change anything; one notice for each
+             view, when every member has said when it started, or a second has passed.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from unisono._base.errors import CsError
+from unisono._base.limits import AIS_NODE_FACTS_NS_MAX
+from unisono.ais._services.context import Refused
+from unisono.ais._wire.clm import (
+    ANY_NUMBER,
+    LOCAL_NODE,
+    UNKNOWN_TIME,
+    AskNode,
+    Change,
+    ClusterNode,
+    ClusterView,
+    StopTracking,
+    Track,
+    TrackCluster,
+    ViewNode,
+)
+from unisono.ais._wire.identity import ConnectionId
+from unisono.ais._wire.messages import DONE
+from unisono.ais._wire.objects import END, Done, Notice, later
+
+_CHANGES: Final = Track.CHANGES | Track.CHANGES_ONLY
+
+
+class Membership:
+    """What one node knows of all."""
+
+    def __init__(self, me: int) -> None:
+        self._me = me
+        self._number = 0
+        self._nodes: dict[int, ClusterNode] = {}
+        """Members of the newest view."""
+        self._told: dict[int, ClusterNode] = {}
+        """Those that programs know of."""
+        self._booted: dict[int, int] = {}
+        """What members have said."""
+        self._trackers: dict[ConnectionId, int] = {}
+        """Their flags."""
+        self._notices: list[Notice] = []
+        self._due = END
+
+    # -- what the ring says ------------------------------------------------------------------------
+
+    def change_view(self, number: int, members: Iterable[ClusterNode], now: int) -> None:
+        """A ring has formed. `members` are described as in the configuration."""
+        self._number = max(number, self._number + 1)
+        former = self._nodes
+        self._nodes = {}
+        for node in sorted(members, key=lambda each: each.node):
+            known = former.get(node.node)
+            view = known.initial_view if known else self._number
+            self._nodes[node.node] = node._replace(is_member=True, initial_view=view)
+        stayed = former.keys() & self._nodes.keys()
+        self._booted = {node: time for node, time in self._booted.items() if node in stayed}
+        self._due = later(now, AIS_NODE_FACTS_NS_MAX)
+        self._publish_if_known()
+
+    def learn(self, sender: int, booted: int) -> None:
+        """A node says when it started; it does so in every view."""
+        if sender in self._nodes:
+            self._booted[sender] = booted
+            if self._due < END:
+                self._publish_if_known()
+            else:
+                self._publish()
+
+    def deadline(self) -> int:
+        """When `expire` has something to do; `END`: never."""
+        return self._due
+
+    def expire(self, now: int) -> None:
+        """Some member says nothing: its daemon may not run."""
+        if now >= self._due:
+            self._publish()
+
+    def _publish_if_known(self) -> None:
+        if self._nodes.keys() <= self._booted.keys():
+            self._publish()
+
+    def _publish(self) -> None:
+        self._due = END
+        former, self._told = (
+            self._told,
+            {
+                ident: node._replace(booted=self._booted.get(ident, UNKNOWN_TIME))
+                for ident, node in self._nodes.items()
+            },
+        )
+        changed = []
+        for ident, node in self._told.items():
+            known = former.get(ident)
+            change = Change.JOINED if known is None else Change.RECONFIGURED
+            changed.append(ViewNode(node, Change.NO_CHANGE if known == node else change))
+        for ident in sorted(former.keys() - self._told.keys()):
+            changed.append(ViewNode(former[ident]._replace(is_member=False), Change.LEFT))
+        for connection, flags in self._trackers.items():
+            nodes = tuple(each for each in changed if self._is_wanted(each, flags))
+            if any(each.change != Change.NO_CHANGE for each in nodes):
+                view = ClusterView(self._number, nodes, len(self._told))
+                self._notices.append(Notice(connection, view))
+
+    def _is_wanted(self, node: ViewNode, flags: int) -> bool:
+        if flags & Track.LOCAL and node.node.node != self._me:
+            return False
+        return bool(flags & Track.CHANGES) or node.change != Change.NO_CHANGE
+
+    # -- programs of this node ---------------------------------------------------------------------
+
+    def ask(
+        self, connection: ConnectionId, request: TrackCluster | StopTracking | AskNode
+    ) -> ClusterView | ClusterNode | Done:
+        """The result; Refused."""
+        match request:
+            case TrackCluster():
+                return self._track(connection, request)
+            case StopTracking():
+                if self._trackers.pop(connection, None) is None:
+                    raise Refused(CsError.NOT_EXIST, "nothing is tracked")
+                return DONE
+            case AskNode(node, timeout):
+                if timeout <= 0:
+                    raise Refused(CsError.TIMEOUT)
+                self._check_known()
+                found = self._told.get(self._me if node == LOCAL_NODE else node)
+                if found is None:
+                    raise Refused(CsError.INVALID_PARAM, f"node {node} is no member")
+                return found
+
+    def _check_known(self) -> None:
+        if not self._told:
+            raise Refused(CsError.TRY_AGAIN, "this node has no membership yet")
+
+    def _track(self, connection: ConnectionId, request: TrackCluster) -> ClusterView:
+        flags, has_callback, nodes_max = request
+        changes = flags & _CHANGES
+        if not flags & ~Track.LOCAL or flags & ~15 or changes == _CHANGES:
+            raise Refused(CsError.BAD_FLAGS, "use CURRENT, and one of CHANGES and CHANGES_ONLY")
+        if nodes_max == 0 or nodes_max < ANY_NUMBER:
+            raise Refused(CsError.INVALID_PARAM, "there is no space for a node")
+        if changes and not has_callback:
+            raise Refused(CsError.INIT, "changes need a callback")
+        nodes: tuple[ViewNode, ...] = ()
+        if flags & Track.CURRENT:
+            self._check_known()
+            everything = flags | Track.CHANGES
+            current = (ViewNode(node, Change.NO_CHANGE) for node in self._told.values())
+            nodes = tuple(each for each in current if self._is_wanted(each, everything))
+        if ANY_NUMBER < nodes_max < len(nodes):
+            raise Refused(CsError.NO_SPACE, f"there are {len(nodes)} nodes", len(nodes))
+        if changes:
+            self._trackers[connection] = flags
+        return ClusterView(self._number, nodes, len(self._told))
+
+    def leave(self, connection: ConnectionId) -> None:
+        """A program is gone."""
+        self._trackers.pop(connection, None)
+
+    def drain(self) -> list[Notice]:
+        """What programs are to be told."""
+        notices, self._notices = self._notices, []
+        return notices

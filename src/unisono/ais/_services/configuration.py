@@ -1,0 +1,175 @@
+"""unisono-aisd.conf: text in, `DaemonSettings` and warnings out.
+
+Interface:   `load`; raises ConfigErrors with one line for each fault. The grammar is that of
+             corosync.conf(5).
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from unisono._base.config.diagnostics import Diagnostics
+from unisono._base.config.grammar import Parsed, Place, Section, parse, shown
+from unisono._base.config.key_map import nearest, read_key_map
+from unisono._base.config.logs import logging_settings
+from unisono._base.config.settings import LoggingSettings
+from unisono._base.limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._services.entry_text import Accounts, read_entry, read_who
+from unisono.ais._services.schema import SECTIONS
+from unisono.ais._services.settings import DaemonSettings
+from unisono.ais._wire.identity import Entry, NodeRule, Trust
+from unisono.ais._wire.objects import Limit, Namespace, Quota, Settings
+
+LOGGING: Final = "logging"
+ROOT_ONLY: Final = (Entry(0, uid=0),)
+_EVERYBODY: Final = (Entry(0, everybody=True),)
+
+
+def load(text: str | bytes, file: str, accounts: Accounts) -> tuple[DaemonSettings, list[str]]:
+    """Read a whole configuration; the settings, and warnings of one line each. ConfigErrors."""
+    parsed = parse(text, file)
+    report = Diagnostics(file)
+    report.errors.extend(parsed.errors)
+    settings = _Reader(parsed, report, accounts).read()
+    if report.errors:
+        report.refuse()
+    return settings, report.warnings
+
+
+def _read_admitted(text: str, accounts: Accounts) -> Entry:
+    """Who may connect: of him only numbers are known then."""
+    entry = read_who(text, accounts)
+    if entry.user or entry.group:
+        raise ValueError("programs connect by the numbers of this node: write uid= and gid=")
+    return entry
+
+
+class _Block:
+    """The keys of one section; the last of equal ones counts, unless they can be repeated."""
+
+    def __init__(self, path: str, report: Diagnostics) -> None:
+        self._rows = SECTIONS[path].keys
+        self._path = path
+        self._report = report
+        self._given: dict[str, int | str] = {}
+        self._all: dict[str, list[tuple[str, Place]]] = {}
+
+    def add(self, section: Section) -> None:
+        """One more section of this path."""
+        for entry in section.entries:
+            what = f"{self._path}.{shown(entry.key)}"
+            row = self._rows.get(entry.key)
+            if row is None:
+                hint = nearest(entry.key, self._rows)
+                self._report.error(entry.place, what, f"unknown key{hint}")
+            elif (value := row.read(entry.value)) is None:
+                reason = f"found {shown(entry.value)}; allowed: {row.allowed}"
+                self._report.error(entry.place, what, reason)
+            else:
+                self._given[entry.key] = value
+                self._all.setdefault(entry.key, []).append((entry.value, entry.place))
+
+    def text(self, name: str) -> str:
+        """The value in force."""
+        value = self._given.get(name, self._rows[name].default)
+        return "" if value is None else str(value)
+
+    def number(self, name: str) -> int:
+        """The same of a number."""
+        return int(self._given.get(name, self._rows[name].default or 0))
+
+    def entries(self, name: str, read: Callable[[str, Accounts], Entry], accounts: Accounts,
+        default: tuple[Entry, ...]) -> tuple[Entry, ...]:  # fmt: skip
+        """All values of a key that says who may do something."""
+        found = []
+        for text, place in self._all.get(name, ()):
+            try:
+                found.append(read(text, accounts))
+            except ValueError as fault:
+                self._report.error(place, f"{self._path}.{name}", f"found {shown(text)}: {fault}")
+        if len(found) > AIS_POLICY_ENTRIES_MAX:
+            reason = f"found {len(found)}; allowed: {AIS_POLICY_ENTRIES_MAX}"
+            self._report.error(self._all[name][-1][1], f"{self._path}.{name}", reason)
+        return tuple(found) or default
+
+
+class _Reader:
+    def __init__(self, parsed: Parsed, report: Diagnostics, accounts: Accounts) -> None:
+        self._report = report
+        self._accounts = accounts
+        self._logging = Parsed(Section("", parsed.sections[0].place, []))
+        self._blocks = {path: _Block(path, report) for path in ("ais", "quota")}
+        self._namespaces: dict[bytes, Namespace] = {}
+        self._rules: dict[int, NodeRule] = {}
+        for section in parsed.sections:
+            self._sort(section)
+
+    def _sort(self, section: Section) -> None:
+        if section.path.partition(".")[0] == LOGGING:
+            self._logging.sections.append(section)
+        elif section.path in self._blocks:
+            self._blocks[section.path].add(section)
+        elif section.path == "namespace":
+            self._add_namespace(section)
+        elif section.path == "node":
+            self._add_node(section)
+        elif section.path:
+            hint = nearest(section.path, [*SECTIONS, LOGGING])
+            self._report.error(section.place, shown(section.path), f"unknown section{hint}")
+        for entry in section.entries if not section.path else ():
+            self._report.error(entry.place, shown(entry.key), "key outside of any section")
+
+    def _add_namespace(self, section: Section) -> None:
+        block = _Block(section.path, self._report)
+        block.add(section)
+        prefix = block.text("prefix").encode(errors="surrogateescape")
+        if not 0 < len(prefix) <= AIS_NAME_BYTES_MAX:
+            reason = f"found {len(prefix)} bytes; allowed: 1..{AIS_NAME_BYTES_MAX}"
+            self._report.error(section.place, "namespace.prefix", reason)
+        if prefix in self._namespaces:
+            self._report.error(section.place, "namespace.prefix", "another one has this prefix")
+        self._namespaces[prefix] = Namespace(
+            prefix,
+            block.entries("create", read_who, self._accounts, _EVERYBODY),
+            block.entries("policy", read_entry, self._accounts, ()),
+            block.text("hidden") == "yes",
+        )
+
+    def _add_node(self, section: Section) -> None:
+        block = _Block(section.path, self._report)
+        block.add(section)
+        node = block.number("nodeid")
+        if node in self._rules:
+            self._report.error(section.place, "node.nodeid", f"{node} has another section")
+        trust = Trust[block.text("trust").upper()]
+        has_names = block.text("users") == "names"
+        self._rules[node] = NodeRule(node, block.number("realm"), has_names, trust)
+
+    def read(self) -> DaemonSettings:
+        """All settings; meaningless once the report has errors."""
+        ais, quota = self._blocks["ais"], self._blocks["quota"]
+        limits = []
+        for each in Quota:
+            name = each.name.lower()
+            limits.append(Limit(quota.number(f"{name}_per_user"), quota.number(f"{name}_in_all")))
+        common = Settings(
+            tuple(self._namespaces.values()),
+            tuple(limits),
+            ais.text("permissive") == "yes",
+            ais.text("find_deadlocks") == "yes",
+            ais.number("version"),
+        )
+        return DaemonSettings(
+            common,
+            ais.entries("admit", _read_admitted, self._accounts, ROOT_ONLY),
+            ais.text("key_file"),
+            ais.text("allow_insecure_ring") == "yes",
+            ais.text("instance"),
+            ais.text("group"),
+            ais.number("nodes"),
+            tuple(sorted(self._rules.values())),
+            self._read_logging(),
+        )
+
+    def _read_logging(self) -> LoggingSettings:
+        """The section `logging` has the keys of unisonod's."""
+        return logging_settings(read_key_map(self._logging, self._report))

@@ -1,0 +1,125 @@
+"""Events that wait until a program reads them: the important ones first, and never too many.
+
+Interface:   `DeliveryQueue`, one for each connection, on its own node; those of one user share a
+             `Backlog`.
+Invariants:  within a priority events keep their order. When there is no space, the newest of the
+             least important goes, and one event says so to each subscription that loses some,
+             until half of the queue is free again.
+             However many programs a user has, what waits for them has a bound.
+"""
+
+from collections import deque
+
+from unisono._base.limits import (
+    AIS_DELIVERY_QUEUE_EVENTS_MAX,
+    AIS_EVENT_BYTES_WAITING_MAX,
+    AIS_EVENT_OVERHEAD_BYTES,
+)
+from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, Event, EventDelivered
+from unisono.ais._wire.identity import ANY, Principal
+
+
+class Backlog:
+    """Bytes that wait for all programs of one user."""
+
+    __slots__ = ("__weakref__", "event_bytes", "output_bytes")
+
+    def __init__(self) -> None:
+        self.event_bytes = 0
+        self.output_bytes = 0
+        """Of answers and notices on their way."""
+
+
+class DeliveryQueue:
+    """What one connection has still to be told."""
+
+    __slots__ = ("_backlog", "_lost", "_max", "_queues", "_size")
+
+    def __init__(
+        self, events_max: int = AIS_DELIVERY_QUEUE_EVENTS_MAX, backlog: Backlog | None = None
+    ) -> None:
+        self._max = events_max
+        self._backlog = backlog or Backlog()
+        self._queues: list[deque[EventDelivered]] = [deque() for _ in range(LOWEST_PRIORITY + 1)]
+        self._size = 0
+        self._lost: set[tuple[int, int]] = set()
+        """Openings and subscriptions that have been told."""
+
+    def __len__(self) -> int:
+        return self._size
+
+    def put(self, new: EventDelivered) -> None:
+        """It is next of its priority; or it, or others, are lost."""
+        priority, size = new.event.priority, _size(new)
+        lost: list[EventDelivered] = []
+        while (
+            self._size >= self._max + len(self._lost)
+            or self._backlog.event_bytes + size > AIS_EVENT_BYTES_WAITING_MAX
+        ):
+            least = max((at for at, queue in enumerate(self._queues) if queue), default=0)
+            if least <= priority:
+                lost.append(new)
+                break
+            lost.append(self._queues[least].pop())
+            self._count(lost[-1], -1)
+        else:
+            self._queues[priority].append(new)
+            self._size += 1
+            self._backlog.event_bytes += size
+        for each in lost:
+            self._tell_loss(each)
+
+    def _count(self, event: EventDelivered, sign: int) -> None:
+        self._size += sign
+        self._backlog.event_bytes += sign * _size(event)
+
+    def take(self) -> EventDelivered | None:
+        """The next; None if there is none."""
+        for queue in self._queues:
+            if queue:
+                event = queue.popleft()
+                self._count(event, -1)
+                if self._lost and self._size < self._max // 2:
+                    self._lost.clear()
+                return event
+        return None
+
+    def forget(self, handle: int, subscription: int | None = None) -> None:
+        """An opening, or one of its subscriptions, has ended: its events are not wanted."""
+        self._lost = {
+            each for each in self._lost if each[0] != handle or subscription not in (None, each[1])
+        }
+        for at, queue in enumerate(self._queues):
+            kept: deque[EventDelivered] = deque()
+            for each in queue:
+                if each.handle != handle or subscription not in (None, each.subscription):
+                    kept.append(each)
+                else:
+                    self._count(each, -1)
+            self._queues[at] = kept
+
+    def clear(self) -> None:
+        """The connection has ended."""
+        while self.take() is not None:
+            pass
+
+    def _tell_loss(self, lost: EventDelivered) -> None:
+        key = lost.handle, lost.subscription
+        if key not in self._lost:
+            self._lost.add(key)
+            node, published = lost.event.sender.node, lost.event.published
+            notice = lost_event(*key, node, published)
+            self._queues[0].append(notice)
+            self._count(notice, 1)
+
+
+def _size(delivered: EventDelivered) -> int:
+    event = delivered.event
+    patterns = sum(map(len, event.patterns))
+    return len(event.data) + len(event.claim) + patterns + AIS_EVENT_OVERHEAD_BYTES
+
+
+def lost_event(handle: int, subscription: int, node: int, time: int) -> EventDelivered:
+    """The event that says that there were others."""
+    event = Event(LOST, Principal(node, ANY, ANY), time, (LOST_PATTERN,), 0, 0, b"", b"")
+    return EventDelivered(handle, subscription, event)

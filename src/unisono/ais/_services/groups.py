@@ -1,0 +1,189 @@
+"""Groups of queues: one name for several, and a rule which of them gets a message.
+
+Interface:   `Groups`; the requests are in `unisono.ais._wire.msg`.
+Invariants:  a queue that goes leaves its groups in the same step; whoever got a message last stands
+             last, so that turns need no position that could be wrong; only queues that admit the
+             sender are chosen, and full ones only if all are.
+"""
+
+from unisono._base.errors import CsError
+from unisono._base.event import event
+from unisono._base.limits import AIS_QUEUES_PER_GROUP_MAX
+from unisono.ais._services.collection import Collection, Handlers, Object
+from unisono.ais._services.context import Refused
+from unisono.ais._services.message_queue import Queue
+from unisono.ais._services.msg import Queues
+from unisono.ais._wire import msg as wire
+from unisono.ais._wire.identity import ConnectionId, Right
+from unisono.ais._wire.messages import DONE
+from unisono.ais._wire.msg import GroupChange, GroupMember, GroupPolicy, GroupTrack
+from unisono.ais._wire.objects import Closed, Done, Kind
+
+
+@event
+class Group(Object):
+    """A group; its openings are those who hear of changes."""
+
+    chooses: GroupPolicy
+    members: list[int]
+    """Queues; the next one first."""
+
+
+class Groups(Collection[Group]):
+    """All groups."""
+
+    kind = Kind.GROUP
+    record = Group
+
+    def handlers(self) -> Handlers:
+        """Of its requests."""
+        return {
+            wire.CreateGroup: self.create,
+            wire.InsertQueue: self.insert,
+            wire.RemoveQueue: self.take_out,
+            wire.TrackGroup: self.track,
+        }
+
+    @property
+    def _queues(self) -> Queues:
+        queues: Queues = self.context.collections[Kind.QUEUE]
+        return queues
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    def create(self, connection: ConnectionId, request: wire.CreateGroup) -> Done:
+        """An empty group."""
+        name, chooses, policy = request
+        is_taken = self.find(name) or self._queues.find(name)
+        self.check_new(connection, name, policy)
+        if is_taken:
+            raise Refused(CsError.EXIST, "a queue or group has this name")
+        self.context.begin()
+        self.add(connection, name, policy, chooses, [])
+        return DONE
+
+    def insert(self, connection: ConnectionId, request: wire.InsertQueue) -> Done:
+        """Nobody can put a queue into a group who could not read or manage it."""
+        found = self.get(connection, request.group, Right.MANAGE)
+        queue = self._queues.find(request.queue)
+        if queue is None:
+            raise self._queues.no_such(request.queue)
+        if queue.ident in found.members:
+            raise Refused(CsError.EXIST, "the group has this queue")
+        self._queues.check_any(connection, queue, Right.RECEIVE, Right.MANAGE)
+        if len(found.members) >= AIS_QUEUES_PER_GROUP_MAX:
+            raise Refused(
+                CsError.NO_RESOURCES, f"a group has {AIS_QUEUES_PER_GROUP_MAX} queues at most"
+            )
+        self.context.begin()
+        found.members.insert(0, queue.ident)
+        self._tell(found, queue.name, GroupChange.ADDED)
+        self._audit(connection, found, "insert")
+        return DONE
+
+    def take_out(self, connection: ConnectionId, request: wire.RemoveQueue) -> Done:
+        """The queue itself stays."""
+        found = self.get(connection, request.group, Right.MANAGE)
+        queue = self._queues.find(request.queue)
+        if queue is None or queue.ident not in found.members:
+            raise Refused(CsError.NOT_EXIST, "the group does not have this queue")
+        self.context.begin()
+        self._remove_member(found, queue)
+        self._audit(connection, found, "remove")
+        return DONE
+
+    def track(self, connection: ConnectionId, request: wire.TrackGroup) -> wire.GroupMembers:
+        """The members now, if wanted, and a handle for what follows, if wanted."""
+        changes = request.flags & (GroupTrack.CHANGES | GroupTrack.CHANGES_ONLY)
+        if not request.flags or request.flags & ~7 or changes == 6:
+            raise Refused(CsError.BAD_FLAGS, "use CURRENT, and one of CHANGES and CHANGES_ONLY")
+        found = self.get(connection, request.name, Right.STATUS)
+        self.check_open(connection)
+        members = self._members(found) if request.flags & GroupTrack.CURRENT else ()
+        if not changes:
+            return wire.GroupMembers(0, members, len(found.members))
+        self.context.begin()
+        handle = self.open(connection, found, request.flags, Right.STATUS).handle
+        return wire.GroupMembers(handle, members, len(found.members))
+
+    # -- for queues --------------------------------------------------------------------------------
+
+    def choose(self, connection: ConnectionId, request: wire.Send) -> list[Queue]:
+        """Who gets a message. Refused if nobody can."""
+        found = self.find(request.destination)
+        queues = [self._queues.objects[ident] for ident in found.members] if found else []
+        queues = [each for each in queues if self._queues.admits(connection, each, request)]
+        if found is None or not (queues or self.is_shown(connection, found)):
+            raise self._queues.no_such(request.destination)  # the same as for a hidden queue
+        if found.chooses == GroupPolicy.BROADCAST and request.reply_bytes_max != wire.NO_REPLY:
+            raise Refused(CsError.INVALID_PARAM, "only one can reply: this group sends to all")
+        if not found.members:
+            raise Refused(CsError.QUEUE_NOT_AVAILABLE, "the group has no queue")
+        if not queues:
+            raise Refused(CsError.ACCESS, "no queue of the group admits the caller")
+        if found.chooses == GroupPolicy.BROADCAST:
+            return queues
+        queues = [each for each in queues if each.has_space(request)] or queues
+        return [_next(found.chooses, queues, connection.node, request.priority)]
+
+    def served(self, name: bytes, queue: Queue) -> None:
+        """It has had its turn."""
+        found = self.names[name]
+        found.members.remove(queue.ident)
+        found.members.append(queue.ident)
+
+    def leave(self, ident: int) -> None:
+        """A queue is no more."""
+        for found in self.objects.values():
+            if ident in found.members:
+                self._remove_member(found, self._queues.objects[ident])
+
+    # -- what is told ------------------------------------------------------------------------------
+
+    def on_unlink(self, found: Group) -> None:
+        """Who tracks it has nothing more to hear."""
+        for handle, opening in list(found.openings.items()):
+            self.context.notify(opening.connection, Closed(handle, b"the group is deleted"))
+            self.close(handle)
+
+    def _remove_member(self, found: Group, queue: Queue) -> None:
+        found.members.remove(queue.ident)
+        self._tell(found, queue.name, GroupChange.REMOVED)
+
+    def _members(self, found: Group) -> tuple[GroupMember, ...]:
+        names = sorted(self._queues.objects[ident].name for ident in found.members)
+        return tuple(GroupMember(name, GroupChange.NO_CHANGE) for name in names)
+
+    def _tell(self, found: Group, queue: bytes, change: GroupChange) -> None:
+        trackers = [
+            (handle, opening)
+            for handle, opening in found.openings.items()
+            if self.context.is_here(opening.connection)
+        ]
+        if not trackers:  # the usual case, for which names need not be sorted
+            return
+        changed = GroupMember(queue, change)
+        unchanged = [each for each in self._members(found) if each.queue != queue]
+        for handle, opening in trackers:
+            others = [] if opening.flags & GroupTrack.CHANGES_ONLY else unchanged
+            notice = wire.GroupMembers(handle, (*others, changed), len(found.members))
+            self.context.notify(opening.connection, notice)
+
+    def _audit(self, connection: ConnectionId, found: Group, what: str) -> None:
+        self.context.audit(self.who(connection), self.kind, what, found.name, found.ident)
+
+
+def _next(chooses: GroupPolicy, queues: list[Queue], node: int, priority: int) -> Queue:
+    """The next that is read, on this node if that is wanted; the next of all if none is."""
+    is_read = [each for each in queues if each.openings]
+    if chooses != GroupPolicy.ROUND_ROBIN:
+        local = [each for each in is_read if _reader(each).node == node]
+        if local and chooses == GroupPolicy.LOCAL_BEST_QUEUE:
+            areas = ((each, each.areas[priority]) for each in local)
+            return max(areas, key=lambda pair: pair[1].size - pair[1].used)[0]
+        is_read = local or is_read
+    return (is_read or queues)[0]
+
+
+def _reader(queue: Queue) -> ConnectionId:
+    return next(iter(queue.openings.values())).connection

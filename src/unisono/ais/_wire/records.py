@@ -1,0 +1,197 @@
+"""Typed values to bytes and back, by the annotations of their classes.
+
+A record begins with its fixed part: for each number eight bytes, for each byte string its length in
+four, in the order of the fields and little-endian. Then come, in the same order, the byte strings
+and whatever else it has. Lists, tables and optional values are a count in four bytes and the items.
+
+Interface:   `encode`, `decode`. Kinds: int, bool, IntEnum, bytes, `X | None`, tuple[X, ...],
+             list[X], deque[X], dict[K, V], named tuples and `@event` classes of these.
+Invariants:  equal values have equal bytes; `decode` raises WireError and nothing else.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from enum import IntEnum
+from functools import cache
+from struct import Struct, error
+from types import NoneType, UnionType
+from typing import Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from unisono._base.errors import UsageError, WireError
+
+T = TypeVar("T")
+COUNT: Final = Struct("<I")
+NUMBER: Final = Struct("<q")
+_NONE: Final = COUNT.pack(0)
+
+
+class _Codec(NamedTuple):
+    write: Callable[[Any], bytes]
+    read: Callable[[bytes, int], tuple[Any, int]]
+    """Value, and where it ends."""
+    number: Callable[[int], Any] | None = None
+    """Of a kind that is a number: from what was read to the value."""
+
+
+def encode(kind: Any, value: object) -> bytes:
+    """`value`, which is of this kind. UsageError if a number takes more than 64 bits."""
+    try:
+        return _codec(kind).write(value)
+    except error as reason:
+        raise UsageError(f"{value!r} cannot be encoded: {reason}")
+
+
+def decode(kind: type[T], data: bytes, at: int = 0) -> T:
+    """The value that begins at `at`; there is nothing behind it. WireError."""
+    try:
+        value, end = _codec(kind).read(data, at)  # type: ignore[arg-type]  # classes are hashable
+    except (error, ValueError, KeyError) as reason:
+        raise WireError(f"no {getattr(kind, '__name__', kind)}: {reason}")
+    if end != len(data):
+        raise WireError(f"{len(data) - end} bytes behind the {getattr(kind, '__name__', kind)}")
+    return value  # type: ignore[no-any-return]  # what the annotations say
+
+
+@cache
+def _codec(kind: Any) -> _Codec:
+    if kind is bytes:
+        return _Codec(lambda value: COUNT.pack(len(value)) + value, _read_bytes)
+    if isinstance(kind, type) and issubclass(kind, int):
+        return _number(kind)
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin in (Union, UnionType):
+        return _optional(_codec(next(each for each in arguments if each is not NoneType)))
+    if origin is dict:
+        return _table(*map(_codec, arguments))
+    if origin in (tuple, list, deque):
+        return _list(_codec(arguments[0]), origin)
+    return _record(kind)
+
+
+def _read_bytes(data: bytes, at: int) -> tuple[bytes, int]:
+    begin = at + 4
+    end = begin + COUNT.unpack_from(data, at)[0]
+    if end > len(data):
+        raise WireError(f"{end - len(data)} bytes are missing")
+    return data[begin:end], end
+
+
+def _number(kind: type[int]) -> _Codec:
+    convert: Callable[[int], Any] = int
+    if kind is bool:
+        convert = {0: False, 1: True}.__getitem__
+    elif issubclass(kind, IntEnum):
+        convert = {int(member): member for member in kind}.__getitem__
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        return convert(NUMBER.unpack_from(data, at)[0]), at + 8
+
+    return _Codec(NUMBER.pack, read, convert)
+
+
+def _read_count(data: bytes, at: int) -> tuple[int, int]:
+    count = COUNT.unpack_from(data, at)[0]
+    if count and count > len(data) - at:  # every item takes a byte at least
+        raise WireError(f"{count} items in {len(data) - at} bytes")
+    return count, at + 4
+
+
+def _optional(item: _Codec) -> _Codec:
+    def write(value: Any) -> bytes:
+        return COUNT.pack(0) if value is None else COUNT.pack(1) + item.write(value)
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        count, at = _read_count(data, at)
+        if count > 1:
+            raise WireError(f"{count} values where one is possible")
+        return item.read(data, at) if count else (None, at)
+
+    return _Codec(write, read)
+
+
+def _list(item: _Codec, make: Callable[[list[Any]], Any]) -> _Codec:
+    def write(values: Any) -> bytes:
+        return b"".join((COUNT.pack(len(values)), *map(item.write, values))) if values else _NONE
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        count, at = _read_count(data, at)
+        values: list[Any] = []
+        for _ in range(count):
+            value, at = item.read(data, at)
+            values.append(value)
+        return make(values), at
+
+    return _Codec(write, read)
+
+
+def _numbers(kind: Any, fixed: Struct) -> _Codec:
+    """Of a record that has nothing else."""
+    size = fixed.size
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        return kind(*fixed.unpack_from(data, at)), at + size
+
+    return _Codec(lambda value: fixed.pack(*value), read)
+
+
+def _table(key: _Codec, item: _Codec) -> _Codec:
+    def write(values: Any) -> bytes:
+        parts = [COUNT.pack(len(values))]
+        for name, value in values.items():
+            parts += key.write(name), item.write(value)
+        return b"".join(parts)
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        count, at = _read_count(data, at)
+        values = {}
+        for _ in range(count):
+            name, at = key.read(data, at)
+            values[name], at = item.read(data, at)
+        return values, at
+
+    return _Codec(write, read)
+
+
+def _record(kind: Any) -> _Codec:
+    names = kind.__match_args__
+    hints = get_type_hints(kind)
+    codecs = [None if hints[name] is bytes else _codec(hints[name]) for name in names]
+    """None for byte strings: with numbers the usual case."""
+    # An empty string stands where the fixed part has nothing: so positions are those of the fields.
+    fixed = Struct(
+        "<" + "".join("I" if not each else "q" if each.number else "0s" for each in codecs)
+    )
+    converted = [(at, each.number) for at, each in enumerate(codecs) if each and each.number]
+    converted = [(at, convert) for at, convert in converted if convert is not int]
+    variable = [(at, each) for at, each in enumerate(codecs) if not each or not each.number]
+    if issubclass(kind, tuple) and not variable and not converted:
+        return _numbers(kind, fixed)
+    fields: Callable[[Any], list[Any]] = list
+    if not issubclass(kind, tuple):
+        fields = lambda value: [getattr(value, name) for name in names]
+
+    def write(value: Any) -> bytes:
+        numbers, contents = fields(value), [b""]
+        for at, codec in variable:
+            field = numbers[at]
+            numbers[at] = b"" if codec else len(field)
+            contents.append(codec.write(field) if codec else field)
+        contents[0] = fixed.pack(*numbers)
+        return b"".join(contents)
+
+    def read(data: bytes, at: int) -> tuple[Any, int]:
+        values = [*fixed.unpack_from(data, at)]
+        at += fixed.size
+        for position, convert in converted:
+            values[position] = convert(values[position])
+        for position, codec in variable:
+            if codec:
+                values[position], at = codec.read(data, at)
+            else:
+                begin, at = at, at + values[position]
+                values[position] = data[begin:at]
+        if at > len(data):
+            raise WireError(f"{at - len(data)} bytes are missing")
+        return kind(*values), at
+
+    return _Codec(write, read)

@@ -1,7 +1,0 @@
-"""unisono-aisd: checkpoints, events, message queues and locks for the programs of this node.
-
-Interface:   a Unix socket with the frames of `unisono.wire.ais.stream`; signals; a status socket.
-Invariants:  who calls is what the kernel says; a program that misbehaves costs itself alone; the
-             process has no rights of its own.
-Must not:    decide who may do what (`unisono.ais_state`).
-"""

@@ -1,0 +1,1 @@
+"""The asyncio drivers for replicas, replicated objects and locks."""

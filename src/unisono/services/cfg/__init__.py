@@ -1,5 +1,0 @@
-"""CFG: orders of administrators, and the reload of the configuration on all nodes."""
-
-from unisono.services.cfg.service import Cfg
-
-__all__ = ["Cfg"]

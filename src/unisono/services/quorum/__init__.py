@@ -1,5 +1,0 @@
-"""QUORUM: whether this partition is quorate, for those who ask and those who track it."""
-
-from unisono.services.quorum.service import Quorum
-
-__all__ = ["Quorum"]

@@ -1,5 +1,0 @@
-"""Our own clients, with batches, on the same groups as those of libcpg."""
-
-from unisono.services.stream.service import Stream
-
-__all__ = ["Stream"]

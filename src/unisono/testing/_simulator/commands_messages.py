@@ -1,0 +1,131 @@
+"""Commands that send: applications on the bare ring, and clients in groups.
+
+Interface:   one small handler per verb; its docstring is the verb's manual.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from unisono._base.ids import MS, NodeId
+from unisono._base.ring_interface import Guarantee, Multicast
+from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono.testing._simulator.messages import key_of
+from unisono.testing._simulator.node import Waiting
+from unisono.testing._simulator.scenario_env import ScenarioEnv, is_safe
+from unisono.testing._simulator.stub_services import APPLICATION
+
+BLOCK_MESSAGES_MAX: Final = 100
+"""Flooded messages that a stream client puts into one batch."""
+
+
+def send(env: ScenarioEnv, words: list[str]) -> None:
+    """`send N agreed|safe TEXT [SIZE]`: TEXT padded to SIZE bytes."""
+    payload = env.payload(words[2:], APPLICATION)
+    env.cluster.send_payload(NodeId(int(words[0])), payload, safe=is_safe(words[1]))
+
+
+def flood(env: ScenarioEnv, words: list[str]) -> None:
+    """`flood WHO COUNT [SIZE] [safe]`: unique messages that `order` counts and nothing tells.
+
+    WHO is `all` (every running node), node ids, or names of clients.
+    """
+    sizes = [int(word) for word in words[2:] if word.isdigit()]
+    size, safe = (sizes or [16])[0], "safe" in words
+    names = words[0].split(",")
+    if names[0] in env.clients:
+        for name in names:
+            _flood_client(env, name, int(words[1]), size, safe)
+        return
+    for machine in env.machines(words[0]):
+        if machine.running:
+            for _ in range(int(words[1])):
+                payload = env.cluster.mint.make(size)
+                env.delivery_log.counted.add(key_of(APPLICATION, payload))
+                env.cluster.send_payload(machine.node, payload, safe=safe)
+
+
+def _flood_client(env: ScenarioEnv, name: str, count: int, size: int, safe: bool) -> None:
+    client = env.clients[name]
+    while count > 0:
+        batch = min(count, BLOCK_MESSAGES_MAX)
+        client.send([env.cluster.mint.make(size) for _ in range(batch)], safe=safe)
+        count -= batch
+
+
+def sizes(env: ScenarioEnv, words: list[str]) -> None:
+    """`sizes WHO FIRST LAST`: as `flood`, one message of every size from FIRST to LAST bytes."""
+    for size in range(int(words[1]), int(words[2]) + 1):
+        flood(env, [words[0], "1", str(size)])
+
+
+def say(env: ScenarioEnv, words: list[str]) -> None:
+    """`say N HEX...`: node N sends these bytes as a message of Corosync's services, whatever."""
+    request = Multicast(GROUP_SERVICES, bytes.fromhex("".join(words[1:])), Guarantee.AGREED)
+    env.cluster.nodes[NodeId(int(words[0]))].offer(Waiting(request))
+
+
+def join(env: ScenarioEnv, words: list[str]) -> None:
+    """`join NAME[,NAME] N GROUP [libcpg]`: clients on node N join GROUP."""
+    names, node, group = words[0].split(","), NodeId(int(words[1])), words[2].encode()
+    for name in names:
+        env.lines.next_name = name
+        client = env.cluster.ipc[node].open(group, is_stream="libcpg" not in words)
+        if client is None:
+            raise ValueError(f"node {node} is down")
+        env.clients[name] = client
+
+
+def tell(env: ScenarioEnv, words: list[str]) -> None:
+    """`tell NAME agreed|safe TEXT [SIZE]`: the client sends to its group."""
+    client = env.clients[words[0]]
+    payload = env.payload(words[2:], client.group)
+    client.send([payload], safe=is_safe(words[1]))
+
+
+def commit(env: ScenarioEnv, words: list[str]) -> None:
+    """`commit NAME TEXT [SIZE]`: as `tell NAME safe`, and the client says what became of it."""
+    client = env.clients[words[0]]
+    payload = env.payload(words[1:], client.group)
+    env.lines.commits.add(key_of(client.group, payload))
+    client.send([payload], safe=True)
+
+
+def part(env: ScenarioEnv, words: list[str]) -> None:
+    """`part NAME[,NAME]`: the clients leave their group."""
+    for name in words[0].split(","):
+        env.clients[name].leave()
+
+
+def die(env: ScenarioEnv, words: list[str]) -> None:
+    """`die NAME[,NAME]`: the clients are killed."""
+    for name in words[0].split(","):
+        client = env.clients[name]
+        env.cluster.ipc[client.member.node].die(client)
+
+
+def churn(env: ScenarioEnv, words: list[str]) -> None:
+    """`churn COUNT N GROUP`: clients on node N join, send and leave, or die, in turn."""
+    for number in range(int(words[0])):
+        name = f"churn{number}"
+        join(env, [name, words[1], words[2], *(["libcpg"] if number % 4 < 2 else [])])
+        client = env.clients.pop(name)
+        client.send([env.cluster.mint.make(100)], safe=False)
+        env.cluster.run_until(env.cluster.now + (1 + number % 3) * MS)
+        if number % 2:
+            env.cluster.ipc[client.member.node].die(client)
+        else:
+            client.leave()
+
+
+VERBS: Final[dict[str, Callable[[ScenarioEnv, list[str]], list[str] | None]]] = {
+    "send": send,
+    "flood": flood,
+    "sizes": sizes,
+    "say": say,
+    "join": join,
+    "tell": tell,
+    "commit": commit,
+    "churn": churn,
+    "part": part,
+    "die": die,
+}

@@ -1,0 +1,85 @@
+"""Cuts: rings in which some nodes stop to hear others, in one direction or both.
+
+Interface:   `one_way_cuts(nodes)`; `run_cuts(...)`, which raises the Violation of a checker.
+Invariants:  nothing else is wrong: every packet that is not cut arrives at once.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import combinations, permutations
+from typing import Final, TypeAlias
+
+from unisono._base.ids import MS, NodeId
+from unisono._engine.services import ServiceManager
+from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
+from unisono.testing._simulator.checkers.quorum import PATIENCE, SingleQuorum, StandingMajority
+from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
+from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.secure_cluster import SecureCluster
+from unisono.testing._simulator.secure_options import SecureOptions
+
+Cut: TypeAlias = tuple[NodeId, NodeId]
+"""Nothing arrives from the first at the second."""
+TOKEN_MS: Final = 1_000
+_QUIET: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
+_FORMING_NS: Final = 10_000 * MS
+
+
+def one_way_cuts(count: int, most: int) -> Iterator[tuple[Cut, ...]]:
+    """Every choice of 1 to `most` directions between the nodes 1 to `count`."""
+    ways = [(NodeId(a), NodeId(b)) for a, b in permutations(range(1, count + 1), 2)]
+    for size in range(1, most + 1):
+        yield from combinations(ways, size)
+
+
+def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
+    """Whether more than half of the nodes hear each other both ways."""
+    return any(
+        not any(source in chosen and target in chosen for source, target in cuts)
+        for chosen in combinations(range(1, count + 1), count // 2 + 1)
+    )
+
+
+def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
+    """Form a ring, cut it, judge it, heal it, judge it again. Raises Violation."""
+    settings = ring_settings(TOKEN_MS)
+    timeouts = settings.token_timeout_ns + settings.consensus_ns
+    nodes = [NodeId(number) for number in range(1, count + 1)]
+    make = (
+        partial(
+            SecureCluster,
+            secure_options=SecureOptions(ping_interval_ns=100 * MS, ping_timeout_ns=400 * MS),
+        )
+        if is_secure
+        else Cluster
+    )
+    cluster = make(
+        nodes,
+        seed="cuts",
+        settings=settings,
+        options=_QUIET,
+        checkers=ring_checkers() + group_checkers(),
+        make_group=lambda node, ring: ServiceManager(
+            engine_settings(node, nodes, ring, votequorum=True)
+        ),
+    )
+    cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
+    judges: list[Checker] = [SingleQuorum(timeouts)]
+    if is_secure and has_majority(count, cuts):
+        judges.append(StandingMajority(timeouts, cuts))
+    for judge in judges:
+        judge.attach(cluster.trace)
+    for node in nodes:
+        cluster.start(node)
+    assert cluster.run_until_together(cluster.now + _FORMING_NS)
+    cluster.run_until(cluster.now + settings.token_timeout_ns)
+    for source, target in cuts:
+        cluster.cut_one_way(source, target)
+    cluster.run_until(cluster.now + (PATIENCE + 1) * timeouts)
+    for judge in judges:
+        judge.conclude(cluster.now)
+    cluster.heal()
+    cluster.run_until_settled(cluster.calm(_QUIET))
+    cluster.conclude()
+    return cluster

@@ -1,0 +1,370 @@
+"""A simulated node with a transport's machine between its ring and the networks of its links.
+
+Interface:   packets over several links, hints of closed ports; a transport derives from it and
+             makes its machine.
+Corosync:    the daemon with a transport of several links; transport/linked.py.
+Invariants:  packets that came while the loop was busy are read together, by link and sender, as a
+             socket gives them; effects are carried out one by one, in order.
+Must not:    decides anything: what to break and when comes from faults.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any, Final
+
+from unisono._base.config.settings import RingSettings
+from unisono._base.ids import MS, NodeId
+from unisono._base.ring_interface import Left, NodeDown, SendAll, SendTo
+from unisono._engine.core import carry_out
+from unisono._engine.core.node_core import Services
+from unisono._engine.net.links.events import (
+    EVERYBODY,
+    Begin,
+    Farewell,
+    FramesReceived,
+    Path,
+    PathLimit,
+    Paused,
+    PeerGone,
+    Transmit,
+    Unreachable,
+)
+from unisono._engine.net.links.link_config import LinkConfig
+from unisono.testing._simulator import trace
+from unisono.testing._simulator.fabric import Fabric
+from unisono.testing._simulator.link_options import Addresses, LinkOptions
+from unisono.testing._simulator.network import Inlet
+from unisono.testing._simulator.node import (
+    INBOX_BYTES_MAX,
+    READ_PER_WAKE_MAX,
+    SimulatedNode,
+    World,
+)
+
+READ_NS: Final = 20_000
+"""From the arrival of a packet to the moment when the loop reads what has come."""
+HINT_PAUSE_NS: Final = 20 * MS
+"""A kernel does not answer every packet for a closed port."""
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """Where a packet seems to come from; `node` is None for an address that is nobody's."""
+
+    node: NodeId | None
+    link: int
+    address: str
+
+
+class LinkedNode(SimulatedNode):
+    """One machine whose daemon speaks over several links."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        world: World,
+        settings: RingSettings,
+        make_group: Callable[[NodeId, RingSettings], Services],
+        *,
+        fabric: Fabric,
+        link_options: LinkOptions,
+        addresses: Addresses,
+        seed: str,
+        lives_before: int = 0,
+    ) -> None:
+        super().__init__(node, world, settings, make_group, lives_before=lives_before)
+        self.fabric = fabric
+        self.link_options = link_options
+        self.addresses = addresses
+        self._seed = seed
+        self.machine: Any = None
+        """The transport's machine while the daemon runs."""
+        self.frames_sent = 0
+        """Frames that the ring gave away, one for each target."""
+        self.hint: Callable[[NodeId, NodeId, int], None] = _say_nothing
+        """Tell a sender that this node's port on a link is closed."""
+        self._is_reading = False
+        self._read_ns = READ_NS
+        self._hinted: dict[tuple[NodeId, int], int] = {}
+        self._paused_at = 0
+        self._is_sending_all = False
+        self._is_ring_touched = False
+        self._accept: Inlet = self._hand_on
+        self._handlers |= {
+            Transmit: self._transmit,
+            FramesReceived: self._arrived,
+            PeerGone: self._peer_gone,
+            **self._more_handlers(),
+        }
+        subscribers = world.trace.subscribers
+        self._trustees = subscribers(trace.Entrusted)
+        self._accepters = subscribers(trace.Accepted)
+        self._packeteers = subscribers(trace.PacketSent)
+        fabric.attach(node, self.arrive_over)
+
+    # -- what a transport says ---------------------------------------------------------------------
+
+    def _make_machine(self, who: trace.Process, plan: LinkConfig, random: Random) -> object:
+        """The machine of a new life."""
+        raise NotImplementedError
+
+    def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
+        """One for each effect that only this machine has."""
+        return {}
+
+    def _begin_read(self) -> None:
+        """Packets are about to be read."""
+
+    def _seal_of(self, _datagram: bytes) -> bytes:
+        """What names the seal under which this datagram came; empty if nobody knows."""
+        return b""
+
+    # -- what happens to the machine --------------------------------------------------------------
+
+    def start(self, *, keep_store: bool = True, stores_back: int = 0) -> None:
+        """Start the daemon, with what the operator has put there."""
+        who = trace.Process(self.node, self.who.life + 1)
+        random = Random(f"{self._seed}/entropy/{who.node}/{who.life}")
+        self.machine = self._make_machine(who, self._plan(), random)
+        self._is_reading = False
+        super().start(keep_store=keep_store, stores_back=stores_back)
+        for link in range(self.link_options.links):
+            self.ask(PathLimit(link, self.link_options.interface_bytes))
+        self.ask(Begin())
+
+    def _plan(self) -> LinkConfig:
+        """What the node's configuration file says about the others."""
+        listed = {node: self.addresses.places[node] for node in (*self.known, self.node)}
+        return self.link_options.plan(self.node, listed, self.settings.token_timeout_ns)
+
+    def crash(self) -> None:
+        """The daemon is gone, and with it all that its transport knew."""
+        self.machine = None
+        super().crash()
+
+    def ask(self, request: Any) -> None:
+        """Submit a request to the transport's machine, and carry out what comes of it."""
+        if self.machine is not None and not self.paused:
+            self.machine.submit(request, self._clock.now)
+            self._carry_transport()
+            if not self._carrying:
+                self._carry()
+
+    def unreachable(self, node: NodeId, link: int) -> None:
+        """The kernel was told that nobody listens at that node's port."""
+        self.ask(Unreachable(node, link))
+
+    def limit_path(self, link: int, size: int) -> None:
+        """The interface of the link takes UDP payloads of this size at most from now on."""
+        self.ask(PathLimit(link, size))
+
+    @property
+    def more_parts(self) -> dict[str, object]:
+        """The machine below the ring."""
+        return {"transport": self.machine}
+
+    # -- pauses -----------------------------------------------------------------------------------
+
+    def pause(self, *, clock_too: bool = False) -> None:
+        """Stop the process; with `clock_too` it will not notice."""
+        if not self.paused:
+            self._paused_at = self._clock.now
+        super().pause(clock_too=clock_too)
+
+    def resume(self) -> None:
+        """Let the process go on; one that sees that it stood still says so before it reads."""
+        if self.paused and self.machine is not None:
+            self._clock.run()
+            if self._clock.now - self._paused_at > self.settings.token_timeout_ns // 2:
+                self.machine.submit(Paused(), self._clock.now)
+        super().resume()
+
+    # -- what comes in ----------------------------------------------------------------------------
+
+    def arrive_over(self, packet: bytes, source: NodeId, link: int) -> None:
+        """One packet from the network."""
+        self.arrive_from(packet, Origin(source, link, self.addresses.address(source, link)))
+
+    def arrive_from(self, packet: bytes, origin: Origin) -> None:
+        """One packet from wherever it seems to come."""
+        if self.totem is None:
+            self._refuse(origin)
+            return
+        if self._inbox_bytes + len(packet) > INBOX_BYTES_MAX:
+            return
+        self._inbox.append((packet, origin))
+        self._inbox_bytes += len(packet)
+        if self.paused:
+            return
+        if self._cost_ns:
+            self._work_later()
+        elif not self._is_reading:
+            self._is_reading = True
+            self.world.scheduler.after(self._read_ns, self._read_all, self.who.life)
+
+    def _refuse(self, origin: Origin) -> None:
+        """The host is there, the daemon is not."""
+        node, now = origin.node, self._now
+        if node is None or node == self.node:
+            return
+        last = self._hinted.get((node, origin.link), -HINT_PAUSE_NS)
+        if now - last >= HINT_PAUSE_NS:
+            self._hinted[node, origin.link] = now
+            self.hint(node, self.node, origin.link)
+
+    def _read_all(self, life: int) -> None:
+        if life != self.who.life or self.totem is None:
+            return
+        self._is_reading = False
+        if not self.paused and not self._cost_ns:
+            self._catch_up()
+
+    def _read(self, datagram: bytes, source: Any) -> None:
+        """One read of a socket: this packet, and those behind it from the same address."""
+        machine, inbox = self.machine, self._inbox
+        if machine is None:
+            return
+        batch = [datagram]
+        while inbox and len(batch) < READ_PER_WAKE_MAX and inbox[0][1] == source:
+            batch.append(self._take()[0])
+        self._begin_read()
+        self._is_ring_touched = False
+        now, frame = self._clock.now, None
+        if source.node is not None and len(batch) == 1 and self.world.takes_short_way():
+            frame = machine.receive_alone(datagram, source.node, source.link, now)
+        if frame is not None:
+            self._accept(frame, source.node)
+        else:
+            machine.receive(batch, source.address, source.node, source.link, now)
+            self._carry_transport()
+        if self._is_ring_touched:
+            self._carry()
+
+    def _catch_up(self) -> None:
+        while True:
+            for _ in range(min(READ_PER_WAKE_MAX, len(self._inbox))):
+                if self._inbox:
+                    self._read(*self._take())
+            self._expire_due()
+            if not self._inbox or self.paused:
+                return
+
+    def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
+        """Put something before the place through which the ring's datagrams come."""
+        self._accept = wrap(self._accept)
+
+    # -- the wiring -------------------------------------------------------------------------------
+
+    def _carry_transport(self) -> None:
+        """The machine's effects, in order, at once; what the ring makes of them waits."""
+        machine = self.machine
+        if machine is not None:
+            carry_out(machine.drain, self._carry_out, lambda: self.machine is machine)
+
+    def _due(self) -> int | None:
+        due = super()._due()
+        own: int | None = self.machine.deadline() if self.machine is not None else None
+        return own if due is None or (own is not None and own < due) else due
+
+    def _expire_due(self) -> None:
+        machine = self.machine
+        if machine is not None:
+            now = self._clock.now
+            due = machine.deadline()
+            if due is not None and due <= now:
+                machine.expire(now)
+                self._carry_transport()
+        super()._expire_due()
+
+    # -- one handler per effect -------------------------------------------------------------------
+
+    def _send_to(self, effect: SendTo) -> None:
+        self._tap.passed(effect.datagram)
+        self.frames_sent += 1
+        self._entrust(effect.target, [effect.datagram])
+        self._submit(effect, [effect.datagram], effect.target)
+
+    def _send_all(self, effect: SendAll) -> None:
+        self._tap.sent(effect.datagrams)
+        self.frames_sent += len(effect.datagrams) * (len(self.world.members) - 1)
+        self._entrust(EVERYBODY, effect.datagrams)
+        self._is_sending_all = True
+        self._submit(effect, effect.datagrams, EVERYBODY)
+        self._is_sending_all = False
+
+    def _submit(self, effect: SendTo | SendAll, datagrams: Sequence[bytes], target: NodeId) -> None:
+        machine = self.machine
+        if machine is None:
+            return
+        if len(datagrams) == 1 and self.world.takes_short_way():
+            alone = machine.send_alone(datagrams[0], self._clock.now, target)
+            if alone is not None:
+                self._carry_out(alone)
+                return
+        machine.submit(effect, self._clock.now)
+        self._carry_transport()
+
+    def _entrust(self, target: NodeId, frames: Sequence[bytes]) -> None:
+        for listener in self._trustees:
+            for frame in frames:
+                listener(trace.Entrusted(self._now, self.who, target, frame))
+
+    def _transmit(self, effect: Transmit) -> None:
+        copies = [(way, packet) for way in effect.ways for packet in effect.packets]
+        if self._is_sending_all and self.crash_in_send is not None:
+            skips, choice = self.crash_in_send
+            if not skips:
+                self._put_some(copies, len(effect.packets), choice)
+                return
+            self.crash_in_send = (skips - 1, choice)
+        for way, packet in copies:
+            self._put(way, packet)
+
+    def _put_some(self, copies: list[tuple[Path, bytes]], count: int, choice: int) -> None:
+        """The first few: way by way, or packet by packet; then the daemon dies."""
+        if choice & 1:
+            copies = [copy for first in range(count) for copy in copies[first::count]]
+        for way, packet in copies[: (choice >> 1) % (len(copies) or 1)]:
+            self._put(way, packet)
+        self.crash()
+
+    def _put(self, way: Path, packet: bytes) -> None:
+        target, link = way
+        for listener in self._packeteers:
+            listener(trace.PacketSent(self._now, self.who, target, link, packet))
+        self.fabric.send(self.node, target, link, packet)
+
+    def _arrived(self, effect: FramesReceived) -> None:
+        for frame in effect.frames:
+            if self.totem is None:
+                return
+            self._accept(bytes(frame), effect.node)
+
+    def _hand_on(self, datagram: bytes, source: NodeId) -> None:
+        """A frame that the transport vouches for goes to the ring."""
+        core = self.core
+        assert core is not None
+        if self._accepters:
+            seal = self._seal_of(datagram)
+            for listener in self._accepters:
+                listener(trace.Accepted(self._now, self.who, source, datagram, seal))
+        self._tap.read(datagram)
+        self._is_ring_touched = self._is_fed = True
+        core.receive(datagram, source, self._clock.now)
+
+    def _peer_gone(self, effect: Any) -> None:
+        """The node that the effect names."""
+        self._is_ring_touched = self._is_fed = True
+        if self.core is not None:
+            self.core.submit(NodeDown(effect.node), self._clock.now)
+
+    def _leave_done(self, effect: Left) -> None:
+        if self.machine is not None:
+            self.machine.submit(Farewell(), self._clock.now)
+            self._carry_transport()
+        super()._leave_done(effect)
+
+
+def _say_nothing(source: NodeId, node: NodeId, link: int) -> None:
+    """For a host that is down with its daemon."""

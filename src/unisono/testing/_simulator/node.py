@@ -1,0 +1,750 @@
+"""A simulated node: drives the node core that the daemon drives, under virtual time.
+
+Interface:   datagrams from the network, requests of simulated clients, virtual timers.
+Corosync:    exec/main.c.
+Invariants:  effects are carried out one by one, in order, and the node may crash between any two;
+             the core sees only the node's own clock, the trace only the world's.
+Must not:    decides anything: what to break and when comes from faults.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol, TypeAlias
+
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    CryptoStepDue,
+    ReadConfiguration,
+    ReloadAsked,
+    SettingsChanged,
+)
+from unisono._base.config.settings import RingSettings, TransportSettings
+from unisono._base.ids import MS, NO_RING, ClientId, Nanos, NodeId, RingId
+from unisono._base.ipc_interface import (
+    AnswerClients,
+    ClientBehind,
+    ClientGone,
+    ClientRequest,
+    Disconnect,
+    HoldClient,
+    Notify,
+    PauseClients,
+    ReleaseClient,
+    Reply,
+    ResumeClients,
+    ShutDown,
+    StoreExpectedVotes,
+)
+from unisono._base.limits import SEND_QUEUE_BYTES_MAX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    Discard,
+    Guarantee,
+    Leave,
+    Left,
+    Log,
+    Multicast,
+    RingLost,
+    SendAll,
+    SendTo,
+    StoreRingSeq,
+    SyncFinished,
+    Throttle,
+)
+from unisono._engine.core import NodeCore
+from unisono._engine.core.node_core import SHORT_WAY, Services, ShortWay
+from unisono._engine.services import ServiceManager
+from unisono._engine.services.readers import BOUNDS, Bounds, Queue
+from unisono._engine.totem import Reconfigure, Start, State, Totem
+from unisono.testing._simulator import trace
+from unisono.testing._simulator.clock import NodeClock
+from unisono.testing._simulator.files import READING_NS, ConfigurationFile
+from unisono.testing._simulator.messages import key_of
+from unisono.testing._simulator.network import Inlet, Network
+from unisono.testing._simulator.packet_observer import TAPPED_GROUPS, PacketObserver
+from unisono.testing._simulator.scheduler import Livelock, Scheduler
+
+INBOX_BYTES_MAX: Final = 2_179_072
+"""A socket's receive buffer while its process sleeps: Corosync's SO_RCVBUF."""
+READ_PER_WAKE_MAX: Final = 64
+"""Datagrams that a driver reads before it looks at its timers (DESIGN D1)."""
+EFFECTS_PER_CALL_MAX: Final = 100_000
+STORES_KEPT: Final = 64
+"""Ring sequences that were stored one after the other: a disk image may be of any of them."""
+SYNC: Final = "sync"
+"""The part of State.OPERATIONAL in which the services agree."""
+KEPT_MAX: Final = 512
+"""Multicasts that the ring refused and the core keeps; clients are paused long before."""
+SHOWN: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
+"""What ring and services say to each other, for the trace."""
+
+News: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
+"""What the services are told whether clients are read or not."""
+
+
+class IpcInterface(Protocol):
+    """The simulated clients of one node."""
+
+    def carry(self, effect: Reply | Notify | Disconnect) -> None:
+        """An effect for one of them."""
+
+    def daemon_gone(self) -> None:
+        """Their daemon died."""
+
+    @property
+    def bounds(self) -> Bounds:
+        """When one of them counts as behind."""
+
+    def queues(self) -> list[Queue]:
+        """What each of them has not read."""
+
+
+@dataclass(slots=True)
+class World:
+    """What the nodes of one cluster share."""
+
+    scheduler: Scheduler
+    network: Network
+    trace: trace.Trace
+    epochs: dict[NodeId, int]
+    """How often each node has lost its store."""
+    log_events: dict[LogEvent, int]
+    members: tuple[NodeId, ...]
+    """All nodes of the configuration."""
+    transports: dict[NodeId, TransportSettings] = field(default_factory=dict)
+    """What stood in each node's file when its daemon started, where that matters."""
+    expected_votes: dict[NodeId, int] = field(default_factory=dict)
+    """The most that each node ever expected, as its disk has it."""
+    short_way: ShortWay | None = None
+    """Who draws the way of each message; None: all take the long one."""
+    takes_short_way: Callable[[], bool] = bool
+    """Draws whether a datagram goes the short way through the secure transport, if it can."""
+    relays: Callable[[], bool] = bool
+    """The same for a client's request and the node core."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trap:
+    """Crash `effects` effects after the ring was first seen in `state`, if that is before `until`.
+
+    `state` is a value of State, or SYNC.
+    """
+
+    state: str
+    effects: int
+    until: int
+
+
+@dataclass(slots=True)
+class Waiting:
+    """A client's request that the daemon has not read yet; `taken()` is called when it does."""
+
+    request: Any
+    taken: Callable[[], None] | None = None
+
+    @property
+    def client(self) -> ClientId | None:
+        """Who asks, if it is a client."""
+        return getattr(self.request, "client", None)
+
+    @property
+    def size(self) -> int:
+        """Bytes of the message, if it is one."""
+        return len(getattr(self.request, "payload", b"") or getattr(self.request, "message", b""))
+
+
+class SimulatedNode:
+    """One machine with its disk; its daemon may crash, start, sleep and wake."""
+
+    def __init__(
+        self,
+        node: NodeId,
+        world: World,
+        settings: RingSettings,
+        make_group: Callable[[NodeId, RingSettings], Services],
+        *,
+        lives_before: int = 0,
+    ) -> None:
+        self.node = node
+        self.world = world
+        self.settings = settings
+        """What the next start takes up."""
+        self.known = world.members
+        """Who may join, as far as this node's configuration goes; the next start takes it up."""
+        self.taken_up = (settings, world.members)
+        """What the last start did take up of these two."""
+        self.stored_ring_seq: int | None = None
+        self.stored_before: deque[int] = deque(maxlen=STORES_KEPT)
+        self.who = trace.Process(node, lives_before)
+        self.totem: Totem | None = None
+        self.group: Services = make_group(node, settings)
+        self.ipc: IpcInterface | None = None
+        self.paused = False
+        self.crash_after: int | None = None
+        """Crash when that many more effects were carried out."""
+        self.crash_in_send: tuple[int, int] | None = None
+        """Skip so many multicasts, then crash in the middle of one; the second picks the place."""
+        self.trap: Trap | None = None
+        self._held: set[ClientId] = set()
+        """Clients of which no request is read."""
+        self.waiting: deque[Waiting] = deque()
+        self._make_group = make_group
+        self.core: NodeCore | None = None
+        self._effects: deque[Any] = deque()
+        self._news: deque[News] = deque()
+        self.file = ConfigurationFile()
+        self._syncing = False
+        self._clean = False
+        self._carrying = False
+        self._is_fed = False
+        """Whether the core may have something to say that it has not said."""
+        self._inbox: deque[tuple[bytes, Any]] = deque()
+        """What waits to be read, and where it comes from."""
+        self._inbox_bytes = 0
+        self._rings: dict[RingId, trace.Ring] = {}
+        self._current: RingId = NO_RING
+        self._timer_at: int | None = None
+        self._cost_ns = 0
+        self._is_working = False
+        self._batch = 0
+        self._clock = NodeClock(world.scheduler)
+        self._tap = PacketObserver(self.who, world.trace, world.scheduler, world.epochs)
+        self._sayers = world.trace.subscribers(trace.MessageSent)
+        self._handlers: dict[type, Callable[[Any], None]] = {
+            SendTo: self._send_to,
+            SendAll: self._send_all,
+            StoreRingSeq: self._store,
+            Delivered: self._deliver,
+            ConfigurationChanged: self._install,
+            Log: self._on_log,
+            Left: self._leave_done,
+            Discard: self._discard,
+            RingLost: self._ring_lost,
+            Multicast: self._sent,
+            SyncFinished: self._sync_finished,
+            Reply: self._client_effect,
+            Notify: self._client_effect,
+            Disconnect: self._client_effect,
+            HoldClient: lambda effect: self._held.add(effect.client),
+            ReleaseClient: lambda effect: self._held.discard(effect.client),
+            AnswerClients: self._nothing,
+            PauseClients: self._nothing,
+            ResumeClients: self._nothing,
+            ShutDown: self._shut_down,
+            StoreExpectedVotes: self._store_expected_votes,
+            ReadConfiguration: self._read_configuration,
+            SettingsChanged: self._settings_changed,
+            CryptoStepDue: self._nothing,
+        }
+        world.network.attach(node, self.arrive)
+
+    @property
+    def running(self) -> bool:
+        """Whether the daemon lives (it may be paused)."""
+        return self.totem is not None
+
+    @property
+    def idle(self) -> bool:
+        """Whether nothing waits to be read from clients or to be taken by the ring."""
+        core, totem = self.core, self.totem
+        is_empty = core is None or totem is None or (not core.refused and totem.queue_level == 0)
+        return not self.waiting and is_empty
+
+    @property
+    def deaf_ns(self) -> int:
+        """How long the ring will ignore some node yet."""
+        return 0 if self.totem is None else max(0, self.totem.listens_to_all_at - self._clock.now)
+
+    @property
+    def ring_rep(self) -> NodeId:
+        """The representative of the ring installed last, 0 before the first."""
+        return self._current.rep
+
+    @property
+    def more_parts(self) -> dict[str, object]:
+        """Machines besides ring and services, by name."""
+        return {}
+
+    def is_involved_with(self, node: NodeId) -> bool:
+        """Whether the daemon is on a ring that `node` made, forms one, or may have read of one."""
+        if self.totem is None:
+            return False
+        reps = (self._current.rep, self.totem.ring.rep)
+        return self.paused or bool(self._inbox) or node in reps
+
+    @property
+    def bytes_waiting(self) -> int:
+        """Bytes of messages that clients, driver and ring still hold (the ring's as a guess)."""
+        held = 0 if self.core is None else self.core.refused_bytes
+        held += sum(waiting.size for waiting in self.waiting)
+        return held + int((self.totem.queue_level if self.totem else 0) * SEND_QUEUE_BYTES_MAX)
+
+    # -- what happens to the machine --------------------------------------------------------------
+
+    def start(self, *, keep_store: bool = True, stores_back: int = 0) -> None:
+        """Start the daemon: a new life, with the stored ring sequence or without.
+
+        With `stores_back`, as a machine rolled back to a snapshot: what was stored that many times
+        ago is what it finds.
+        """
+        assert self.totem is None, "the daemon runs already"
+        kept = keep_store and not (stores_back and self.stored_before)
+        if not kept and self.stored_ring_seq is not None:
+            before = self.stored_before
+            self.stored_ring_seq = before[max(0, len(before) - stores_back)] if keep_store else None
+            self.world.epochs[self.node] = self.world.epochs.get(self.node, 0) + 1
+            self.world.expected_votes.pop(self.node, None)
+            before.clear()
+        self.who = trace.Process(self.node, self.who.life + 1)
+        ring_seq = (self.stored_ring_seq or 0) + 1
+        self._tap.begin(self.who)
+        self._add(trace.Booted(self._now, self.who, ring_seq, kept, _what(self.settings)))
+        self.totem = Totem(self.settings, self.node, ring_seq, known=self.known)
+        self.taken_up = (self.settings, self.known)
+        self.group = self._make_group(self.node, self.settings)
+        self._effects.clear()
+        self._news.clear()
+        self._rings.clear()
+        self._current = NO_RING
+        self._syncing = self._clean = self.paused = False
+        self._empty_inbox()
+        self._held.clear()
+        self._is_working = False
+        self._timer_at = None
+        ipc = self.ipc
+        self.core = NodeCore(
+            self.totem,
+            self.group,
+            queues=tuple if ipc is None else ipc.queues,
+            bounds=BOUNDS if ipc is None else ipc.bounds,
+            shown=SHOWN,
+            short_way=self.world.short_way or SHORT_WAY,
+        )
+        self.submit(Start())
+
+    def crash(self) -> None:
+        """The daemon is gone between two effects; what it stored stays."""
+        if self.totem is None:
+            return
+        self.totem = self.core = None
+        self.crash_after = self.crash_in_send = self.trap = None
+        self.paused = False
+        self._clock.run()
+        self._effects.clear()
+        self._empty_inbox()
+        self.waiting.clear()
+        self._add(trace.Crashed(self._now, self.who, self._clean))
+        if self.ipc is not None:
+            self.ipc.daemon_gone()
+
+    def spare(self) -> None:
+        """Forget every crash to come."""
+        self.crash_after = self.crash_in_send = self.trap = None
+
+    def leave(self) -> None:
+        """Ask the daemon to leave the ring cleanly and to end."""
+        self.submit(Leave())
+
+    def pace(self, level: int) -> None:
+        """Tell the ring how far local readers are behind."""
+        self.submit(Throttle(level))
+
+    def submit(self, request: Any) -> None:
+        """A request of the daemon itself; one that sleeps is not reached."""
+        if self.core is not None and not self.paused:
+            self.core.submit(request, self._clock.now)
+            self._carry()
+
+    def pause(self, *, clock_too: bool = False) -> None:
+        """Stop the process (SIGSTOP): datagrams queue up, timers pass unnoticed.
+
+        With `clock_too`, as a virtual machine whose clock stops with it: it will not notice.
+        """
+        if self.totem is not None:
+            self.paused = True
+            if clock_too:
+                self._clock.stop()
+
+    def resume(self) -> None:
+        """Let the process go on: it reads what has queued up, then looks at its timers."""
+        if not self.paused:
+            return
+        self.paused = False
+        self._clock.run()
+        if self._cost_ns and self._inbox:
+            self._work_later()
+            return
+        self._catch_up()
+
+    def slow_down(self, cost_ns: int) -> None:
+        """Let each datagram cost that much time from now on; 0 is as fast as can be."""
+        self._cost_ns = cost_ns
+        if not cost_ns and self.totem is not None and not self.paused:
+            self._catch_up()
+
+    def drift(self, parts_per_million: int) -> None:
+        """Let the node's clock run that much faster (negative: slower) than the world's."""
+        if parts_per_million or self._clock.is_own:
+            self._clock.drift(parts_per_million)
+            self._clock_changed()
+
+    def leap(self, nanoseconds: int) -> None:
+        """Let the node's clock jump ahead."""
+        self._clock.leap(nanoseconds)
+        self._clock_changed()
+
+    def _clock_changed(self) -> None:
+        self._timer_at = None
+        if self.totem is not None and not self.paused:
+            self._expire_due()
+
+    def _catch_up(self) -> None:
+        while self._inbox and not self.paused:
+            for _ in range(min(READ_PER_WAKE_MAX, len(self._inbox))):
+                if not self._inbox:
+                    break
+                self._read(*self._take())
+            self._expire_due()
+        self._expire_due()
+
+    def _take(self) -> tuple[bytes, Any]:
+        datagram, source = self._inbox.popleft()
+        self._inbox_bytes -= len(datagram)
+        return datagram, source
+
+    def _work_later(self) -> None:
+        if not self._is_working:
+            self._is_working = True
+            life = self.who.life
+            self.world.scheduler.after(self._cost_ns, self._work, life)
+
+    def _work(self, life: int) -> None:
+        """A slow process has read one datagram more; timers have their turn after a batch."""
+        if life != self.who.life or self.totem is None:
+            return
+        self._is_working = False
+        if self.paused or not self._inbox:
+            return
+        self._read(*self._take())
+        self._batch += 1
+        if not self._inbox or self._batch >= READ_PER_WAKE_MAX:
+            self._batch = 0
+            self._expire_due()
+        if self._inbox and self._cost_ns:
+            self._work_later()
+
+    def offer(self, waiting: Waiting) -> None:
+        """A client writes a request; the daemon reads it when it accepts requests."""
+        if self.totem is None:
+            return
+        self.waiting.append(waiting)
+        if not self._carrying and not self.paused:
+            self._carry()
+
+    def tell(self, news: News) -> None:
+        """A client is gone, or the like; the driver notices whether it reads clients or not."""
+        if self.totem is not None:
+            self._news.append(news)
+            if not self._carrying and not self.paused:
+                self._carry()
+
+    @property
+    def is_reloading(self) -> bool:
+        """Whether this daemon takes part in a reload."""
+        return self.running and isinstance(self.group, ServiceManager) and self.group.is_reloading
+
+    def hang_up(self) -> None:
+        """SIGHUP: services read the configuration again; without them nobody does."""
+        if isinstance(self.group, ServiceManager):
+            self.tell(ReloadAsked())
+
+    def withdraw(self, client: ClientId) -> None:
+        """Forget what `client` wrote and the daemon has not read."""
+        self.waiting = deque(each for each in self.waiting if each.request.client != client)
+
+    def arrive(self, datagram: bytes, source: NodeId) -> None:
+        """One datagram from the network."""
+        if self.totem is None:
+            return
+        if not self.paused and not self._cost_ns:
+            self._read(datagram, source)
+        elif self._inbox_bytes + len(datagram) <= INBOX_BYTES_MAX:
+            self._inbox.append((datagram, source))
+            self._inbox_bytes += len(datagram)
+            if not self.paused:
+                self._work_later()
+
+    def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
+        """Put something before the place through which the ring's datagrams come."""
+        # Whoever else stands before a node (its twin) receives here as well.
+        setattr(self, "arrive", wrap(self.arrive))  # noqa: B010  # every datagram arrives here
+        self.world.network.attach(self.node, self.arrive)
+
+    # -- the wiring -------------------------------------------------------------------------------
+
+    def _read(self, datagram: bytes, source: NodeId) -> None:
+        core = self.core
+        if core is not None:
+            self._tap.read(datagram)
+            core.receive(datagram, source, self._clock.now)
+            self._carry()
+
+    def _carry(self) -> None:
+        """Carry out effects until there are none and no client may be read; set the timer."""
+        assert not self._carrying, "the driver is not reentrant"
+        self._carrying = self._is_fed = True
+        effects = self._effects
+        budget = EFFECTS_PER_CALL_MAX
+        now = self._clock.now
+        while (core := self.core) is not None:
+            if self._is_fed:
+                self._is_fed = False
+                effects.extend(core.drain(now))
+                if core.refused:
+                    self._measure("kept multicasts", core.refused, KEPT_MAX)
+            if self.trap is not None:
+                self._look_at_trap(self.trap)
+            if not effects and not self._hear_news(core) and not self._read_client(core):
+                self._set_timer()
+                break
+            while effects:
+                budget -= 1
+                if budget < 0:
+                    raise Livelock(f"node {self.node}: effects without end: {effects[0]}")
+                self._carry_out(effects.popleft())
+        self._carrying = False
+
+    def _carry_out(self, effect: Any) -> None:
+        if self.crash_after is not None:
+            if self.crash_after <= 0:
+                self.crash()
+                return
+            self.crash_after -= 1
+        self._handlers[type(effect)](effect)
+
+    def _look_at_trap(self, trap: Trap) -> None:
+        assert self.totem is not None
+        state = self.totem.state
+        in_sync = state is State.OPERATIONAL and self._syncing
+        if self.world.scheduler.now > trap.until:
+            self.trap = None
+        elif state.value == trap.state or (in_sync and trap.state == SYNC):
+            self.trap = None
+            self.crash_after = trap.effects
+
+    def _hear_news(self, core: NodeCore) -> bool:
+        if not self._news:
+            return False
+        core.submit(self._news.popleft(), self._clock.now)
+        self._is_fed = True
+        return True
+
+    def _read_client(self, core: NodeCore) -> bool:
+        """Hand on one client's request; False when there is none, or none may be read."""
+        if not self.waiting or core.paused:
+            return False
+        held = self._held
+        at = next((at for at, each in enumerate(self.waiting) if each.client not in held), None)
+        if at is None:
+            return False
+        waiting = self.waiting[at]
+        del self.waiting[at]
+        if waiting.taken is not None:
+            waiting.taken()
+        request, now = waiting.request, self._clock.now
+        is_alone = (
+            isinstance(request, ClientRequest)
+            and self.world.relays()
+            and core.relay(request.client, request.message, now)
+        )
+        if not is_alone:
+            core.submit(request, now)
+        self._is_fed = True
+        return True
+
+    def _set_timer(self) -> None:
+        due = self._due()
+        if due is None:
+            return
+        if self._clock.is_own:
+            due = self._clock.in_world(due)
+        timer_at = self._timer_at
+        if timer_at is None or due < timer_at:
+            self._timer_at = due
+            self.world.scheduler.at(due, self._wake, self.who.life, due)
+
+    def _due(self) -> int | None:
+        """When the core wants to be called."""
+        return None if self.core is None else self.core.deadline()
+
+    def _wake(self, life: int, due: int) -> None:
+        if life != self.who.life or due != self._timer_at:
+            return
+        self._timer_at = None
+        if not self.paused and not (self._cost_ns and self._inbox):
+            self._expire_due()
+
+    def _expire_due(self) -> None:
+        core = self.core
+        if core is None:
+            return
+        now = self._clock.now
+        due = core.deadline()
+        if due is not None and due <= now:
+            core.expire(now)
+        elif not (self._news or self.waiting or self._is_fed):
+            self._set_timer()
+            return
+        self._carry()
+
+    # -- one handler per effect -------------------------------------------------------------------
+
+    def _send_to(self, effect: SendTo) -> None:
+        self._tap.passed(effect.datagram)
+        self.world.network.send(self.node, effect.target, effect.datagram)
+
+    def _send_all(self, effect: SendAll) -> None:
+        self._tap.sent(effect.datagrams)
+        if self.crash_in_send is None:
+            self.world.network.send_all(self.node, effect.datagrams)
+        else:
+            self._send_some(effect.datagrams, *self.crash_in_send)
+
+    def _send_some(self, datagrams: list[bytes], skips: int, choice: int) -> None:
+        """All, or the first few of all copies: target by target, or datagram by datagram."""
+        network = self.world.network
+        if skips:
+            self.crash_in_send = (skips - 1, choice)
+            network.send_all(self.node, datagrams)
+            return
+        copies = network.fan_out(self.node, datagrams)
+        if choice & 1:
+            copies = [
+                copy for first in range(len(datagrams)) for copy in copies[first :: len(datagrams)]
+            ]
+        for target, datagram in copies[: (choice >> 1) % (len(copies) or 1)]:
+            network.send(self.node, target, datagram)
+        self.crash()
+
+    def _store(self, effect: StoreRingSeq) -> None:
+        if self.stored_ring_seq is not None:
+            self.stored_before.append(self.stored_ring_seq)
+        self.stored_ring_seq = effect.seq
+
+    def _store_expected_votes(self, effect: StoreExpectedVotes) -> None:
+        self.world.expected_votes[self.node] = effect.votes
+
+    def _deliver(self, effect: Delivered) -> None:
+        key = key_of(effect.group, effect.payload)
+        ring = self._rings.get(effect.ring)
+        self._add(trace.Delivered(self._now, self.who, effect.origin, key, ring, effect.seq))
+        if effect.group in TAPPED_GROUPS:
+            current = self._rings.get(self._current)
+            self._tap.delivered(effect.origin, effect.group, effect.payload, current)
+
+    def _install(self, effect: ConfigurationChanged) -> None:
+        regular = effect.kind is ConfigurationKind.REGULAR
+        ring = self._rings.get(effect.ring)
+        if ring is None:
+            ring = self._rings[effect.ring] = self._tap.named(effect.ring)
+        if regular:
+            # From here on nothing of the old ring may be delivered.
+            self._current = effect.ring
+            self._rings = {effect.ring: ring}
+        self._syncing = True
+        self._add(
+            trace.Installed(
+                self._now, self.who, regular, ring, effect.members, effect.left, effect.joined
+            )
+        )
+
+    def _sent(self, effect: Multicast) -> None:
+        key = key_of(effect.group, effect.payload)
+        safe = effect.guarantee is Guarantee.SAFE
+        self._add(trace.Sent(self._now, self.who, key, safe, self._syncing))
+        for listener in self._sayers:
+            listener(trace.MessageSent(self._now, self.who, bytes(effect.payload)))
+        if effect.group in TAPPED_GROUPS:
+            current = self._rings.get(self._current)
+            self._tap.submitted(effect.group, effect.payload, current)
+
+    def _sync_finished(self, effect: SyncFinished) -> None:
+        assert self.totem is not None
+        if effect.ring != self._current:
+            return
+        self._syncing = False
+        self._add(trace.Synced(self._now, self.who, effect.all_unisono))
+        if self.group.agreed and self.totem.ring == effect.ring:  # else the core has gone on since
+            self._tap.judged(self.group)
+        self._tap.claimed(self.group)
+        self._measure("send queue permille", int(self.totem.queue_level * 1000), 1000)
+
+    def _on_log(self, effect: Log) -> None:
+        log_events = self.world.log_events
+        log_events[effect.event] = log_events.get(effect.event, 0) + 1
+
+    def _discard(self, effect: Discard) -> None:
+        self._empty_inbox()
+
+    def _ring_lost(self, effect: RingLost) -> None:
+        if isinstance(self.group, ServiceManager):
+            self._tap.claimed(self.group)
+
+    def _nothing(self, effect: Any) -> None:
+        """What only a driver with real clients has to do."""
+
+    def _leave_done(self, effect: Left) -> None:
+        self._clean = True
+        self.crash()
+
+    def _client_effect(self, effect: Reply | Notify | Disconnect) -> None:
+        assert self.ipc is not None, "effects for clients on a node without clients"
+        self.ipc.carry(effect)
+
+    def _read_configuration(self, effect: ReadConfiguration) -> None:
+        assert isinstance(self.group, ServiceManager), "only services reload"
+        life, running = self.who, self.group.settings
+
+        def read() -> None:
+            if self.who == life:
+                self.tell(self.file.read(effect, running))
+
+        self.world.scheduler.after(READING_NS, read)
+
+    def _settings_changed(self, effect: SettingsChanged) -> None:
+        assert self.core is not None
+        self.settings = effect.changes.settings.ring
+        self._add(trace.Reconfigured(self._now, self.who, _what(self.settings)))
+        self.core.submit(Reconfigure(self.settings, self.known), self._clock.now)
+        self._is_fed = True
+
+    def _shut_down(self, effect: ShutDown) -> None:
+        if effect.clean and self.core is not None:
+            self.core.submit(Leave(), self._clock.now)
+            self._is_fed = True
+        else:
+            self.crash()
+
+    # -- small things -----------------------------------------------------------------------------
+
+    @property
+    def _now(self) -> Nanos:
+        return self.world.scheduler.now
+
+    def _add(self, record: trace.Record) -> None:
+        self.world.trace.add(record)
+
+    def _measure(self, what: str, value: int, bound: int) -> None:
+        self._add(trace.Measured(self._now, self.who, what, value, bound))
+
+    def _empty_inbox(self) -> None:
+        self._inbox.clear()
+        self._inbox_bytes = 0
+
+
+def _what(settings: RingSettings) -> str:
+    return f"token={settings.token_timeout_ns // MS} window={settings.window_size}"

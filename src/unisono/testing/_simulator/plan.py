@@ -1,0 +1,246 @@
+"""Plan: everything that a seed decides, drawn before anything happens.
+
+Interface:   `draw_plan(Request) -> Plan`; frozen data that can be printed, cut down and run again.
+Invariants:  equal requests give equal plans; a run throws no dice but the network's.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Final
+
+from unisono._base.config.settings import QuorumSettings, RingSettings
+from unisono._base.ids import MS, SECOND, NodeId
+from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
+from unisono._engine.net.knet.wire.packets import HOST_MAX
+from unisono._engine.net.ust.sender_keys import CIPHERS
+from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing._simulator.fault_profiles import (
+    FaultProfileError,
+    draw_fault_profile,
+    load_fault_profiles,
+)
+from unisono.testing._simulator.faults import Fault, FaultWindow, plan_faults
+from unisono.testing._simulator.knet_node import KnetOptions
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.quorum_options import draw_quorum
+from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.testing._simulator.workload import ClientAction, Message, plan_clients, plan_messages
+
+RING: Final = "ring"
+SERVICES: Final = "services"
+CLEAR_STACKS: Final = (RING, RING, SERVICES)
+"""The ring with the least above it, or with the services and their clients."""
+SECURE: Final = "secure"
+"""Services over the ring over the secure transport."""
+KNET: Final = "knet"
+"""Services over the ring over Corosync's transport; only on demand."""
+CLEAR: Final = "clear"
+"""One of CLEAR_STACKS, drawn from the seed."""
+STACKS: Final = (CLEAR, KNET, RING, SECURE, SERVICES)
+SECURE_EVERY: Final = 4
+"""One seed of so many is of the secure transport, unless another stack is asked for."""
+SECURE_NODES_MAX: Final = 6
+WAYS_MAX: Final = 72
+"""Every pair of nodes keeps every link alive, which is what these runs cost: two links for six."""
+LATE_START_CHANCE: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """What to run: `nodes` 0 draws the number from the seed."""
+
+    seed: int
+    nodes: int = 0
+    stack: str = ""
+    """One of STACKS; empty draws it from the seed."""
+    profile: str = ""
+    """The name of a file in fault_profiles; empty draws one from the seed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """One run as data; times are virtual nanoseconds."""
+
+    seed: int
+    profile: str
+    """The fault profile that it was drawn from."""
+    nodes: tuple[NodeId, ...]
+    stack: str
+    is_stream: bool
+    """Whether the ring alone (stack RING) counts all members as Unisono."""
+    votequorum: bool
+    """Whether the services count votes, with the options of `quorum`."""
+    settings: RingSettings
+    quiet: NetworkOptions
+    """The network before and after the faults."""
+    length_ns: int
+    starts: tuple[tuple[int, NodeId], ...]
+    faults: tuple[Fault, ...]
+    messages: tuple[Message, ...]
+    """What applications send, with stack RING."""
+    actions: tuple[ClientAction, ...]
+    """What clients do, with the other stacks."""
+    secure_options: SecureOptions = field(default_factory=SecureOptions)
+    """How the secure transport is set up, with stack SECURE."""
+    knet_options: KnetOptions = field(default_factory=KnetOptions)
+    """The same of knet, with stack KNET."""
+    quorum: QuorumSettings = field(default_factory=QuorumSettings)
+    """The options that differ from the usual ones."""
+
+
+def draw_plan(request: Request) -> Plan:
+    """The plan of one seed."""
+    random = Random(f"{request.seed}/plan")
+    asked = _asked_stack(request)
+    is_linked = asked in (SECURE, KNET)
+    kind = draw_fault_profile(random, request.profile, asked if is_linked else "")
+    least, most = kind.nodes
+    if is_linked and not request.profile:
+        most = min(most, SECURE_NODES_MAX)
+    id_max = HOST_MAX if asked == KNET else (1 << 31) - 1
+    nodes = _draw_nodes(random, request.nodes, (least, most), id_max)
+    quiet = NetworkOptions(
+        delay_min_ns=random.choice((20_000, 50_000, 300_000)),
+        delay_mean_ns=random.choice((10_000, 50_000, 300_000)),
+    )
+    settings = _draw_settings(random, kind.token_ms)
+    drawn = random.choice(CLEAR_STACKS)
+    stack = drawn if asked == CLEAR else asked
+    secure_options, knet_options = SecureOptions(), KnetOptions()
+    if asked == KNET:
+        knet_options, settings = _draw_knet_options(
+            Random(f"{request.seed}/knet"), settings, len(nodes)
+        )
+    if asked == SECURE:
+        secure_options, settings = _draw_secure_options(
+            Random(f"{request.seed}/armour"), settings, len(nodes)
+        )
+    is_stream, votequorum = random.random() < 0.7, random.random() < 0.5
+    length = random.randint(*kind.length_tokens) * settings.token_timeout_ns
+    starts = tuple((_draw_start(random, length), node) for node in nodes)
+    window = FaultWindow(nodes, length, settings.token_timeout_ns, settings.consensus_ns, quiet)
+    faults = tuple(fault for fault in plan_faults(random, window, kind) if fault.time < length)
+    moments = [fault.time for fault in faults]
+    messages: Sequence[Message] = ()
+    actions: Sequence[ClientAction] = ()
+    if stack != RING:
+        actions = plan_clients(random, nodes, length, moments, kind)
+    else:
+        messages = plan_messages(random, nodes, length, moments, kind)
+    return Plan(
+        seed=request.seed,
+        profile=kind.name,
+        nodes=tuple(nodes),
+        stack=stack,
+        is_stream=is_stream,
+        votequorum=votequorum,
+        settings=settings,
+        quiet=quiet,
+        length_ns=length,
+        starts=starts,
+        faults=faults,
+        # What a burst has left when the faults end is never said: then all is to be quiet.
+        messages=tuple(message for message in messages if message.time < length),
+        actions=tuple(action for action in actions if action.time < length),
+        secure_options=secure_options,
+        knet_options=knet_options,
+        quorum=draw_quorum(Random(f"{request.seed}/quorum"), nodes),
+    )
+
+
+def _asked_stack(request: Request) -> str:
+    """KNET, SECURE, one of CLEAR_STACKS, or CLEAR to draw one.
+
+    FaultProfileError if the profile is another stack's.
+    """
+    asked = request.stack
+    for kind in load_fault_profiles():
+        if kind.name == request.profile and kind.stack:
+            if asked not in ("", kind.stack):
+                raise FaultProfileError(
+                    f"{kind.name}: only with the stack {kind.stack}, not {asked}"
+                )
+            asked = kind.stack
+    if asked:
+        return asked
+    return SECURE if request.seed % SECURE_EVERY == SECURE_EVERY - 1 else CLEAR
+
+
+def _draw_secure_options(
+    random: Random, settings: RingSettings, nodes: int
+) -> tuple[SecureOptions, RingSettings]:
+    """Mostly one link or two and frames of a packet each, sometimes large frames in pieces."""
+    paths = random.choice(((1_472, 1_472), (1_472, 1_472), (1_472, 8_972), (8_972, 8_972)))
+    interval = min(100 * MS, settings.token_timeout_ns // 4)
+    links = random.choice((1, 1, 1, 2, 2, 3))
+    secure_options = SecureOptions(
+        links=max(1, min(links, WAYS_MAX // nodes**2)),
+        link_mode=random.choice(("passive", "passive", "active", "rr")),
+        cipher=random.choice(tuple(CIPHERS)),
+        has_node_keys=random.random() < 0.2,
+        priorities=random.choice(((1,), (1, 2, 1))),
+        ping_interval_ns=interval,
+        ping_timeout_ns=2 * interval,
+        mtu_interval_ns=random.choice((2, 30)) * SECOND,
+        path_bytes=paths[0],
+        interface_bytes=paths[1],
+        lame_every=random.choice((0, 0, 0, 2, 3)),
+        hints=random.choice((0.0, 0.5, 1.0, 1.0)),
+    )
+    frame = random.choice((1_400, 1_400, 1_400, 3_000, 9_000, SECURE_FRAME_BYTES_MAX))
+    repeat = min(settings.join_ns, settings.token_retransmit_ns)  # as config.timers derives it
+    return secure_options, replace(settings, net_mtu_bytes=frame, forming_retransmit_ns=repeat)
+
+
+def _draw_knet_options(
+    random: Random, settings: RingSettings, nodes: int
+) -> tuple[KnetOptions, RingSettings]:
+    """Mostly encrypted, and as large frames as Corosync has them."""
+    interval = min(100 * MS, settings.token_timeout_ns // 4)
+    cipher, hash_name = random.choice(
+        (("aes256", "sha256"), ("aes256", "sha256"), ("aes128", "sha1"), ("none", "sha512"),
+         ("none", "none"))
+    )  # fmt: skip
+    knet_options = KnetOptions(
+        links=max(1, min(random.choice((1, 1, 2, 2, 3)), WAYS_MAX // nodes**2)),
+        link_mode=random.choice(("passive", "passive", "active", "rr")),
+        priorities=random.choice(((1,), (1, 2, 1))),
+        ping_interval_ns=interval,
+        ping_timeout_ns=2 * interval,
+        mtu_interval_ns=random.choice((2, 30)) * SECOND,
+        interface_bytes=random.choice((1_472, 1_472, 8_972)),
+        lame_every=random.choice((0, 0, 0, 2, 3)),
+        hints=random.choice((0.0, 0.5, 1.0, 1.0)),
+        cipher=cipher,
+        hash=hash_name,
+        compression=random.choice(("none", "none", "zlib")),
+    )
+    frame = random.choice((1_400, 1_400, 9_000, KNET_FRAME_BYTES_MAX))
+    return knet_options, replace(settings, net_mtu_bytes=frame)
+
+
+def _draw_nodes(random: Random, count: int, bounds: tuple[int, int], id_max: int) -> list[NodeId]:
+    drawn = random.randint(*bounds)
+    count = count or drawn
+    if random.random() < 0.2:
+        return [NodeId(number) for number in random.sample(range(1, id_max + 1), count)]
+    return [NodeId(number) for number in range(1, count + 1)]
+
+
+def _draw_settings(random: Random, token_ms: Sequence[int]) -> RingSettings:
+    """Mostly what Corosync uses, sometimes the edges."""
+    return replace(
+        ring_settings(random.choice(token_ms)),
+        window_size=random.choice((50, 50, 50, 10)),
+        max_messages=random.choice((17, 17, 17, 3)),
+        miss_count_const=random.choice((5, 5, 1)),
+        fail_recv_const=random.choice((2500, 2500, 50)),
+        send_join_ns=random.choice((0, 0, 20 * MS)),
+        cancel_token_hold_on_retransmit=random.random() < 0.3,
+    )
+
+
+def _draw_start(random: Random, length: int) -> int:
+    late = random.random() < LATE_START_CHANCE
+    return random.randrange(length) if late else random.randrange(50 * MS)

@@ -1,0 +1,325 @@
+"""Quorum commands: which nodes are quorate after which split, with a configuration's own options.
+
+Interface:   lines as corosync-vqsim(8) reads them, and `wait SECONDS`: time passes in no other way.
+Corosync:    vqsim/, which has votequorum without its ring.
+Invariants:  nodes and ring are the daemon's own, under virtual time: same commands, same output.
+"""
+
+import json
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple, TextIO
+
+from unisono._base.config import load
+from unisono._base.config.grammar import parse
+from unisono._base.config.settings import Settings
+from unisono._base.errors import ConfigError
+from unisono._base.ids import MS, SECOND, NodeId, RingId
+from unisono._engine.services import ServiceManager
+from unisono._linux.command import finish
+from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.network import NetworkOptions
+
+TOKEN_MS: Final = 100
+"""Of the simulated ring: short, so that no window of last_man_standing ends while it forms."""
+STEP_NS: Final = 10 * MS
+FORM_NS_MAX: Final = 60 * SECOND
+WAIT_SECONDS_MAX: Final = 86_400.0
+PROMPT: Final = "vqsim> "
+_KEPT_KEYS: Final = ("nodeid", "quorum_votes")
+_CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
+
+
+class Refused(Exception):
+    """A command that cannot be carried out."""
+
+
+class NodeState(NamedTuple):
+    """One running node, and what it sees."""
+
+    node_id: NodeId
+    partition: int
+    quorate: bool
+    ring: RingId
+    members: tuple[NodeId, ...]
+
+
+class _Host(NamedTuple):
+    """A machine that is one node of the list, and a resolver that knows nobody."""
+
+    node_id: int
+    names: Sequence[str] = ()
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        return (f"{_address(self.node_id)}/8",)
+
+    def resolve(self, name: str, ip_version: str) -> Sequence[str]:
+        del name, ip_version
+        return ()
+
+    def user(self, name: str) -> None:
+        del name
+
+    def group(self, name: str) -> None:
+        del name
+
+
+def _address(node: int) -> str:
+    return f"10.{node >> 16 & 255}.{node >> 8 & 255}.{node & 255}"
+
+
+def read_quorum(text: str, file: str) -> tuple[list[int], str]:
+    """Node ids, and a configuration with the same votes and quorum options but no other ones.
+
+    What else the file says (transport, keys, log) does not matter here. ConfigError.
+    """
+    parsed = parse(text, file)
+    if parsed.errors:
+        raise ConfigError("\n".join(parsed.errors))
+    nodes, lines = [], ["totem {", "version: 2", "cluster_name: simulated", "transport: udpu", "}"]
+    lines.append("nodelist {")
+    for section in parsed.sections:
+        if section.path == "nodelist.node":
+            keys = {entry.key: entry.value for entry in section.entries}
+            if not keys.get("nodeid", "").isdecimal():
+                raise ConfigError(f"{section.place}: the node has no nodeid")
+            nodes.append(int(keys["nodeid"]))
+            kept = [f"{key}: {keys[key]}" for key in _KEPT_KEYS if key in keys]
+            lines += ["node {", *kept, f"ring0_addr: {_address(nodes[-1])}", "}"]
+    lines += ["}", "quorum {"]
+    for section in parsed.sections:
+        if section.path == "quorum":
+            lines += [f"{entry.key}: {entry.value}" for entry in section.entries]
+    return nodes, "\n".join([*lines, "}", ""])
+
+
+class QuorumCommands:
+    """Nodes in numbered partitions; all start in partition 0."""
+
+    def __init__(self, text: str, file: str) -> None:
+        """ConfigError, ConfigErrors."""
+        nodes, self._text = read_quorum(text, file)
+        self._file = file
+        self._partition = dict.fromkeys(map(NodeId, nodes), 0)
+        self._fences = False
+        self._cluster = Cluster(
+            list(self._partition),
+            seed="quorum",
+            settings=ring_settings(TOKEN_MS),
+            options=_CALM,
+            checkers=(),
+            make_group=lambda node, _: ServiceManager(self._settings(node)),
+        )
+        self._verbs: dict[str, Callable[[list[str]], list[str]]] = {
+            "up": self._up,
+            "down": self._down,
+            "move": self._move,
+            "split": self._move,
+            "join": self._join,
+            "autofence": self._autofence,
+            "wait": self._wait,
+            "show": lambda _: self.show(),
+            "qdevice": self._refuse_device,
+            **dict.fromkeys(("timeout", "sync", "assert"), lambda _: []),
+        }
+        """The last three are about waiting, which is not needed here."""
+        for node in self._partition:
+            self._cluster.start(node)
+        self._form()
+
+    def _settings(self, node: NodeId) -> Settings:
+        host = _Host(node)
+        return load(self._text, self._file, [], host, host).settings
+
+    # -- what is --------------------------------------------------------------------------------
+
+    def _running(self) -> Iterator[tuple[NodeId, int, ServiceManager]]:
+        """(node, its partition, its services), by partition."""
+        for node, partition in sorted(self._partition.items(), key=lambda item: item[::-1]):
+            machine = self._cluster.nodes[node]
+            if machine.running and isinstance(machine.group, ServiceManager):
+                yield node, partition, machine.group
+
+    def _ring(self, node: NodeId) -> RingId:
+        totem = self._cluster.nodes[node].totem
+        assert totem is not None, "the node runs"
+        return totem.ring
+
+    def _members(self, node: NodeId) -> tuple[NodeId, ...]:
+        totem = self._cluster.nodes[node].totem
+        assert totem is not None, "the node runs"
+        return totem.members
+
+    def quorate(self) -> dict[int, bool]:
+        """The verdict at each running node."""
+        return {node: services.quorate for node, _, services in self._running()}
+
+    def states(self) -> list[NodeState]:
+        """What each running node sees."""
+        return [
+            NodeState(node, partition, services.quorate, self._ring(node), self._members(node))
+            for node, partition, services in self._running()
+        ]
+
+    def show(self) -> list[str]:
+        """A line for each node, as corosync-vqsim writes it."""
+        lines = []
+        for node in self.states():
+            (rep, seq), members = node.ring, " ".join(map(str, node.members))
+            verdict = f"q={int(node.quorate)} ring=[{rep}.{seq:x}] nodes=[{members}]"
+            lines.append(f"{node.partition}:{node.node_id}: {verdict}")
+        return [*lines, f"#autofence: {'on' if self._fences else 'off'}"]
+
+    # -- commands -------------------------------------------------------------------------------
+
+    def do(self, line: str) -> list[str]:
+        """Carry a command out; what it has to say. Refused."""
+        verb, *words = line.split()
+        command = self._verbs.get(verb.lower())
+        if command is None:
+            raise Refused(f"no such command: {verb}; there are: {', '.join(self._verbs)}, exit")
+        try:
+            return command(words)
+        except (ValueError, LookupError):
+            raise Refused(f"not understood: {line}") from None
+
+    def _up(self, words: list[str]) -> list[str]:
+        chosen = self._choose(words)
+        for node in chosen:
+            if self._cluster.nodes[node].running:
+                raise Refused(f"node {node} runs in partition {self._partition[node]}")
+        self._partition |= chosen
+        for node in chosen:
+            self._cluster.start(node)
+        self._form()
+        return self.show()
+
+    def _down(self, words: list[str]) -> list[str]:
+        chosen = list(self._choose(words))
+        for node in chosen:
+            if not self._cluster.nodes[node].running:
+                raise Refused(f"node {node} does not run")
+        return self._stop(chosen, "on request")
+
+    def _stop(self, nodes: list[NodeId], reason: str) -> list[str]:
+        for node in nodes:
+            self._cluster.leave(node)
+        self._run_until(lambda: not any(self._cluster.nodes[node].running for node in nodes))
+        self._form()
+        gone = [f"{self._partition[node]}:{node}: Quit ({reason})" for node in nodes]
+        return gone + self.show()
+
+    def _move(self, words: list[str]) -> list[str]:
+        self._partition |= self._choose(words)
+        return self._regroup()
+
+    def _join(self, words: list[str]) -> list[str]:
+        target, *others = map(int, words)
+        for node, partition in self._partition.items():
+            if partition in others:
+                self._partition[node] = target
+        return self._regroup()
+
+    def _regroup(self) -> list[str]:
+        self._form()
+        verdicts = self.quorate()
+        losers = [NodeId(node) for node, is_quorate in verdicts.items() if not is_quorate]
+        if self._fences and losers and len(losers) < len(verdicts):
+            return self._stop(losers, "autofenced")
+        return self.show()
+
+    def _autofence(self, words: list[str]) -> list[str]:
+        self._fences = {"on": True, "off": False}[words[0].lower()]
+        return self.show()[-1:]
+
+    def _wait(self, words: list[str]) -> list[str]:
+        seconds = float(words[0])
+        if not 0 <= seconds <= WAIT_SECONDS_MAX:
+            raise ValueError(seconds)
+        self._cluster.run_until(self._cluster.now + int(seconds * SECOND))
+        return self.show()
+
+    def _refuse_device(self, _: list[str]) -> list[str]:
+        raise Refused("quorum devices are not simulated")
+
+    def _choose(self, words: list[str]) -> dict[NodeId, int]:
+        """The partition of each node in `3 1:4,5`; without a number it is partition 0."""
+        chosen: dict[NodeId, int] = {}
+        for word in words:
+            partition, _, listed = word.rpartition(":")
+            chosen |= {NodeId(int(number)): int(partition or 0) for number in listed.split(",")}
+        for node in chosen:
+            if node not in self._partition:
+                raise Refused(f"node {node} is not in the nodelist")
+        if not chosen:
+            raise ValueError("no nodes")
+        return chosen
+
+    def _form(self) -> None:
+        """Let the partitions form their rings, and the nodes judge."""
+        self._cluster.heal()
+        sides = {self._partition[node]: list[NodeId]() for node in self._partition}
+        for node, partition in self._partition.items():
+            sides[partition].append(node)
+        self._cluster.partition(list(sides.values()))
+        self._run_until(self._is_formed)
+
+    def _run_until(self, is_over: Callable[[], bool]) -> None:
+        end = self._cluster.now + FORM_NS_MAX
+        while not is_over() and self._cluster.now < end:
+            self._cluster.run_until(self._cluster.now + STEP_NS)
+
+    def _is_formed(self) -> bool:
+        running = list(self._running())
+        members: dict[int, set[NodeId]] = {}
+        for node, partition, _ in running:
+            members.setdefault(partition, set()).add(node)
+        return all(
+            set(self._members(node)) == members[partition] and services.agreed
+            for node, partition, services in running
+        )
+
+
+def converse(commands: QuorumCommands, typed: TextIO, output: TextIO, *, as_json: bool) -> int:
+    """Carry out a line after the other; 1 if one of them was refused."""
+    is_terminal = typed.isatty()
+    prompt = "" if as_json else PROMPT if is_terminal else f"#{PROMPT}"
+    said, status = commands.show(), 0
+    while True:
+        if as_json:
+            said = [json.dumps([state._asdict() for state in commands.states()])]
+        output.write("".join(f"{text}\n" for text in said))
+        output.flush()
+        sys.stdout.write(prompt)
+        sys.stdout.flush()
+        line = typed.readline()
+        words = line.split()
+        if prompt and not is_terminal:
+            sys.stdout.write(line or "\n")
+        if not line or (words and words[0] in {"exit", "quit", "q"}):
+            return status
+        try:
+            said = commands.do(line) if words and not words[0].startswith("#") else []
+        except Refused as reason:
+            said, status = [], 1
+            sys.stderr.write(f"ERR: {reason}\n")
+
+
+def run(file: str, output: str, form: str) -> int:
+    """Obey standard input; results go to the file `output`, if it has a name, as text or json."""
+    as_json = form == "json"
+    try:
+        commands = QuorumCommands(Path(file).read_text(errors="surrogateescape"), file)
+    except ConfigError as reason:
+        sys.stderr.write(f"corosync-vqsim: {reason}\n")
+        return 1
+    if not output:
+        return converse(commands, sys.stdin, sys.stdout, as_json=as_json)
+    with Path(output).open("w") as written:
+        return converse(commands, sys.stdin, written, as_json=as_json)
+
+
+if __name__ == "__main__":
+    sys.exit(finish("corosync-vqsim", lambda: run(*sys.argv[1:])))

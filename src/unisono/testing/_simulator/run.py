@@ -1,0 +1,224 @@
+"""One run: a plan becomes a cluster, faults, a workload, a calm, and a verdict.
+
+Interface:   `run_seed(Request) -> Outcome`; `run_plan(Plan) -> Outcome`.
+Invariants:  equal plans give equal outcomes, byte for byte.
+"""
+
+import traceback
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from unisono._base.config.settings import RingSettings, TransportSettings
+from unisono._base.ids import MS, NodeId
+from unisono._engine.core.node_core import Services
+from unisono._engine.services import ServiceManager
+from unisono.testing._simulator import trace
+from unisono.testing._simulator.attacks import is_harmless
+from unisono.testing._simulator.checkers import (
+    Checker,
+    Violation,
+    attack_checkers,
+    group_checkers,
+    knet_checkers,
+    ring_checkers,
+    robustness_checkers,
+    secure_checkers,
+)
+from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
+from unisono.testing._simulator.cluster import Cluster
+from unisono.testing._simulator.faults import apply, is_byzantine
+from unisono.testing._simulator.idle_check import check_idle
+from unisono.testing._simulator.knet_cluster import KnetCluster
+from unisono.testing._simulator.knet_faults import is_harmless_for_knet, writes_clear
+from unisono.testing._simulator.plan import KNET, RING, SECURE, Plan, Request, draw_plan
+from unisono.testing._simulator.quorum_options import with_options
+from unisono.testing._simulator.scheduler import Livelock
+from unisono.testing._simulator.secure_cluster import SecureCluster
+from unisono.testing._simulator.short_way import DrawnShortWay, draw_relays, draw_way
+from unisono.testing._simulator.stub_services import StubServices
+from unisono.testing._simulator.workload import Message
+
+__all__ = ["Outcome", "Request", "run_plan", "run_seed"]
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What came of it; `name` and `text` are empty when every property holds."""
+
+    seed: int
+    profile: str
+    nodes: int
+    name: str
+    text: str
+    digest: str
+    simulated_ns: int
+    datagrams: int
+    calls: int
+    counts: dict[str, int]
+    log_events: dict[str, int]
+    last: list[str] = field(default_factory=list)
+
+    @property
+    def ok(self) -> bool:
+        """Whether every property holds."""
+        return not self.name
+
+
+def run_seed(request: Request, watcher: trace.Listener | None = None) -> Outcome:
+    """Run one seed from start to verdict; `watcher` is shown every record as it happens."""
+    return run_plan(draw_plan(request), watcher)
+
+
+def run_plan(
+    plan: Plan,
+    watcher: trace.Listener | None = None,
+    *,
+    checkers: Sequence[Checker] | None = None,
+) -> Outcome:
+    """Run one plan from start to verdict; `checkers` judge it in place of all that it must pass."""
+    cluster = _build(plan, _checkers(plan) if checkers is None else checkers)
+    if watcher is not None:
+        cluster.trace.watch(watcher)
+        # A watcher may also want what the trace does not tell, such as datagrams.
+        tap = getattr(watcher, "tap", None)
+        if tap is not None:
+            tap(cluster)
+    name = text = ""
+    try:
+        _faulty_phase(plan, cluster)
+        _quiet_phase(plan, cluster)
+        cluster.conclude()
+    except Violation as violation:
+        name, text = violation.name, str(violation)
+    except Livelock as livelock:
+        name, text = "livelock", f"livelock: at {cluster.now / MS:.6f} ms: {livelock}"
+    except Exception:  # noqa: BLE001  # whatever escapes a machine is what we look for
+        name = "exception"
+        text = f"exception: at {cluster.now / MS:.6f} ms:\n{traceback.format_exc()}"
+    return Outcome(
+        seed=plan.seed,
+        profile=plan.profile,
+        nodes=len(plan.nodes),
+        name=name,
+        text=text,
+        digest=cluster.trace.hexdigest(),
+        simulated_ns=cluster.now,
+        datagrams=cluster.network.delivered,
+        calls=cluster.scheduler.calls,
+        counts=cluster.trace.counts,
+        log_events={event.name: count for event, count in cluster.world.log_events.items()},
+        last=[trace.format_record(record) for record in cluster.trace.last] if name else [],
+    )
+
+
+def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
+    expected_votes: dict[NodeId, int] = {}
+    transports: dict[NodeId, TransportSettings] = {}
+
+    def make_group(node: NodeId, ring: RingSettings) -> Services:
+        if plan.stack != RING:
+            settings = engine_settings(node, plan.nodes, ring, votequorum=plan.votequorum)
+            settings = replace(
+                settings,
+                quorum=with_options(settings.quorum, plan.quorum),
+                transport=transports.get(node, settings.transport),
+            )
+            return ServiceManager(settings, highest_expected=expected_votes.get(node, 0))
+        return StubServices(node, is_stream=plan.is_stream)
+
+    make: Callable[..., Cluster] = Cluster
+    if plan.stack == SECURE:
+        make = partial(SecureCluster, secure_options=plan.secure_options)
+    elif plan.stack == KNET:
+        make = partial(KnetCluster, knet_options=plan.knet_options)
+    cluster = make(
+        plan.nodes,
+        seed=str(plan.seed),
+        settings=plan.settings,
+        options=plan.quiet,
+        checkers=checkers,
+        make_group=make_group,
+    )
+    cluster.world.expected_votes = expected_votes
+    cluster.world.transports = transports
+    cluster.world.short_way = DrawnShortWay(plan.seed)
+    cluster.world.takes_short_way = draw_way(plan.seed)
+    cluster.world.relays = draw_relays(plan.seed)
+    if plan.stack != RING:
+        cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
+    return cluster
+
+
+def _checkers(plan: Plan) -> list[Checker]:
+    """Those of everything that the run must keep to, whoever lies in it."""
+    if _is_byzantine(plan):
+        checkers = robustness_checkers()
+    else:
+        checkers = ring_checkers() + (group_checkers(plan.quorum) if plan.stack != RING else [])
+    if plan.stack == SECURE:
+        checkers += secure_checkers()
+        if all(map(is_harmless, plan.faults)):
+            checkers += attack_checkers()
+    elif plan.stack == KNET:
+        checkers += _knet_checkers(plan)
+    return checkers
+
+
+def _knet_checkers(plan: Plan) -> list[Checker]:
+    """What knet promises depends on its settings, and ends with the first packet in clear."""
+    is_calm = all(map(is_harmless_for_knet, plan.faults))
+    return knet_checkers(is_calm=is_calm, has_clear=not _is_sealed(plan))
+
+
+def _is_sealed(plan: Plan) -> bool:
+    """Whether all packets of knet have an HMAC throughout."""
+    return not plan.knet_options.is_clear and not any(map(writes_clear, plan.faults))
+
+
+def _is_byzantine(plan: Plan) -> bool:
+    return is_byzantine(
+        plan.faults,
+        is_secure=plan.stack == SECURE,
+        is_sealed=plan.stack == KNET and _is_sealed(plan),
+    )
+
+
+def _faulty_phase(plan: Plan, cluster: Cluster) -> None:
+    """Start the nodes, then let faults and messages come."""
+    at = cluster.scheduler.at
+    for time, node in plan.starts:
+        at(time, cluster.start, node)
+    for fault in plan.faults:
+        at(fault.time, apply, fault, cluster)
+    for action in plan.actions:
+        at(action.time, cluster.ipc[action.node].do, action, cluster.mint)
+    for message in plan.messages:
+        at(message.time, _send, cluster, message)
+    cluster.run_until(plan.length_ns)
+
+
+def _send(cluster: Cluster, message: Message) -> None:
+    if cluster.nodes[message.node].running:
+        cluster.send(message.node, message.size, safe=message.safe)
+
+
+def _quiet_phase(plan: Plan, cluster: Cluster) -> None:
+    """After the faults: one view; then everybody is heard by everybody once more."""
+    deadline = cluster.calm(plan.quiet)
+    if not cluster.run_until_together(deadline):
+        return
+    if _is_byzantine(plan):
+        cluster.judge_delivery_from_now()
+    for node in cluster.nodes:
+        if not cluster.ipc:
+            cluster.send(node, 100, safe=False)
+            cluster.send(node, 100, safe=True)
+            continue
+        server = cluster.ipc[node]
+        client = server.pick(0) or server.open(b"red", is_stream=True)
+        if client is not None:
+            client.send([cluster.mint.make(100)], safe=False)
+            client.send([cluster.mint.make(100)], safe=True)
+    if cluster.run_until_settled(deadline + cluster.recovery_bound(plan.quiet)):
+        check_idle(cluster)

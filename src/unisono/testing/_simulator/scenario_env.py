@@ -1,0 +1,224 @@
+"""Scenario environment: what a scenario acts upon, and what its verbs share.
+
+Interface:   the cluster, its narration, its clients by name, its tap.
+Invariants:  all is decided by the words of the scenario: no dice.
+Must not:    verbs: those are in the files verbs_*.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import Any, Final
+
+from unisono._base.config.settings import QuorumSettings, RingSettings
+from unisono._base.ids import MS, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.wire.service.header import GROUP_EXTENSION
+from unisono._engine.core.node_core import Services
+from unisono._engine.services import ServiceManager
+from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
+from unisono.testing._simulator.checkers.resources import BoundedQueues
+from unisono.testing._simulator.clients import SimulatedClient, SimulatedIpc, engine_settings
+from unisono.testing._simulator.cluster import Cluster, ring_settings
+from unisono.testing._simulator.delivery_log import DeliveryLog
+from unisono.testing._simulator.interceptor import Interceptor
+from unisono.testing._simulator.messages import key_of
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.node import SimulatedNode
+from unisono.testing._simulator.quorum_options import with_options
+from unisono.testing._simulator.stub_services import StubServices
+from unisono.testing._simulator.trace_text import TraceText
+
+TOKEN_MS: Final = 1_000
+DEAF_ROTATIONS: Final = 2_500
+SETTLE_STEP_NS: Final = 20 * MS
+SETTLE_MAX_NS: Final = 120_000 * MS
+CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
+"""The network of a scenario that says nothing of the network: every datagram takes 0.1 ms."""
+
+
+class ScriptError(Exception):
+    """The script itself is wrong."""
+
+
+class HostEngine(ServiceManager):
+    """The services; `is_quiet` hides that they are Unisono's, as if Corosync were on the ring."""
+
+    is_quiet = False
+
+    def drain(self) -> list[Any]:
+        """What is to be done, but no greeting where none is wanted."""
+        effects = super().drain()
+        if self.is_quiet:
+            return [each for each in effects if getattr(each, "group", b"") != GROUP_EXTENSION]
+        return effects
+
+
+class ScenarioEnv:
+    """One scenario in progress."""
+
+    def __init__(self) -> None:
+        self.lines = TraceText()
+        self.clients: dict[str, SimulatedClient] = {}
+        self.log_events: dict[LogEvent, int] = {}
+        """How often each log event had been emitted when it was last asked for."""
+        self.delivery_log = DeliveryLog(self.lines)
+        self.block_began = 0
+        """When the commands of this block began: virtual nanoseconds."""
+        self._context: Cluster | None = None
+        self._tap: Interceptor | None = None
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster that `nodes` made. Raises ScriptError."""
+        if self._context is None:
+            raise ScriptError("the first command must be `nodes`")
+        return self._context
+
+    @property
+    def tap(self) -> Interceptor:
+        """What stands before every node's inlet. Raises ScriptError."""
+        if self._tap is None:
+            raise ScriptError("the first command must be `nodes`")
+        return self._tap
+
+    def build(self, numbers: list[NodeId], words: list[str], options: dict[str, str]) -> None:
+        """Make the cluster of a `nodes` command; what was before is judged and gone."""
+        self.conclude()
+        self.lines.begin_anew()
+        self.delivery_log = DeliveryLog(self.lines)
+        self.clients.clear()
+        self.log_events.clear()
+        cluster = self._context = Cluster(
+            numbers,
+            seed="script",
+            settings=replace(
+                ring_settings(int(options.get("token", TOKEN_MS))),
+                fail_recv_const=int(options.get("deaf", DEAF_ROTATIONS)),
+                net_mtu_bytes=int(options.get("mtu", 1500)),
+                cancel_token_hold_on_retransmit="cancel_hold" in words,
+            ),
+            options=CALM,
+            checkers=_checkers(words),
+            make_group=_group_maker(numbers, words, options),
+        )
+        if "services" in words:
+            cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
+        cluster.trace.watch(self.lines.take)
+        cluster.trace.watch(self.delivery_log.take)
+        self._tap = Interceptor(cluster.network, cluster.nodes)
+
+    def begin_block(self) -> None:
+        """The next commands begin."""
+        self.block_began = 0 if self._context is None else self._context.now
+
+    def conclude(self) -> None:
+        """Let the checkers judge the whole, if all is settled. Raises Violation."""
+        if self._context is not None and self._context.settled:
+            self._context.conclude()
+
+    def settle(self) -> None:
+        """Let time pass until nothing visible has happened for longer than any time-out."""
+        cluster = self.cluster
+        settings = cluster.settings
+        quiet = 2 * (settings.token_timeout_ns + settings.consensus_ns) + settings.merge_ns
+        end = cluster.now + SETTLE_MAX_NS
+        seen, since = self.lines.count, cluster.now
+        while cluster.now < end and cluster.now - since < quiet:
+            cluster.run_until(cluster.now + SETTLE_STEP_NS)
+            if self.lines.count != seen:
+                seen, since = self.lines.count, cluster.now
+
+    def machines(self, word: str) -> list[SimulatedNode]:
+        """The nodes that a word like `1,3` or `all` names."""
+        nodes = self.cluster.nodes
+        return [nodes[node] for node in (nodes if word == "all" else node_list(word))]
+
+    def payload(self, words: list[str], group: bytes) -> bytes:
+        """The bytes of `TEXT [SIZE]`, whose delivery will be told by that name."""
+        text = words[0]
+        payload = text.encode().ljust(int(words[1]) if len(words) > 1 else 0, b".")
+        shown = text if len(payload) == len(text) else f"{text}[{len(payload)}]"
+        self.lines.texts[key_of(group, payload)] = shown
+        return payload
+
+
+def node_list(word: str) -> list[NodeId]:
+    """The node ids of `1,2,3`."""
+    return [NodeId(int(number)) for number in word.split(",")]
+
+
+def node_or_any(word: str) -> NodeId | None:
+    """One node id, None for `*`."""
+    return None if word == "*" else NodeId(int(word))
+
+
+def is_safe(word: str) -> bool:
+    """`safe` or `agreed`. Raises ValueError."""
+    if word not in ("agreed", "safe"):
+        raise ValueError(word)
+    return word == "safe"
+
+
+def named(words: Iterable[str]) -> dict[str, str]:
+    """The words of the form NAME=VALUE."""
+    return dict(word.split("=", 1) for word in words if "=" in word)
+
+
+def grouped(facts: Iterable[tuple[str, str]]) -> list[str]:
+    """(subject, fact) pairs as lines, the subjects of equal facts together."""
+    subjects: dict[str, list[str]] = {}
+    for subject, fact in facts:
+        subjects.setdefault(fact, []).append(subject)
+    return [f"{','.join(each)}: {fact}" for fact, each in subjects.items()]
+
+
+def _checkers(words: list[str]) -> list[Checker]:
+    if "hostile" in words:
+        return [BoundedQueues(), Liveness()]
+    if "services" not in words:
+        return ring_checkers()
+    return ring_checkers() + group_checkers(_quorum_options(words, named(words)))
+
+
+def _group_maker(
+    nodes: list[NodeId], words: list[str], options: dict[str, str]
+) -> Callable[[NodeId, RingSettings], Services]:
+    if "services" not in words:
+        return lambda node, _: StubServices(node, is_stream="compat" not in words)
+    versions = _per_node(nodes, options.get("versions", ""), 0)
+    votes = _per_node(nodes, options.get("votes", ""), 1)
+    chosen = _quorum_options(words, options)
+
+    def engine(node: NodeId, ring: RingSettings) -> ServiceManager:
+        settings = engine_settings(
+            node, nodes, ring, votequorum="votequorum" in words, config_version=versions[node]
+        )
+        entries = tuple(replace(each, votes=votes[each.node_id]) for each in settings.nodes)
+        usual = replace(settings.quorum, expected_votes=sum(votes.values()))
+        quorum = with_options(usual, chosen)
+        made = HostEngine(replace(settings, nodes=entries, quorum=quorum))
+        made.is_quiet = "compat" in words
+        return made
+
+    return engine
+
+
+def _quorum_options(words: list[str], options: dict[str, str]) -> QuorumSettings:
+    """Switches by name; `auto_tie_breaker=lowest`, or with ids; `window=500` in milliseconds."""
+    breaker = options.get("auto_tie_breaker", "")
+    nodes = tuple(NodeId(int(word)) for word in breaker.split(",") if word.isdigit())
+    return QuorumSettings(
+        two_node="two_node" in words,
+        wait_for_all="wait_for_all" in words,
+        last_man_standing="last_man_standing" in words,
+        last_man_standing_window_ns=int(options.get("window", "10000")) * MS,
+        auto_tie_breaker=bool(breaker),
+        auto_tie_breaker_node=nodes or breaker or "lowest",
+        allow_downscale="allow_downscale" in words,
+        expected_votes_tracking="allow_downscale" in words,
+    )
+
+
+def _per_node(nodes: list[NodeId], listed: str, default: int) -> dict[NodeId, int]:
+    numbers = [int(word) for word in listed.split(",") if word]
+    return dict(zip(nodes, numbers or [default] * len(nodes), strict=True))

@@ -1,0 +1,146 @@
+"""The short way of a message, drawn against the long one, and proved to do the same.
+
+Interface:   `DrawnShortWay.send` and `receive` answer what the ring wants; None: the long way.
+Invariants:  draws are the seed's, and no others are thrown for them; a comparison is made with two
+             copies of the ring's machine, and leaves the machine itself alone.
+"""
+
+import copyreg
+from collections import deque
+from collections.abc import Callable
+from copy import deepcopy
+from enum import Enum
+from random import Random
+from types import MethodType
+from typing import Any, Final
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Log, Multicast
+from unisono._engine.core.node_core import ShortWay
+from unisono._engine.totem import Totem
+from unisono._engine.totem.wire.single import MCAST_START
+from unisono.testing._simulator.checkers import Violation
+
+COMPARED_SEEDS: Final = 4
+"""One seed of so many compares, since copies take time."""
+COMPARED_CHANCE: Final = 0.3
+COMPARISONS_MAX: Final = 40
+CACHES: Final = {"_prefixes"}
+"""Attributes that hold nothing which could not be computed again."""
+
+copyreg.pickle(memoryview, lambda view: (memoryview, (bytes(view),)))  # what copies are made with
+
+
+def draw_way(seed: int) -> Callable[[], bool]:
+    """Draws for datagrams of the secure transport: whether the next one takes the short way.
+
+    Both use the same random numbers of the node, so that a run has one trace, whatever is drawn.
+    """
+    random = Random(f"{seed}/short way of datagrams")
+    return lambda: random.random() < 0.5
+
+
+def draw_relays(seed: int) -> Callable[[], bool]:
+    """Draws for requests of clients: whether the next one is relayed, if it can be.
+
+    It leaves alone then, and not with the requests that are read after it.
+    """
+    random = Random(f"{seed}/relays")
+    return lambda: random.random() < 0.5
+
+
+class DrawnShortWay(ShortWay):
+    """The draws of one run."""
+
+    def __init__(self, seed: int) -> None:
+        self._random = Random(f"{seed}/short way")
+        self._comparisons_left = 0 if seed % COMPARED_SEEDS else COMPARISONS_MAX
+
+    def send(self, ring: Any, request: Multicast, now: Nanos) -> list[Any] | None:
+        """Send a message the short way, if that is drawn and possible."""
+        if request.guarantee is not Guarantee.AGREED or self._random.random() < 0.5:
+            return None
+        if self._is_compared():
+            compare_sending(ring, request, now)
+        return super().send(ring, request, now)
+
+    def receive(
+        self, ring: Any, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """Receive a datagram the short way, if that is drawn and possible."""
+        if self._random.random() < 0.5:
+            return None
+        if datagram[: len(MCAST_START)] == MCAST_START and self._is_compared():
+            compare_receiving(ring, datagram, source, now)
+        return super().receive(ring, datagram, source, now)
+
+    def _is_compared(self) -> bool:
+        if not self._comparisons_left or self._random.random() >= COMPARED_CHANCE:
+            return False
+        self._comparisons_left -= 1
+        return True
+
+
+def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
+    """Whether the short way is open to the message. Raises Violation when it does otherwise."""
+    short, long = deepcopy(totem), deepcopy(totem)
+    effects = short.send_alone(request.group, request.payload, now)
+    if effects is not None:
+        long.submit(request, now)
+    _compare(short, long, effects, now)
+    return effects is not None
+
+
+def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now: Nanos) -> bool:
+    """Whether the short way is open to the datagram. Raises Violation when it does otherwise."""
+    short, long = deepcopy(totem), deepcopy(totem)
+    delivered = short.receive_alone(datagram, source, now)
+    if delivered is not None:
+        long.receive(datagram, source, now)
+    _compare(short, long, None if delivered is None else [delivered], now)
+    return delivered is not None
+
+
+def _compare(short: Totem, long: Totem, effects: list[Any] | None, now: Nanos) -> None:
+    """Both have the same effects, but for their order, and are the same afterwards."""
+    if effects is not None:
+        effects = [*effects, *short.drain(now)]
+        expected = sorted(long.drain(now), key=_urgency)
+        if effects != expected:
+            raise Violation("short way", now, f"gives {effects} instead of {expected}")
+    found, expected_state = _state_of(short), _state_of(long)
+    if found != expected_state:
+        raise Violation("short way", now, f"leaves {_difference(found, expected_state)}")
+
+
+def _urgency(effect: object) -> int:
+    """The short way delivers first, then sends, then takes notes."""
+    return 0 if isinstance(effect, Delivered) else 1 + isinstance(effect, Log)
+
+
+def _state_of(value: object) -> object:
+    """All that a machine knows, as lists and dictionaries that can be compared."""
+    if value is None or isinstance(value, int | float | str | bytes | Enum):
+        return value
+    if isinstance(value, memoryview | bytearray):
+        return bytes(value)
+    if isinstance(value, set | frozenset):
+        return sorted(value)
+    if isinstance(value, list | tuple | deque):
+        return [_state_of(each) for each in value]
+    if isinstance(value, dict):
+        return {key: _state_of(each) for key, each in value.items()}
+    names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
+    assert names, f"{type(value).__name__} cannot be compared"
+    parts = {name: getattr(value, name) for name in names if name not in CACHES}
+    return {
+        name: _state_of(part) for name, part in parts.items() if not isinstance(part, MethodType)
+    }
+
+
+def _difference(found: object, expected: object, where: str = "totem") -> str:
+    """The first place where two states differ."""
+    if isinstance(found, dict) and isinstance(expected, dict) and found.keys() == expected.keys():
+        key = next(key for key in found if found[key] != expected[key])
+        return _difference(found[key], expected[key], f"{where}.{key}")
+    return f"{where} {found!r} instead of {expected!r}"

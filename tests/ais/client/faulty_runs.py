@@ -1,0 +1,254 @@
+"""Programs that use all AIS services while everything around them fails, and what must hold then.
+
+Interface:   `run_with_faults(seed)`; what a seed does follows from its number alone.
+Invariants:  each request is done once, however often daemons and links fail: what a program was
+             told is there at the end, and nothing is there twice.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from random import Random
+from typing import Any, Final
+
+from unisono import ais
+from unisono._base.config.settings import RingSettings
+from unisono._base.errors import ClusterError, CsError
+from unisono._base.ids import MS
+from unisono.testing import Cluster, Process
+
+QUICK: Final = RingSettings(
+    token_timeout_ns=300 * MS,
+    token_retransmit_ns=71 * MS,
+    hold_ns=57 * MS,
+    consensus_ns=360 * MS,
+)
+STEPS: Final = 3
+"""Faults of one seed."""
+STEP_SECONDS: Final = (0.3, 1.5)
+PAUSE_SECONDS: Final = (0.01, 0.4)
+REST_SECONDS_MAX: Final = 120
+STRANGER: Final = 2_000
+JOBS: Final = ais.QUEUE._replace(is_persistent=True)
+CALM: Final = {"loss": 0.0, "duplicate": 0.0, "reorder": 0.0, "replay": 0.0, "burst": 0.0}
+
+
+class Ledger:
+    """What programs did, as they were told."""
+
+    def __init__(self) -> None:
+        self.certain: Counter[str] = Counter()
+        self.sections: dict[bytes, bytes] = {}
+        self.sent: set[bytes] = set()
+        self.received: list[bytes] = []
+        self.heard: list[tuple[int, int]] = []
+        """Subscriber and event."""
+        self.unknown: Counter[str] = Counter()
+        """Requests of which nobody knows whether they were done."""
+        self.killed = 0
+        """Programs that died."""
+        self.is_over = False
+
+
+class Program:
+    """One process of a node."""
+
+    def __init__(self, ledger: Ledger, random: Random, number: int) -> None:
+        self.ledger = ledger
+        self.random = random
+        self.number = number
+        self.count = 0
+
+    async def run(self, instance: Process) -> None:
+        """Use one service after the other until the run is over."""
+        steps = (self.count_under_lock, self.create, self.send, self.receive, self.publish)
+        while not self.ledger.is_over:
+            try:
+                async with ais.connect(instance, timeout=10) as session:
+                    while not self.ledger.is_over:
+                        await self.random.choice(steps)(session)
+                        await asyncio.sleep(self.random.uniform(*PAUSE_SECONDS))
+            except ClusterError:
+                await asyncio.sleep(0.1)
+
+    def data(self) -> bytes:
+        """Never the same twice."""
+        self.count += 1
+        return b"%d.%d" % (self.number, self.count)
+
+    async def sure(self, what: str, asking: Awaitable[Any]) -> Any:
+        """The result. Errors after which it may have been done are counted."""
+        try:
+            return await asking
+        except ClusterError as reason:
+            is_empty = what == "receive" and reason.code is CsError.TIMEOUT
+            if not isinstance(reason, ais.Refusal) and not is_empty:
+                self.ledger.unknown[what] += 1
+            raise
+
+    async def count_under_lock(self, session: ais.Session) -> None:
+        async with session.lock("count", timeout=2), session.checkpoint("count") as table:
+            value = int(await table.get("value", b"0"))
+            await self.sure("count", table.set("value", b"%d" % (value + 1)))
+            self.ledger.certain["count"] += 1
+
+    async def create(self, session: ais.Session) -> None:
+        async with session.checkpoint("table") as table:
+            data = self.data()
+            self.ledger.sections[await self.sure("create", table.create(data))] = data
+
+    async def send(self, session: ais.Session) -> None:
+        data = self.data()
+        try:
+            await self.sure("send", session.send("jobs", data))
+        except ais.Refusal:
+            return  # nobody has opened the queue yet, or there is no quorum
+        else:
+            self.ledger.sent.add(data)
+
+    async def receive(self, session: ais.Session) -> None:
+        try:
+            async with session.queue("jobs", create=JOBS) as jobs:
+                for _ in range(3):
+                    message = await self.sure("receive", jobs.get(timeout=0.2))
+                    assert message.sender.uid != STRANGER
+                    self.ledger.received.append(message.data)
+        except ClusterError as reason:
+            if reason.code not in (CsError.BUSY, CsError.TIMEOUT):
+                raise
+
+    async def publish(self, session: ais.Session) -> None:
+        async with session.channel("news") as news, news.subscribe() as events:
+            number = self.number * 1_000 + self.count
+            self.count += 1
+            kept = await news.publish(self.data(), "x", keep=5)
+            while (event := await events.next(timeout=3)).ident < kept:
+                if not event.is_lost:
+                    self.ledger.heard.append((number, event.ident))
+
+
+async def trespass(instance: Process, ledger: Ledger) -> None:
+    """Another user may do nothing, whatever happens."""
+    while not ledger.is_over:
+        try:
+            async with ais.connect(instance, timeout=5) as session:
+                for opening in (
+                    session.checkpoint("table", create=None),
+                    session.channel("news", create=False),
+                    session.queue("jobs", create=None),
+                    session.lock("count"),
+                ):
+                    try:
+                        await (opening.acquire if isinstance(opening, ais.Lock) else opening.open)()
+                    except ais.Refusal as reason:
+                        ledger.certain[reason.code.name] += 1
+                    else:
+                        ledger.certain["trespassed"] += not isinstance(opening, ais.Lock)
+        except ClusterError:
+            pass
+        await asyncio.sleep(1)
+
+
+class FaultyRun:
+    """One seed."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = Random(f"AIS faults {seed}")
+        self.cluster = Cluster(3, seed=seed, settings=QUICK, ais=True)
+        self.ledger = Ledger()
+        self.processes: list[Process] = []
+
+    def start_program(self, node: int) -> None:
+        """One more."""
+        program = Program(self.ledger, self.random, len(self.processes) + 1)
+        self.processes.append(self.cluster.spawn(node, program.run))
+
+    # -- faults ------------------------------------------------------------------------------------
+
+    async def break_something(self) -> None:
+        """For a while."""
+        cluster, random = self.cluster, self.random
+        node = random.choice(cluster.nodes)
+        others = [each for each in cluster.nodes if each != node]
+        seconds = random.uniform(*STEP_SECONDS)
+
+        async def restart(stop: Callable[[int], None], start: Callable[[int], None]) -> None:
+            stop(node)
+            await asyncio.sleep(seconds)
+            start(node)
+
+        fault = random.randrange(9)
+        if fault == 0:
+            cluster.partition([node], others)
+        elif fault == 1:
+            cluster.cut(node, others[0])
+        elif fault == 2:
+            cluster.partition()
+        elif fault == 3:
+            worse = random.choice(tuple(CALM))
+            cluster.network_faults(**{worse: random.choice((0.02, 0.1, 0.3))})
+        elif fault == 4:
+            await restart(cluster.crash, cluster.start)
+        elif fault == 5:
+            await restart(cluster.pause, cluster.resume)
+        elif fault == 6:
+            await restart(cluster.crash_ais, cluster.start_ais)
+        elif fault == 7:
+            await restart(cluster.stop_ais, cluster.start_ais)
+        else:
+            self.ledger.killed += 1
+            await restart(cluster.power_off, cluster.start)
+            self.start_program(node)
+        cluster.set_clock(random.choice(cluster.nodes), random.uniform(-3600, 3600))
+        await asyncio.sleep(seconds)
+        cluster.heal()
+        cluster.network_faults(**CALM)
+
+    async def run(self) -> None:
+        """Programs, faults, rest, and the verdict."""
+        for node in self.cluster.nodes:
+            self.start_program(node)
+        self.processes.append(self.cluster.spawn(2, trespass, self.ledger, uid=STRANGER))
+        await asyncio.sleep(0.5)
+        for _ in range(STEPS):
+            await self.break_something()
+        for node in self.cluster.nodes:
+            self.cluster.start_ais(node)
+        await asyncio.sleep(2)
+        self.ledger.is_over = True
+        async with asyncio.timeout(REST_SECONDS_MAX):
+            for process in self.processes:
+                await process.wait()
+            await self.judge()
+
+    async def judge(self) -> None:
+        """What was told is there, and nothing is twice."""
+        ledger = self.ledger
+        async with ais.connect(self.cluster.process(1), timeout=60) as session:
+            async with session.checkpoint("count") as table:
+                value, certain = int(await table.get("value", b"0")), ledger.certain["count"]
+                assert certain <= value <= certain + ledger.unknown["count"] + ledger.killed
+            async with session.checkpoint("table") as table:
+                found = {key: data async for key, data in table.items()}
+            assert ledger.sections.items() <= found.items()
+            extra = len(found) - len(ledger.sections)
+            assert extra <= ledger.unknown["create"] + ledger.killed
+            assert len(set(found.values())) == len(found)
+            left = []
+            async with session.queue("jobs", create=JOBS) as jobs:
+                while (await jobs.status()).areas[3].messages:
+                    left.append((await jobs.get()).data)
+            received = Counter([*ledger.received, *left])
+            assert set(received.values()) <= {1}
+            missing = ledger.sent - received.keys()
+            assert len(missing) <= ledger.unknown["receive"] + ledger.killed
+            assert len(received.keys() - ledger.sent) <= ledger.unknown["send"] + ledger.killed
+        assert set(Counter(ledger.heard).values()) <= {1}
+        assert not ledger.certain["trespassed"]
+
+
+def run_with_faults(seed: int) -> Ledger:
+    """Run a seed, and judge it."""
+    made = FaultyRun(seed)
+    made.cluster.run(made.run())
+    return made.ledger

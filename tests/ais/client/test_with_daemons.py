@@ -1,0 +1,72 @@
+"""The library with three real daemons on a real ring, all in this process."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.ais.daemon.conftest import services_on
+from tests.ais.daemon.serving import Services
+from unisono import ais
+from unisono._base.errors import ClusterError, CsError
+
+
+@pytest.fixture
+async def daemons(tmp_path: Path) -> AsyncIterator[Services]:
+    async with services_on(tmp_path, 3) as made:
+        await made.start(1, 2, 3)
+        yield made
+
+
+async def test_programs_when_on_three_nodes_then_share_everything_and_outlive_a_node(
+    daemons: Services,
+) -> None:
+    path = daemons.ring.path
+    async with ais.connect(path(1)) as one, ais.connect(path(2)) as two:
+        assert (await one.view()).members == 3
+        async with one.checkpoint("sessions") as mine, two.checkpoint("sessions") as same:
+            await mine.set("anna", b"1")
+            assert await same["anna"] == b"1"
+            await mine.set("bert", b"2", expires=1)
+            async with same.changes() as changes:
+                assert (await changes.next(timeout=30)).sections == (b"bert",)
+            assert await same.keys() == (b"anna",)
+        async with (
+            one.channel("alarms") as alarms,
+            two.channel("alarms") as heard,
+            heard.subscribe("disk") as events,
+        ):
+            await alarms.publish(b"full", "disk")
+            event = await events.next(timeout=30)
+            assert (event.data, event.sender.node) == (b"full", 1)
+        async with one.queue("jobs") as jobs:
+            asking = asyncio.create_task(two.call("jobs", b"?", timeout=30))
+            message = await jobs.get(timeout=30)
+            await message.reply(b"!")
+            assert (await asking).data == b"!"
+        async with one.lock("master"):
+            waiting = asyncio.create_task(two.lock("master").acquire())
+            await asyncio.sleep(0.05)
+            assert not waiting.done()
+            await daemons.stop(1)
+            lost = await one.wait_lost(timeout=30)
+            assert "ends" in str(lost)
+            await asyncio.wait_for(waiting, 30)
+
+
+@pytest.mark.long
+async def test_lock_when_quorum_is_lost_then_its_program_is_told_and_refused(
+    daemons: Services,
+) -> None:
+    ring = daemons.ring
+    async with ais.connect(ring.path(1), timeout=0.2) as one, one.lock("master") as lock:
+        await daemons.stop(2, 3)
+        for node in (2, 3):
+            ring.nodes[node].close()
+        reason = await one.wait_lost(timeout=60)
+        assert reason.code is CsError.TRY_AGAIN
+        assert not lock.is_held
+        with pytest.raises(ClusterError, match="quorum"):
+            await one.checkpoint("sessions").open()
+        assert (await one.view()).members

@@ -1,0 +1,409 @@
+"""Where the scenarios of the standard take place: on simulated machines, or with real daemons.
+
+Interface:   `World` is what scenarios use. `Simulated` runs blocking programs in virtual time: the
+             loop stands still while one of them computes, and all of them wait in its time.
+"""
+
+import asyncio
+import os
+import select
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, Final
+
+import pytest
+
+from tests.ais.daemon.conftest import services_on
+from tests.ais.daemon.serving import Services
+from unisono import ais
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.ids import SECOND
+from unisono.ais._client.aio import backend
+from unisono.ais._client.sync import link, locks, notices, queues, session
+from unisono.ais._client.values import wall_time
+from unisono.ais.sa import service
+from unisono.testing import Cluster
+
+NODES: Final = (1, 2, 3)
+TURN_SECONDS_MAX: Final = 60
+"""How long one side may compute before the other gives up."""
+QUOTAS: Final = "quota {\n    locks_per_user: 20\n}\n"
+"""So that a limit can be reached."""
+QUORUM: Final = QuorumSettings(votequorum=True, expected_votes=len(NODES))
+
+
+class World(ABC):
+    """Three nodes."""
+
+    unit: int
+    """Nanoseconds that scenarios use as their second."""
+    rejoin: int
+    """How many of these units it may take a node to go or to come, at most."""
+
+    def __init__(self) -> None:
+        self.prefix = ""
+        """Names of objects begin so: scenarios do not meet."""
+
+    def name(self, plain: str) -> str:
+        """Of an object."""
+        return self.prefix + plain
+
+    @abstractmethod
+    def instance(self, node: int) -> Any:
+        """For programs of that node."""
+
+    @abstractmethod
+    def cut(self, *nodes: int) -> None:
+        """These are together, and apart from all others; programs go on everywhere."""
+
+    @abstractmethod
+    def isolate(self) -> None:
+        """Each node is alone."""
+
+    @abstractmethod
+    def heal(self) -> None:
+        """They come back."""
+
+    @abstractmethod
+    def kill(self, node: int) -> None:
+        """The node dies, with all that runs on it."""
+
+    @abstractmethod
+    def start(self, *nodes: int) -> None:
+        """Nodes that were dead, at once; returns when all serve."""
+
+    @abstractmethod
+    def sleep(self, units: float) -> None:
+        """Time passes."""
+
+    @abstractmethod
+    def wall_time(self) -> int:
+        """Of node 1."""
+
+    @abstractmethod
+    def until_readable(self, find: Callable[[], int]) -> None:
+        """Until the descriptor that `find` gives is readable."""
+
+    @abstractmethod
+    def thread(self, do: Callable[[], object]) -> Callable[[], None]:
+        """Do something in another thread; the result waits for its end."""
+
+    @abstractmethod
+    def agree(self) -> None:
+        """All nodes come to have applied the same, with the same result."""
+
+    @abstractmethod
+    def set_clocks(self, **seconds: float) -> None:
+        """Move wall clocks: `n1=3600`. Real machines keep theirs."""
+
+
+# -- simulated -------------------------------------------------------------------------------------
+
+
+class _Worker:
+    """A thread, and what it asks of the loop."""
+
+    def __init__(self) -> None:
+        self.requests: SimpleQueue[Callable[[], Awaitable[Any]] | None] = SimpleQueue()
+        self.answers: SimpleQueue[tuple[Any, BaseException | None]] = SimpleQueue()
+
+    async def serve(self, start: Callable[[], None] = lambda: None) -> None:
+        """The loop stands still until the thread waits for something."""
+        start()
+        while (make := self.requests.get(timeout=TURN_SECONDS_MAX)) is not None:
+            try:
+                self.answers.put((await make(), None))
+            except asyncio.CancelledError as reason:
+                self.answers.put((None, RuntimeError("the cluster has ended")))
+                raise reason
+            except BaseException as reason:  # noqa: BLE001  it belongs to the thread
+                self.answers.put((None, reason))
+
+
+class _Connection:
+    """What `ais.blocking` has as its connection."""
+
+    def __init__(self, world: "Simulated", asynchronous: backend.Connection) -> None:
+        self.core = asynchronous.core
+        self.turns = threading.Semaphore(100)
+        self._world = world
+        self._connection = asynchronous
+        self._descriptor = os.eventfd(0)
+
+    def order(self, do: Callable[[], Any]) -> Any:
+        return self._connection.order(do)
+
+    def flush(self, deadline: float | None = None) -> None:
+        self._world.call(partial(self._connection.flush, deadline))
+
+    def answer(self, number: int, deadline: float | None) -> None:
+        self._world.call(partial(self._connection.answer, number, deadline))
+
+    def progress(self, seen: int, deadline: float | None) -> None:
+        self._world.call(partial(self._connection.progress, seen, deadline))
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def read_now(self) -> None:
+        """The loop has."""
+
+    def wake(self) -> None:
+        """Whoever waits looks when it is his turn."""
+        self.core.version += 1
+
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            self._connection.close()
+            os.close(self._descriptor)
+            self._descriptor = -1
+
+
+class Simulated(World):
+    """In virtual time."""
+
+    unit = SECOND
+    rejoin = 10
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__()
+        self.cluster = cluster
+        self._workers = {threading.get_ident(): _Worker()}
+        self._paths: dict[int, Any] = {}
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """The cluster runs in a thread; it ends, and is judged, with the context."""
+        failures: list[BaseException] = []
+        (first,) = self._workers.values()
+
+        def run() -> None:
+            try:
+                self.cluster.run(first.serve())
+            except BaseException as reason:  # noqa: BLE001  raised below
+                failures.append(reason)
+                first.answers.put((None, reason))
+
+        thread = threading.Thread(target=run, name="cluster")
+        thread.start()
+        try:
+            self.sleep(0)
+            with pytest.MonkeyPatch.context() as patch:
+                for module in (link, locks, notices, queues, session, service):
+                    patch.setattr(module, "now", lambda: self.cluster.now, raising=False)
+                    patch.setattr(module, "sleep", self.sleep, raising=False)
+                patch.setattr(link, "open_connection", self._connect)
+                yield
+        finally:
+            first.requests.put(None)
+            thread.join()
+        if failures:
+            raise failures[0]
+
+    def call(self, make: Callable[[], Awaitable[Any]]) -> Any:
+        """Wait for this in virtual time."""
+        worker = self._workers[threading.get_ident()]
+        worker.requests.put(make)
+        value, reason = worker.answers.get(timeout=TURN_SECONDS_MAX)
+        if reason is not None:
+            raise reason
+        return value
+
+    def _connect(self, directory: Path | None, deadline: float) -> _Connection:
+        return _Connection(self, self.call(partial(backend.open_connection, directory, deadline)))
+
+    def _do(self, do: Callable[..., object], *arguments: Any) -> None:
+        async def run() -> None:
+            do(*arguments)
+
+        self.call(run)
+
+    def instance(self, node: int) -> Any:
+        if node not in self._paths:
+            self._paths[node] = self.cluster.process(node)
+        return self._paths[node]
+
+    def cut(self, *nodes: int) -> None:
+        self._do(self.cluster.partition, nodes, sorted(set(NODES) - set(nodes)))
+        self.sleep(self.rejoin)
+
+    def isolate(self) -> None:
+        self._do(self.cluster.partition)
+        self.sleep(self.rejoin)
+
+    def heal(self) -> None:
+        self._do(self.cluster.heal)
+        self._until_served()
+
+    def kill(self, node: int) -> None:
+        self._do(self.cluster.power_off, node)
+        self._paths.pop(node, None)
+
+    def start(self, *nodes: int) -> None:
+        for node in nodes:
+            self._do(self.cluster.start, node)
+        self._until_served()
+
+    def _until_served(self) -> None:
+        self.sleep(self.rejoin)
+        self.call(self.cluster.ais.until_served)
+
+    def sleep(self, units: float) -> None:
+        self.call(partial(asyncio.sleep, units))
+
+    def wall_time(self) -> int:
+        return self.cluster.context(self.instance(1)).run(wall_time)
+
+    def set_clocks(self, **seconds: float) -> None:
+        for name, moved in seconds.items():
+            self.cluster.set_clock(int(name[1:]), moved)
+
+    def until_readable(self, find: Callable[[], int]) -> None:
+        end = self.cluster.now + 100
+        while not select.select([find()], [], [], 0)[0]:
+            assert self.cluster.now < end, "nothing came"
+            self.sleep(0.01)
+
+    def thread(self, do: Callable[[], object]) -> Callable[[], None]:
+        worker = _Worker()
+
+        def run() -> None:
+            self._workers[threading.get_ident()] = worker
+            try:
+                do()
+            finally:
+                worker.requests.put(None)
+
+        thread = threading.Thread(target=run)
+
+        async def begin() -> asyncio.Task[None]:
+            return asyncio.get_running_loop().create_task(worker.serve(thread.start))
+
+        task = self.call(begin)
+
+        async def end() -> None:
+            await task
+
+        return lambda: self.call(end)
+
+    def agree(self) -> None:
+        self.sleep(1)
+        assert not self.cluster.ais.check()
+
+
+# -- real ------------------------------------------------------------------------------------------
+
+
+class Daemons(World):
+    """Real daemons of three nodes on loopback addresses, in a thread of their own."""
+
+    unit = SECOND // 10
+    rejoin = 40
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self._directory = directory
+        self._loop: asyncio.AbstractEventLoop
+        self._services: Services
+        self._down: set[int] = set()
+        """Nodes whose ring's daemon does not run."""
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """As long as the context."""
+        ready, ended = threading.Event(), []
+
+        async def serve() -> None:
+            self._loop = asyncio.get_running_loop()
+            async with services_on(self._directory, len(NODES)) as self._services:
+                await self._services.start(*NODES, sections=QUOTAS)
+                members = [each._members for each in self._services.services.values()]
+                await self._services.until(lambda: all(each._membership._told for each in members))
+                ended.append(asyncio.Event())
+                ready.set()
+                await ended[0].wait()
+
+        thread = threading.Thread(target=asyncio.run, args=[serve()], name="daemons")
+        thread.start()
+        assert ready.wait(TURN_SECONDS_MAX)
+        try:
+            yield
+        finally:
+            self._loop.call_soon_threadsafe(ended[0].set)
+            thread.join()
+
+    def _do(self, task: Any) -> None:
+        asyncio.run_coroutine_threadsafe(task, self._loop).result(TURN_SECONDS_MAX)
+
+    def instance(self, node: int) -> Any:
+        return self._services.ring.path(node)
+
+    def cut(self, *nodes: int) -> None:
+        """No packets are lost here: the ring's daemons of the others stop, and theirs go on."""
+
+        async def cut() -> None:
+            for node in set(NODES) - set(nodes):
+                self._services.ring.nodes[node].close()
+                self._down.add(node)
+
+        self._do(cut())
+
+    def isolate(self) -> None:
+        self.cut(1)
+        self._do(self._services.until(lambda: not any(map(self._serves, NODES))))
+
+    def _serves(self, node: int) -> bool:
+        return bool(self._services.services[node].status()["ais"]["serves"])
+
+    def heal(self) -> None:
+        self._do(self._restore())
+
+    async def _restore(self) -> None:
+        ring, services = self._services.ring, self._services
+        if not self._down:
+            return
+        for node in self._down:
+            ring.make(node, quorum=QUORUM).start()
+        self._down.clear()
+        await ring.until_agreed(*NODES)
+        for node in set(NODES) - services.tasks.keys():
+            services.prepare(node, "admit: everybody", QUOTAS)
+        await services.until(lambda: all(map(self._serves, NODES)))
+
+    def kill(self, node: int) -> None:
+        async def kill() -> None:
+            await self._services.stop(node)
+            self._services.ring.nodes[node].close()
+            self._down.add(node)
+
+        self._do(kill())
+
+    def start(self, *nodes: int) -> None:
+        assert self._down == set(nodes)
+        self._do(self._restore())
+
+    def sleep(self, units: float) -> None:
+        time.sleep(units * self.unit / SECOND)
+
+    def wall_time(self) -> int:
+        return time.time_ns()
+
+    def set_clocks(self, **seconds: float) -> None:
+        pass
+
+    def until_readable(self, find: Callable[[], int]) -> None:
+        assert select.select([find()], [], [], 20)[0]
+
+    def thread(self, do: Callable[[], object]) -> Callable[[], None]:
+        thread = threading.Thread(target=do)
+        thread.start()
+        return thread.join
+
+    def agree(self) -> None:
+        self._do(self._services.agree())

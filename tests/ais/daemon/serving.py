@@ -1,0 +1,245 @@
+"""AIS daemons in this process, on rings of real daemons, and programs that use them.
+
+Interface:   `Services` with `start`; `Program` speaks the frames itself, so that it can be wrong.
+"""
+
+import asyncio
+import socket
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Self
+
+from tests.engine.daemon.conftest import Ring
+from unisono._base.errors import CsError
+from unisono._runtime.host import SystemResolver
+from unisono.ais._daemon.host import Host
+from unisono.ais._daemon.service import AisService
+from unisono.ais._daemon.user_names import Names
+from unisono.ais._services.configuration import load
+from unisono.ais._services.state import State
+from unisono.ais._wire.messages import decode_message, encode_message
+from unisono.ais._wire.objects import Answer
+from unisono.ais._wire.stream import (
+    HEADER,
+    Frame,
+    FrameKind,
+    FrameReader,
+    Goodbye,
+    Hello,
+    decode_body,
+    encode_frame,
+)
+
+SECONDS_MAX = 60
+RELAY = str(Path(__file__).with_name("relay.py"))
+SECRET = bytes(200)
+FILE = "ais {{\n allow_insecure_ring: yes\n {}\n}}\n{}"
+
+
+def request_frame(message: bytes, sequence: int) -> bytes:
+    """A request, whatever the message is."""
+    size = HEADER.size + len(message)
+    return HEADER.pack(size, FrameKind.REQUEST, bytes(3), sequence) + message
+
+
+class Program:
+    """One connection, without the library."""
+
+    def __init__(self, stream: socket.socket) -> None:
+        stream.setblocking(False)
+        self.stream = stream
+        self.reader = FrameReader()
+        self.frames: list[Frame] = []
+        self.answers: dict[int, Answer] = {}
+        self.notices: list[Any] = []
+        self.goodbye: Goodbye | None = None
+        self.sequence = 0
+
+    @classmethod
+    async def connect(cls, path: Path, hello: bytes | None = None) -> Self:
+        """Connected and welcome."""
+        program = cls(socket.socket(socket.AF_UNIX))
+        await asyncio.get_running_loop().sock_connect(program.stream, str(path))
+        await program.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
+        return program
+
+    def close(self) -> None:
+        self.stream.close()
+
+    async def send(self, data: bytes) -> None:
+        await asyncio.get_running_loop().sock_sendall(self.stream, data)
+
+    async def read(self) -> bool:
+        """Take what has come, at least one piece; False at the end."""
+        try:
+            data = await asyncio.get_running_loop().sock_recv(self.stream, 1 << 20)
+        except ConnectionError:
+            return False
+        for frame in self.reader.feed(data):
+            body = decode_body(frame)
+            match frame.kind:
+                case FrameKind.RESULT:
+                    self.answers[frame.sequence] = body
+                case FrameKind.NOTICE:
+                    self.notices.append(body)
+                case FrameKind.GOODBYE:
+                    self.goodbye = body
+                case _:
+                    self.frames.append(frame)
+        return bool(data)
+
+    async def until(self, condition: Callable[[], Any]) -> None:
+        async with asyncio.timeout(SECONDS_MAX):
+            while not condition():
+                assert await self.read(), f"the connection has ended: {self.goodbye}"
+
+    async def until_end(self) -> None:
+        async with asyncio.timeout(SECONDS_MAX):
+            while await self.read():
+                pass
+
+    async def begin(self, request: Any) -> int:
+        """Ask, and do not wait."""
+        return await self.begin_raw(encode_message(request))
+
+    async def begin_raw(self, message: bytes) -> int:
+        """The same with what no library would send."""
+        self.sequence += 1
+        await self.send(request_frame(message, self.sequence))
+        return self.sequence
+
+    async def ask(self, request: Any) -> Any:
+        """The result, or the code of the error."""
+        sequence = await self.begin(request)
+        await self.until(lambda: sequence in self.answers)
+        answer = self.answers.pop(sequence)
+        return decode_message(answer.body) if answer.code == CsError.OK else CsError(answer.code)
+
+
+class Users:
+    """Of one node."""
+
+    def __init__(self, numbers: Mapping[str, int]) -> None:
+        self.numbers = numbers
+
+    def user(self, name: str) -> int | None:
+        return self.numbers.get(name)
+
+    group = user
+
+    def name(self, number: int) -> str:
+        return next((name for name, each in self.numbers.items() if each == number), "")
+
+
+class Services:
+    """Daemons of the AIS services on the nodes of a ring."""
+
+    def __init__(self, ring: Ring) -> None:
+        self.ring = ring
+        self.services: dict[int, AisService] = {}
+        self.tasks: dict[int, asyncio.Task[None]] = {}
+        self.programs: list[Program] = []
+        self.processes: list[asyncio.subprocess.Process] = []
+        self.lines: list[str] = []
+
+    async def start(
+        self,
+        *nodes: int,
+        keys: str = "admit: everybody",
+        sections: str = "",
+        users: Mapping[int, Mapping[str, int]] | None = None,
+    ) -> None:
+        """Start daemons on nodes whose ring has formed, and wait until they serve.
+
+        `users` has the numbers of each node's users, whose groups are called as they are.
+        """
+        for node in nodes:
+            self.prepare(node, keys, sections, Users(users[node]) if users else None)
+        await self.until(
+            lambda: all(self.services[node].status()["ais"]["serves"] for node in nodes)
+        )
+
+    def prepare(
+        self, node: int, keys: str = "", sections: str = "", users: Users | None = None
+    ) -> None:
+        """Start one daemon."""
+        text = FILE.format(f"instance: {self.ring.path(node)}\n {keys}", sections)
+        settings, _ = load(text, "x", users or SystemResolver())
+        host = Host(Names(users.name, users.name)) if users else None
+        service = AisService(settings, [SECRET], self.path(node), self._tell, host)
+        self.services[node] = service
+        self.tasks[node] = asyncio.create_task(service.serve())
+
+    def _tell(self, _level: int, subsystem: str, text: str) -> None:
+        self.lines.append(f"{subsystem}: {text}")
+
+    async def until(self, condition: Callable[[], Any]) -> None:
+        async with asyncio.timeout(SECONDS_MAX):
+            while not condition():
+                ended = [task for task in self.tasks.values() if task.done()]
+                assert not ended, (ended, self.lines)
+                await asyncio.sleep(0.01)
+
+    def path(self, node: int) -> Path:
+        return self.ring.path(node) / "ais.sock"
+
+    async def connect(self, node: int, hello: bytes | None = None) -> Program:
+        program = await Program.connect(self.path(node), hello)
+        self.programs.append(program)
+        return program
+
+    async def connect_as(
+        self,
+        node: int,
+        uid: int,
+        gid: int = 100,
+        *,
+        real: int | None = None,
+        start: Sequence[str] = (),
+    ) -> Program:
+        """A program of another user. It is `relay.py` that speaks, told what to say."""
+        ours, theirs = socket.socketpair()
+        words = (self.path(node), uid if real is None else real, uid, gid, "")
+        argv = (*start, sys.executable, "-IS", RELAY, *map(str, words))
+        with theirs:
+            process = await asyncio.create_subprocess_exec(*argv, stdin=theirs)
+        self.processes.append(process)
+        program = Program(ours)
+        self.programs.append(program)
+        await program.send(encode_frame(FrameKind.HELLO, Hello()))
+        return program
+
+    def audit(self, *words: str) -> list[str]:
+        """Lines of the audit log that have all these words."""
+        lines = (line for line in self.lines if line.startswith("AUDIT: "))
+        return [line for line in lines if all(word in line.split() for word in words)]
+
+    async def stop(self, *nodes: int) -> None:
+        tasks = [self.tasks.pop(node) for node in nodes]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def close(self) -> None:
+        for program in self.programs:
+            program.close()
+        for process in self.processes:
+            await process.wait()
+        await self.stop(*self.tasks)
+
+    async def agree(self) -> None:
+        """All nodes have applied the same operations, with equal results."""
+
+        def orders() -> set[str]:
+            return {str(service.status()["ais"]["order"]) for service in self.services.values()}
+
+        await self.until(lambda: len(orders()) == 1)
+        digests = [self.state(node).digests() for node in self.tasks]
+        assert all(each == digests[0] for each in digests)
+        assert not any(line.startswith("AIS: An error") for line in self.lines), self.lines
+
+    def state(self, node: int) -> State:
+        shared = self.services[node]._state
+        assert shared is not None
+        return shared.state

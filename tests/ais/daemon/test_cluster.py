@@ -1,0 +1,212 @@
+"""Three nodes: what one does all have; who dies or is cut off holds nothing."""
+
+import asyncio
+import sys
+from asyncio.subprocess import PIPE
+
+import pytest
+
+from tests.ais.daemon.serving import Services
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.errors import ClusterError, CsError
+from unisono.ais._daemon import sealed_group, shared_state
+from unisono.ais._services.operation_queue import pack
+from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais._wire.identity import ConnectionId, Principal
+from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
+from unisono.ais._wire.messages import Input, Operation, encode_operation
+from unisono.ais._wire.objects import END, Kind, QuorumChanged
+from unisono.ais._wire.records import encode
+
+KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+
+
+async def test_lock_when_its_node_ends_then_the_next_program_has_it(cluster: Services) -> None:
+    await cluster.start(1, 2, 3)
+    first, second = await cluster.connect(1), await cluster.connect(2)
+    handles = [
+        (await program.ask(OpenResource(b"master", True))).handle for program in (first, second)
+    ]
+    locked = await first.ask(Lock(handles[0], LockMode.EXCLUSIVE))
+    assert locked.status == LockStatus.GRANTED
+    waiting = await second.begin(Lock(handles[1], LockMode.EXCLUSIVE))
+    await first.until(lambda: first.notices)
+    assert waiting not in second.answers
+    await cluster.stop(1)
+    await second.until(lambda: waiting in second.answers)
+    assert second.answers[waiting].code == CsError.OK
+    await first.until_end()
+    assert first.goodbye
+    cluster.services.pop(1)
+    await cluster.agree()
+
+
+async def test_checkpoint_when_a_daemon_comes_later_then_it_has_it(cluster: Services) -> None:
+    await cluster.start(1, 2, keys="admit: everybody\n nodes: 2")
+    writer = await cluster.connect(1)
+    handle = (await writer.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await writer.ask(Overwrite(handle, b"", b"data"))
+    await cluster.start(3, keys="admit: everybody\n nodes: 2")
+    reader = await cluster.connect(3)
+    handle = (await reader.ask(OpenCheckpoint(b"x", 1))).handle
+    assert (await reader.ask(Read(handle, (Range(b""),)))).data == (b"data",)
+    await cluster.agree()
+
+
+STRANGER = """
+import sys
+import unisono
+with unisono.blocking.connect(sys.argv[1]) as node, node.group("unisono-aisd") as group:
+    group.send(b"let me in")
+    print("here", flush=True)
+    sys.stdin.readline()
+    heard = []
+    while not heard or heard[-1] != b"end":
+        heard.append(getattr(group.next(), "data", b""))
+        if heard[-1] == b"let me in":
+            group.send(b"end")
+print(any(b"secret" in data for data in heard), len(heard))
+"""
+
+
+async def test_stranger_when_in_the_group_then_left_out_and_told_of(
+    cluster: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sealed_group, "AIS_STRANGER_SECONDS", 0.1)
+    await cluster.start(1, 2, 3)
+    program = await cluster.connect(1)
+    stranger = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", STRANGER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE
+    )
+    assert stranger.stdin is not None
+    assert stranger.stdout is not None
+    assert await stranger.stdout.readline() == b"here\n"
+    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await program.ask(Overwrite(handle, b"", b"a secret"))
+    told = f"process {stranger.pid} on node 2: in the daemons' group without its key"
+    await cluster.until(lambda: any(told in line for line in cluster.lines))
+    stranger.stdin.write(b"\n")
+    has_secret, count = (await stranger.stdout.read()).split()
+    assert has_secret == b"False"
+    assert int(count) > 3
+    await stranger.wait()
+    assert (await program.ask(Read(handle, (Range(b""),)))).data == (b"a secret",)
+    await cluster.agree()
+
+
+async def test_at_39_operation_when_about_programs_of_another_node_then_dropped_by_all(
+    cluster: Services,
+) -> None:
+    await cluster.start(1, 2, 3)
+    state = cluster.services[1]._state
+    assert state is not None
+    assert state.replica is not None
+    root = encode(Principal, Principal(2, 0, 0))
+    forged = Operation(Input.CONNECT, ConnectionId(2, END, 1), 1, body=root)
+    await state.replica.commit(*pack([encode_operation(forged)]))
+    await cluster.agree()
+    assert [cluster.state(node).rejected for node in (1, 2, 3)] == [1, 1, 1]
+    await cluster.until(lambda: len(cluster.audit("op=write", "res=deny", "user=node:1")) == 3)
+    assert not any(cluster.state(node).connections for node in (1, 2, 3))
+
+
+async def test_dist_9_node_when_its_state_differs_then_it_says_so_and_copies_the_others(
+    cluster: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.05)
+    await cluster.start(1, 2, 3)
+    program, misled = await cluster.connect(1), await cluster.connect(2)
+    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await program.ask(Overwrite(handle, b"", b"data"))
+    await cluster.agree()
+    (found,) = cluster.state(2).collections[Kind.CHECKPOINT].objects.values()
+    found.sections[b""].data = b"dada"
+    await misled.until_end()
+    assert misled.goodbye
+    assert b"copied" in misled.goodbye.reason
+    again = await cluster.connect(2)
+    await cluster.until(lambda: cluster.services[2].status()["ais"]["serves"])
+    handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
+    assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
+    told = [line for line in cluster.lines if "The state of node" in line]
+    assert told == ["AIS: The state of node 2 is not what the others have"] * 3
+    differences = [cluster.services[n].status()["ais"]["differences"] for n in (1, 2, 3)]
+    assert differences == [0, 1, 0]
+    assert not program.notices
+    await cluster.agree()
+
+
+async def test_node_when_its_state_differs_again_and_again_then_its_daemon_ends(
+    cluster: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.02)
+    await cluster.start(1, 2, 3)
+    defective = cluster.tasks.pop(2)
+    while not defective.done():
+        cluster.state(2).context.last_id += 1
+        await asyncio.sleep(0.01)
+    with pytest.raises(ClusterError, match="memory of this machine"):
+        await defective
+    assert cluster.services[1].status()["ais"]["serves"]
+
+
+@pytest.mark.long
+async def test_quorum_when_lost_then_programs_are_told_and_refused(cluster: Services) -> None:
+    await cluster.start(1, 2, 3)
+    program = await cluster.connect(1)
+    handle = (await program.ask(OpenResource(b"x", True))).handle
+    for node in (2, 3):
+        await cluster.stop(node)
+        cluster.ring.nodes[node].close()
+    await program.until(lambda: QuorumChanged(False) in program.notices)
+    assert await program.ask(Lock(handle, LockMode.SHARED)) == CsError.TRY_AGAIN
+
+
+@pytest.mark.long
+async def test_ring_daemon_when_it_starts_again_then_programs_are_served_again(
+    cluster: Services,
+) -> None:
+    await cluster.start(1, 2, 3)
+    program, other = await cluster.connect(1), await cluster.connect(2)
+    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await program.ask(Overwrite(handle, b"", b"data"))
+    cluster.ring.nodes[1].close()
+    await program.until(lambda: QuorumChanged(False) in program.notices)
+    handle = (await other.ask(OpenCheckpoint(b"x", 1))).handle
+    cluster.ring.make(1, quorum=QuorumSettings(votequorum=True, expected_votes=3)).start()
+    await program.until_end()
+    assert program.goodbye
+    assert b"cut off" in program.goodbye.reason
+    again = await cluster.connect(1)
+    handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
+    assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
+    await cluster.agree()
+
+
+async def test_programs_when_they_come_and_go_without_quorum_then_nothing_piles_up(
+    cluster: Services,
+) -> None:
+    cluster.prepare(1, "admit: everybody")  # and waits for the other daemons
+    await cluster.until(cluster.services[1].ready.done)
+    for _ in range(20):
+        program = await cluster.connect(1)
+        await program.until(lambda program=program: program.frames)
+        program.close()
+    await cluster.until(lambda: not cluster.services[1].status()["ais"]["programs"])
+    shared = cluster.services[1]._state
+    assert shared is not None
+    assert not shared._queue
+
+
+async def test_many_requests_at_once_are_answered_in_order(cluster: Services) -> None:
+    await cluster.start(1, 2, 3)
+    program = await cluster.connect(2)
+    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    numbers = []
+    for number in range(50):
+        await program.begin(Overwrite(handle, b"", b"%d" % number))
+        numbers.append(await program.begin(Read(handle, (Range(b""),))))
+    await program.until(lambda: numbers[-1] in program.answers)
+    found = [program.answers[number].body for number in numbers]
+    assert [body.endswith(b"%d" % at) for at, body in enumerate(found)] == [True] * 50
+    await cluster.agree()

@@ -1,0 +1,78 @@
+"""The seal of a process group."""
+
+import pytest
+
+from unisono._base.errors import WireError
+from unisono.ais._daemon.group_seal import OVERHEAD_BYTES, GroupSeal
+
+ANN, BOB = (1, 100), (2, 100)
+TODAY, TOMORROW = b"today", b"tomorrow"
+
+
+def seal(who: tuple[int, int], secret: bytes = b"secret", salt: bytes = b"s" * 16) -> GroupSeal:
+    return GroupSeal([secret, b"previous"], b"purpose", who, salt)
+
+
+def test_message_when_opened_then_the_data_and_only_once() -> None:
+    ann, bob = seal(ANN), seal(BOB)
+    assert bob.admit(ann.prove(b"here", TODAY), ANN, TODAY) == b"here"
+    messages = [ann.seal(data) for data in (b"one", b"", b"three")]
+    assert [len(message) - OVERHEAD_BYTES for message in messages] == [3, 0, 5]
+    assert [bob.open(message, ANN) for message in messages] == [b"one", b"", b"three"]
+    assert bob.admit(ann.prove(b"", TOMORROW), ANN, TOMORROW) == b""
+    for message in messages:
+        with pytest.raises(WireError, match="again"):
+            bob.open(message, ANN)
+    assert bob.open(ann.seal(b"four"), ANN) == b"four"
+
+
+def test_message_when_from_somebody_without_the_key_or_changed_then_refused() -> None:
+    ann, bob = seal(ANN), seal(BOB)
+    proof, message = ann.prove(b"here", TODAY), ann.seal(b"data")
+    guess = seal(ANN, b"guess").prove(b"here", TODAY)
+    changed = [proof[:at] + bytes([proof[at] ^ 1]) + proof[at + 1 :] for at in range(len(proof))]
+    for wrong in (guess, message, proof[:-1], proof[:9], b"", *changed):
+        with pytest.raises(WireError):
+            bob.admit(wrong, ANN, TODAY)
+    for other in ((3, 100), (1, 101)):
+        with pytest.raises(WireError):
+            bob.admit(proof, other, TODAY)  # a stranger sends it again as his own
+    bob.admit(proof, ANN, TODAY)
+    changed = [message[:at] + bytes([message[at] ^ 1]) + message[at + 1 :] for at in range(40)]
+    for wrong in (seal(ANN, b"guess").seal(b"data"), proof, message[:-1], b"", *changed):
+        with pytest.raises(WireError):
+            bob.open(wrong, ANN)
+    assert bob.open(message, ANN) == b"data"
+
+
+def test_process_when_it_has_the_number_of_one_that_is_gone_then_its_messages_mean_nothing() -> (
+    None
+):
+    ann, bob = seal(ANN), seal(BOB)
+    proof, message = ann.prove(b"here", TODAY), ann.seal(b"data")
+    bob.admit(proof, ANN, TODAY)
+    bob.retain([BOB])
+    for try_again in (
+        lambda: bob.open(message, ANN),
+        lambda: bob.admit(proof, ANN, TOMORROW),
+        lambda: bob.open(message, ANN),
+    ):
+        with pytest.raises(WireError):
+            try_again()
+
+
+def test_key_when_replaced_one_member_after_the_other_then_all_understand_each_other() -> None:
+    old, new = b"old", b"new"
+    for ann_has, bob_has in ([old], [old, new]), ([old, new], [new, old]), ([new, old], [new]):
+        ann, bob = GroupSeal(ann_has, b"", ANN, bytes(16)), GroupSeal(bob_has, b"", BOB, bytes(16))
+        for sender, who, receiver in ((ann, ANN, bob), (bob, BOB, ann)):
+            receiver.admit(sender.prove(b"", TODAY), who, TODAY)
+            assert receiver.open(sender.seal(b"data"), who) == b"data"
+
+
+def test_process_when_it_starts_anew_then_has_another_key() -> None:
+    bob = seal(BOB)
+    for salt in (b"a" * 16, b"b" * 16):
+        ann = seal(ANN, salt=salt)
+        bob.admit(ann.prove(b"", TODAY), ANN, TODAY)
+        assert bob.open(ann.seal(b"data"), ANN) == b"data"

@@ -1,0 +1,35 @@
+"""CLM on one node: what its programs hear when others come and go."""
+
+from typing import Any
+
+from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.values import Ring
+from unisono._runtime.blocking_calls import at_once
+from unisono.ais._daemon.members import Members
+from unisono.ais._wire.clm import Track, TrackCluster
+from unisono.ais._wire.identity import ConnectionId
+from unisono.ais._wire.messages import encode_message
+
+PROGRAM = ConnectionId(1, 1, 1)
+
+
+async def test_node_when_it_was_booted_again_then_nobody_hears_of_its_former_start() -> None:
+    at_once.set(True)
+    told: list[Any] = []
+    members = Members(1, dict, told.append)
+    members.ask(PROGRAM, encode_message(TrackCluster(Track.CHANGES_ONLY)))
+
+    async def form(number: int, *nodes: int) -> None:
+        members.watch(Ring(RingId(NodeId(1), RingSeq(number)), tuple(map(NodeId, nodes))))
+        for task in tuple(members._tasks):
+            await task
+
+    members.learn(1, 10)  # while the nodes of the first ring are still looked up
+    await form(4, 1, 2)
+    members.learn(2, 20)
+    await form(8, 1)
+    await form(12, 1, 2)
+    members.learn(2, 21)
+    seen = [[(each.node.node, each.node.booted) for each in view.value.nodes] for view in told]
+    assert seen == [[(1, 10), (2, 20)], [(2, 20)], [(2, 21)]]
+    await members.close()

@@ -1,0 +1,184 @@
+"""Programs that send rubbish, do not read, or want everything: they cost themselves alone."""
+
+import os
+import socket
+from random import Random
+
+import pytest
+
+from tests.ais.daemon.serving import Program, Services, request_frame
+from tests.ais.services.samples import mutated, sample
+from unisono import ais
+from unisono._base.errors import CsError
+from unisono._base.limits import AIS_ROOT_SHARE, AIS_UNREAD_BYTES_SLOW, MIB
+from unisono.ais._daemon import program as program_module
+from unisono.ais._services import delivery_queue
+from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
+from unisono.ais._wire.messages import MESSAGES, encode_message
+from unisono.ais._wire.msg import (
+    CreateGroup,
+    Get,
+    GroupPolicy,
+    GroupTrack,
+    OpenQueue,
+    QueueFlag,
+    TrackGroup,
+)
+from unisono.ais._wire.objects import AskLimits, Close, Done, Kind, Limits, Unlink
+from unisono.ais._wire.stream import HEADER, FrameKind, Hello, encode_frame
+
+LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
+HELLO = encode_frame(FrameKind.HELLO, Hello())
+
+
+@pytest.mark.parametrize("count", [10, pytest.param(1_600, marks=pytest.mark.slow)])
+async def test_at_50_requests_when_anything_is_asked_then_each_has_an_answer(
+    services: Services, count: int
+) -> None:
+    """Every kind of record, also changed at random, as a request of a program that is admitted."""
+    await services.start(1)
+    random = Random(count)
+    for kind in MESSAGES.values():
+        for start in range(0, count, 100):
+            program = await services.connect(1)
+            for _ in range(min(100, count - start)):
+                await program.begin_raw(mutated(encode_message(sample(kind, random)), random))
+            await program.ask(OpenCheckpoint(b"", 0))
+            assert len(program.answers) == program.sequence - 1
+            assert not program.goodbye
+            program.close()
+    other = await services.connect(1)
+    assert await other.ask(Read(1, ())) == CsError.BAD_HANDLE
+    await services.agree()
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\0" * 100,
+        b"GET / HTTP/1.0\r\n\r\n",
+        request_frame(b"x", 1),
+        HELLO + HELLO,
+        HELLO + request_frame(b"x", 2),
+        HELLO + encode_frame(FrameKind.CONFIRMED, sequence=9),
+        HELLO + HEADER.pack(1 << 31, FrameKind.REQUEST, bytes(3), 1),
+        encode_frame(FrameKind.HELLO, Hello(99)),
+    ],
+)
+async def test_program_when_it_sends_rubbish_then_it_is_told_and_others_are_served(
+    services: Services, data: bytes
+) -> None:
+    await services.start(1)
+    good, bad = await services.connect(1), await services.connect(1, data)
+    await bad.until_end()
+    assert bad.goodbye
+    assert bad.goodbye.reason
+    assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+
+
+async def test_at_43_programs_when_silent_then_ended_and_others_are_served(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(program_module, "HANDSHAKE_SECONDS_MAX", 0.1)
+    await services.start(1)
+    silent = [await services.connect(1, HELLO[:count]) for count in range(10)]
+    good = await services.connect(1)
+    assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+    for program in silent:
+        await program.until_end()
+    assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+
+
+async def test_program_when_it_asks_and_does_not_read_then_its_requests_wait(
+    services: Services,
+) -> None:
+    await services.start(1)
+    greedy, good = await services.connect(1), await services.connect(1)
+    greedy.stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    handle = (await greedy.ask(OpenCheckpoint(b"x", 7, LARGE))).handle
+    assert await greedy.ask(Overwrite(handle, b"", bytes(400_000))) == Done()
+    numbers = [await greedy.begin(Read(handle, (Range(b""),))) for _ in range(100)]
+    for _ in range(20):
+        assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
+    (most,) = {max(each.unread_bytes for each in services.services[1]._programs.values())}
+    assert AIS_UNREAD_BYTES_SLOW < most < 2 * AIS_UNREAD_BYTES_SLOW
+    await greedy.until(lambda: len(greedy.answers) == len(numbers))
+    assert {answer.code for answer in greedy.answers.values()} == {CsError.OK}
+
+
+async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded_memory(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However many of them one user has."""
+    monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", MIB)
+    monkeypatch.setattr(program_module, "AIS_UNREAD_BYTES_PER_USER_MAX", 4 * MIB)
+    await services.start(1)
+    everything = (Filter(FilterKind.PASS_ALL),)
+    for number in range(5):
+        sender, silent = await services.connect(1), await services.connect(1)
+        handle = (await sender.ask(OpenChannel(b"%d" % number, 7))).handle
+        await silent.ask(
+            Subscribe((await silent.ask(OpenChannel(b"%d" % number, 2))).handle, 1, everything)
+        )
+        for _ in range(50):
+            assert (await sender.ask(Publish(handle, (b"p",), bytes(64_000)))).event
+        (backlog,) = services.services[1]._backlogs.values()
+        assert backlog.event_bytes < MIB + 100_000
+        assert backlog.output_bytes < 5 * MIB
+    assert backlog.event_bytes > MIB // 2
+    for program in services.programs:
+        program.close()
+    await services.until(lambda: not services.services[1].status()["ais"]["programs"])
+    assert (backlog.event_bytes, backlog.output_bytes) == (0, 0)
+
+
+async def test_at_44_user_when_he_floods_the_ring_then_others_have_their_turn(
+    services: Services,
+) -> None:
+    await services.start(1)
+    greedy, good = await services.connect(1), await services.connect(1)
+    handles = [
+        (await each.ask(OpenCheckpoint(name, 7, LARGE))).handle
+        for each, name in ((greedy, b"x"), (good, b"y"))
+    ]
+    for _ in range(50):
+        await greedy.begin(Overwrite(handles[0], b"", bytes(100_000)))
+    assert await good.ask(Overwrite(handles[1], b"", b"data")) == Done()
+    assert isinstance(good, Program)
+    await greedy.until(lambda: len(greedy.answers) == 50)
+
+
+async def test_at_43_user_when_he_has_all_connections_then_the_next_one_is_refused(
+    services: Services,
+) -> None:
+    await services.start(1, sections="quota {\n connections_per_user: 2\n}")
+    most = 2 * (AIS_ROOT_SHARE if os.geteuid() == 0 else 1)
+    programs = [await services.connect(1) for _ in range(most)]
+    assert await programs[-1].ask(Read(1, ())) == CsError.BAD_HANDLE
+    last = await services.connect(1)
+    await last.until_end()
+    assert last.goodbye
+    assert last.goodbye.code == CsError.NO_RESOURCES
+    programs[0].close()
+    await programs[-1].ask(Read(1, ()))
+    assert await (await services.connect(1)).ask(Read(1, ())) == CsError.BAD_HANDLE
+
+
+async def test_program_when_what_it_waits_at_ends_then_has_not_guessed(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(program_module, "AIS_GUESSES_MAX", 1)
+    await services.start(1)
+    program = await services.connect(1)
+    for _ in range(3):
+        queue = (await program.ask(OpenQueue(b"q", QueueFlag.CREATE, ais.QUEUE))).handle
+        waiting = await program.begin(Get(queue))
+        assert await program.ask(Close(queue)) == Done()
+        assert program.answers.pop(waiting).code == CsError.BAD_HANDLE
+    await program.ask(CreateGroup(b"g", GroupPolicy.ROUND_ROBIN))
+    group = (await program.ask(TrackGroup(b"g", GroupTrack.CHANGES))).handle
+    await program.ask(Unlink(Kind.GROUP, b"g"))
+    for _ in range(3):
+        assert await program.ask(Close(group)) == CsError.BAD_HANDLE
+    assert isinstance(await program.ask(AskLimits()), Limits)

@@ -1,0 +1,257 @@
+"""Attacks with users that differ between nodes or containers, and by nodes that are not trusted."""
+
+import asyncio
+import shutil
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.ais.daemon.conftest import services_on
+from tests.ais.daemon.serving import SECRET, Program, Services
+from unisono._base.errors import CsError
+from unisono.ais._services.operation_queue import pack
+from unisono.ais._wire import lck
+from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais._wire.identity import ALL_RIGHTS, ConnectionId, Entry, Principal, Right
+from unisono.ais._wire.messages import Input, Members, Operation, encode_message, encode_operation
+from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
+from unisono.ais._wire.records import encode
+
+pytestmark = pytest.mark.root
+ANN, BOB = 1001, 1002
+PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
+KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+
+
+async def keep(program: Program, name: bytes = b"x", *policy: Entry) -> int:
+    """The handle of a checkpoint that has something in it."""
+    handle: int = (await program.ask(OpenCheckpoint(name, 7, KEPT, policy))).handle
+    assert await program.ask(Overwrite(handle, b"", b"hers")) == Done()
+    return handle
+
+
+async def check(services: Services, victim: Program, handle: int) -> None:
+    """She has what she had, and all nodes agree on it."""
+    assert (await victim.ask(Read(handle, (Range(b""),)))).data == (b"hers",)
+    assert not victim.goodbye
+    await services.agree()
+
+
+async def test_at_27_lock_when_held_for_ever_then_only_as_a_policy_allows_and_its_owner_ends_it(
+    pair: Services,
+) -> None:
+    await pair.start(1, 2)
+    ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
+    policy = Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.LOCK, everybody=True)
+    closed = (await ann.ask(lck.OpenResource(b"closed", True))).handle
+    open_ = (await ann.ask(lck.OpenResource(b"open", True, policy))).handle
+    assert await bob.ask(lck.OpenResource(b"closed")) == CsError.ACCESS
+    handle = (await bob.ask(lck.OpenResource(b"open"))).handle
+    flags = lck.LockFlag.ORPHAN | lck.LockFlag.NO_QUEUE
+    await bob.ask(lck.Lock(handle, lck.LockMode.EXCLUSIVE, flags))
+    bob.close()
+    await pair.until(lambda: all(each.node == 1 for each in pair.state(1).connections))
+    refused = await ann.ask(lck.Lock(open_, lck.LockMode.EXCLUSIVE, flags))
+    assert refused.status == lck.LockStatus.ORPHANED
+    assert await ann.ask(lck.Purge(open_)) == Done(1)
+    for each in (open_, closed):
+        granted = await ann.ask(lck.Lock(each, lck.LockMode.EXCLUSIVE, flags))
+        assert granted.status == lck.LockStatus.GRANTED
+    await pair.agree()
+    assert pair.audit("kind=resource", "res=deny", f"uid={BOB}")
+    assert pair.audit("kind=resource", "op=purge", f"uid={ANN}")
+
+
+CONFIGURATION = """\
+ais {{
+    instance: {directory}
+    key_file: {directory}/ais.key
+    allow_insecure_ring: yes
+    admit: everybody
+}}
+logging {{
+    to_stderr: yes
+    to_syslog: no
+}}
+"""
+
+
+async def test_at_35_users_when_the_daemon_has_no_numbers_for_them_then_refused_and_warned_of(
+    public_directory: Path,
+) -> None:
+    """It runs in a container that knows root alone: Ann and Bob would look the same."""
+    unshare = shutil.which("unshare")
+    assert unshare
+    async with services_on(public_directory, 1) as services:
+        directory = services.ring.path(1)
+        key, file, log = (directory / name for name in ("ais.key", "aisd.conf", "log"))
+        key.write_bytes(SECRET)
+        key.chmod(0o400)
+        file.write_text(CONFIGURATION.format(directory=directory))
+        argv = (
+            unshare,
+            "--user",
+            "--map-root-user",
+            PROGRAM,
+            "-f",
+            "-c",
+            file,
+            "--instance",
+            directory,
+        )
+        with log.open("wb") as stream:
+            daemon = await asyncio.create_subprocess_exec(*argv, stdout=stream, stderr=stream)
+        try:
+            await services.until(lambda: "Programs are served" in log.read_text())
+            assert "has not all users" in log.read_text()
+            for uid in (ANN, BOB):
+                program = await services.connect_as(1, uid)
+                await program.until_end()
+                assert program.goodbye
+                assert program.goodbye.code == CsError.ACCESS
+                assert b"stands for all users" in program.goodbye.reason
+            await services.until(lambda: log.read_text().count("op=connect objid=0 res=deny") == 2)
+        finally:
+            daemon.terminate()
+            await daemon.wait()
+
+
+async def test_at_36_roots_of_two_containers_when_each_is_another_user_here_then_are_not_the_same(
+    pair: Services,
+) -> None:
+    await pair.start(1, 2)
+    setpriv, unshare = shutil.which("setpriv"), shutil.which("unshare")
+    assert setpriv
+    assert unshare
+
+    async def enter(node: int, uid: int) -> Program:
+        who = (setpriv or "", f"--reuid={uid}", "--regid=100", "--clear-groups")
+        return await pair.connect_as(
+            node, -1, start=(*who, unshare or "", "--user", "--map-root-user")
+        )
+
+    victim = await enter(1, ANN)
+    handle = await keep(victim)
+    for node in (1, 2):
+        attacker = await enter(node, BOB)
+        assert await attacker.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
+        await pair.until(lambda: pair.audit("op=access", "res=deny", f"uid={BOB}"))
+    same = await enter(2, ANN)
+    assert (await same.ask(OpenCheckpoint(b"x", 1))).handle
+    await check(pair, victim, handle)
+
+
+USERS = {
+    1: {"root": 0, "ann": ANN, "staff": 100},
+    2: {"root": 0, "bob": ANN, "ann": BOB, "staff": 100},
+}
+
+
+async def test_at_37_user_when_his_number_is_another_ones_elsewhere_then_names_tell_them_apart(
+    pair: Services,
+) -> None:
+    await pair.start(1, 2, sections="node {\n users: names\n}", users=USERS)
+    ann = await pair.connect_as(1, ANN)
+    handle = await keep(ann)
+    bob, also_ann = await pair.connect_as(2, ANN), await pair.connect_as(2, BOB)
+    assert await bob.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
+    assert await bob.ask(OpenCheckpoint(b"user/1001/x", 7, KEPT)) == CsError.ACCESS
+    assert (await also_ann.ask(OpenCheckpoint(b"x", 1))).handle
+    assert (await also_ann.ask(OpenCheckpoint(b"user/ann/x", 7, KEPT))).handle
+    nobody = await pair.connect_as(1, 1234)  # has no name there
+    assert await nobody.ask(OpenCheckpoint(b"y", 7, KEPT)) == CsError.ACCESS
+    await check(pair, ann, handle)
+    assert pair.audit("op=access", "res=deny", "user=bob")
+    assert pair.audit("op=create", "res=deny", "uid=1234")
+
+
+async def test_at_37_numbers_when_they_differ_between_nodes_then_an_administrator_is_told(
+    pair: Services,
+) -> None:
+    sections = "namespace {\n prefix: shop/\n create: uid=ann\n}"
+    await pair.start(1, 2, sections=sections, users=USERS)
+    await pair.until(lambda: any("has another number here" in line for line in pair.lines))
+
+
+async def say(services: Services, node: int, *operations: Operation) -> None:
+    """The daemon of this node writes something that no honest one would."""
+    state = services.services[node]._state
+    assert state is not None
+    assert state.replica is not None
+    await state.replica.commit(*pack([encode_operation(each) for each in operations]))
+
+
+async def test_at_40_root_when_his_node_is_not_trusted_then_is_nobody_but_that_node(
+    pair: Services,
+) -> None:
+    await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: squash\n}")
+    ann = await pair.connect_as(1, ANN)
+    handle = await keep(ann)
+    program = ConnectionId(2, END, 1)
+    for_node = Entry(Right.OPEN | Right.READ, node=2)
+    await keep(ann, b"shared", Entry(ALL_RIGHTS, is_owner=True), for_node)
+    requests: list[Any] = [
+        Unlink(Kind.CHECKPOINT, b"x", as_admin=True),
+        OpenCheckpoint(b"system/x", 7, KEPT),
+        OpenCheckpoint(b"x", 1),
+    ]
+    root = encode(Principal, Principal(2, 0, 0))
+    permissive = encode(Settings, Settings(is_permissive=True, version=99))
+    await say(
+        pair, 2,
+        Operation(Input.SETTINGS, program, 1, body=permissive),
+        Operation(Input.CONNECT, program, 1, body=root),
+        *(
+            Operation(Input.REQUEST, program, 1, number, body=encode_message(request))
+            for number, request in enumerate(requests, 1)
+        ),
+    )  # fmt: skip
+    await pair.agree()
+    answers = pair.state(1).connections[program].answers
+    assert [answer.code for answer in answers.values()] == [CsError.ACCESS] * 3
+    await pair.until(lambda: len(pair.audit("res=deny", "user=node:2", "flags=8")) == 8)
+    assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
+    somebody = await pair.connect_as(2, BOB)
+    assert (await somebody.ask(OpenCheckpoint(b"shared", 1))).handle
+    await check(pair, ann, handle)
+
+
+async def test_daemon_when_it_says_that_another_node_is_gone_then_not_believed(
+    pair: Services,
+) -> None:
+    await pair.start(1, 2)
+    ann = await pair.connect_as(1, ANN)
+    handle = await keep(ann)
+    state = pair.services[2]._state
+    assert state is not None
+    assert state.replica is not None
+    alone = encode(Members, Members((2,), state.replica.round_name))
+    await say(pair, 2, Operation(Input.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
+    await check(pair, ann, handle)
+    assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
+
+
+async def test_node_when_its_programs_are_not_served_then_they_are_told(pair: Services) -> None:
+    await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: deny\n}")
+    ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
+    handle = await keep(ann)
+    await bob.until_end()
+    assert bob.goodbye
+    assert b"node.trust" in bob.goodbye.reason
+    await check(pair, ann, handle)
+    assert len(pair.audit("op=connect", "res=deny", "onode=2")) == 2
+
+
+async def test_daemon_when_it_has_other_rules_about_nodes_then_left_out(
+    cluster: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.ais._daemon.sealed_group.AIS_STRANGER_SECONDS", 0.1)
+    rules = "node {\n nodeid: 3\n trust: squash\n}"
+    keys = "admit: everybody\n nodes: 2"
+    await cluster.start(1, 2, keys=keys, sections=rules)
+    cluster.prepare(3, keys)
+    await cluster.until(lambda: any("sections `node`" in line for line in cluster.lines))
+    assert not cluster.services[3].status()["ais"]["serves"]
+    assert cluster.services[1].status()["ais"]["serves"]

@@ -1,0 +1,235 @@
+"""Attacks with what a user may do: his own objects, and those that others share with him.
+
+Everywhere else than in `test_attacks.py` an attacker is refused at once. Here he is let in, and
+tries to get further, from the same node and from another one.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.ais.daemon.serving import Program, Services
+from tests.ais.services.samples import mutated, sample
+from unisono._base.errors import CsError
+from unisono._base.limits import AIS_AUDIT_LINES_MAX, AIS_OPENINGS_PER_CONNECTION_MAX
+from unisono.ais._daemon import service
+from unisono.ais._wire import ckpt, evt, lck, msg
+from unisono.ais._wire.ckpt import (
+    CheckpointAttributes,
+    OpenCheckpoint,
+    Overwrite,
+    Part,
+    Range,
+    Read,
+)
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
+from unisono.ais._wire.messages import MESSAGES, encode_message
+from unisono.ais._wire.objects import END, AskLimits, Closed, Done, Kind, SetPolicy
+from unisono.ais._wire.stream import FrameKind, encode_frame
+
+pytestmark = pytest.mark.root
+ANN, BOB = 1001, 1002
+KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
+QUEUE = msg.QueueAttributes((1000,) * 4, retention=END)
+OWNER = Entry(ALL_RIGHTS, is_owner=True)
+EVERYBODY = Entry(0, everybody=True)
+EVERYTHING = (evt.Filter(evt.FilterKind.PASS_ALL),)
+SECOND = 1_000_000_000
+
+
+class People:
+    """Ann on node 1, and Bob on both."""
+
+    def __init__(self, services: Services, ann: Program, bobs: list[Program]) -> None:
+        self.services = services
+        self.ann = ann
+        self.bobs = bobs
+
+
+@pytest.fixture
+async def people(pair: Services) -> AsyncIterator[People]:
+    await pair.start(1, 2, sections="namespace {\n prefix: secret/\n hidden: yes\n}")
+    ann = await pair.connect_as(1, ANN)
+    handle = (await ann.ask(OpenCheckpoint(b"hers", 7, KEPT))).handle
+    await ann.ask(Overwrite(handle, b"", b"data"))
+    yield People(pair, ann, [await pair.connect_as(node, BOB) for node in (1, 2)])
+    assert (await ann.ask(Read(handle, (Range(b""),)))).data == (b"data",)
+    assert not ann.goodbye
+    await pair.agree()
+
+
+async def ask_raw(program: Program, message: bytes) -> CsError:
+    """What no library would send."""
+    sequence = await program.begin_raw(message)
+    await program.until(lambda: sequence in program.answers)
+    return CsError(program.answers.pop(sequence).code)
+
+
+async def test_requests_when_out_of_range_or_broken_then_invalid(people: People) -> None:
+    """AT-06, 10, 18, 25."""
+    for number, bob in enumerate(people.bobs):
+        own = (await bob.ask(OpenCheckpoint(b"his%d" % number, 7, KEPT))).handle
+        channel = (await bob.ask(evt.OpenChannel(b"his%d" % number, 7))).handle
+        subscribe = encode_message(evt.Subscribe(channel, 1, EVERYTHING))
+        for request in (
+            ckpt.Write(own, (Part(b"", 1_000, b"x"),)),
+            ckpt.Write(own, (Part(b"", END, b"x"),)),
+            ckpt.Write(own, (Part(b"", -1, b"x"),)),
+            OpenCheckpoint(b"", 7, KEPT),
+            OpenCheckpoint(bytes(5), 7, KEPT),
+            OpenCheckpoint(b"x" * 257, 7, KEPT),
+            msg.Send(b"hers", priority=4),
+        ):
+            assert await bob.ask(request) == CsError.INVALID_PARAM, request
+        for wrong in (subscribe[:-1], subscribe + b"x", subscribe[:2], b"\xff\xff"):
+            assert await ask_raw(bob, wrong) == CsError.INVALID_PARAM
+        assert await bob.ask(msg.Send(b"nobody's")) == CsError.NOT_EXIST
+
+
+async def test_names_when_they_look_like_a_line_of_the_audit_log_then_lines_stay_whole(
+    people: People,
+) -> None:
+    """AT-10."""
+    name = b"x\nais-audit ver=1 seq=9 res=allow uid=0 \xff"
+    assert (await people.bobs[0].ask(OpenCheckpoint(name, 7, KEPT))).handle
+    await people.services.until(lambda: people.services.audit("op=create", f"uid={BOB}"))
+    lines = people.services.audit("op=create", f"uid={BOB}")
+    assert not any("\n" in line or " uid=0" in line for line in lines)
+
+
+async def test_hidden_names_when_tried_then_as_if_there_were_none(people: People) -> None:
+    """AT-09."""
+    assert (await people.ann.ask(OpenCheckpoint(b"secret/there", 7, KEPT))).handle
+    for bob in people.bobs:
+        answers = []
+        for name in (b"secret/there", b"secret/where"):
+            sequence = await bob.begin(OpenCheckpoint(name, 1))
+            await bob.until(lambda sequence=sequence, bob=bob: sequence in bob.answers)
+            answer = bob.answers[sequence]
+            answers.append((answer.code, answer.reason.replace(name, b"")))
+        assert answers == [(CsError.NOT_EXIST, b"there is no checkpoint ''")] * 2
+
+
+async def test_listener_when_the_policy_is_narrowed_then_hears_nothing_more(people: People) -> None:
+    """AT-15."""
+    ann = people.ann
+    shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE, everybody=True))
+    channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
+    handles = []
+    for bob in people.bobs:
+        handles.append((await bob.ask(evt.OpenChannel(b"news", 2))).handle)
+        await bob.ask(evt.Subscribe(handles[-1], 1, EVERYTHING, (EVERYBODY,)))
+    await ann.ask(evt.Publish(channel, (b"p",), b"for all"))
+    assert await ann.ask(SetPolicy(Kind.CHANNEL, b"news", (OWNER,))) == Done()
+    await ann.ask(evt.Publish(channel, (b"p",), b"secret", retention=END // 4))
+    for bob, handle in zip(people.bobs, handles, strict=True):
+        await bob.until(lambda bob=bob: any(isinstance(each, Closed) for each in bob.notices))
+        assert await bob.ask(evt.Subscribe(handle, 2, EVERYTHING)) == CsError.BAD_HANDLE
+        assert await bob.ask(evt.OpenChannel(b"news", 2)) == CsError.ACCESS
+        events = [each.event.data for each in bob.notices if isinstance(each, evt.EventDelivered)]
+        assert b"secret" not in events
+
+
+async def test_event_when_its_number_is_guessed_then_only_its_publisher_clears_it(
+    people: People,
+) -> None:
+    """AT-16, 19."""
+    ann = people.ann
+    shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE | Right.SEND, everybody=True))
+    channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
+    ident = (await ann.ask(evt.Publish(channel, (b"p",), b"hers", retention=1_000 * SECOND))).event
+    for bob in people.bobs:
+        handle = (await bob.ask(evt.OpenChannel(b"news", 3))).handle
+        assert await bob.ask(evt.ClearRetention(handle, ident)) == CsError.ACCESS
+        assert await bob.ask(evt.ClearRetention(handle, ident + 1)) == CsError.NOT_EXIST
+    greedy = people.bobs[0]
+    for _ in range(AIS_OPENINGS_PER_CONNECTION_MAX // 100 + 1):
+        numbers = [await greedy.begin(evt.OpenChannel(b"news", 2)) for _ in range(100)]
+        await greedy.until(lambda numbers=numbers: numbers[-1] in greedy.answers)
+        await greedy.send(encode_frame(FrameKind.CONFIRMED, sequence=greedy.sequence))
+    codes = [answer.code for answer in greedy.answers.values()]
+    assert set(codes) == {CsError.OK, CsError.NO_RESOURCES}
+    assert codes.count(CsError.OK) < AIS_OPENINGS_PER_CONNECTION_MAX
+    await ann.ask(evt.Subscribe(channel, 1, EVERYTHING))
+    await ann.until(lambda: ann.notices)
+    assert ann.notices[0].event.data == b"hers"
+
+
+async def test_reply_when_it_comes_again_or_from_somebody_else_then_not_taken(
+    people: People,
+) -> None:
+    """AT-22, 23."""
+    ann, (bob, other) = people.ann, people.bobs
+    queue = (await bob.ask(msg.OpenQueue(b"jobs", 1, QUEUE, EVERYBODY_SENDS))).handle
+    question = await ann.begin(msg.Send(b"jobs", b"who?", reply_bytes_max=10))
+    received = await bob.ask(msg.Get(queue))
+    assert (received.sender.uid, received.data) == (ANN, b"who?")
+    assert await other.ask(msg.Reply(received.ident, b"me")) == CsError.NOT_EXIST
+    assert await bob.ask(msg.Reply(received.ident, b"bob")) == Done()
+    assert await bob.ask(msg.Reply(received.ident, b"ann")) == CsError.NOT_EXIST
+    await ann.until(lambda: question in ann.answers)
+    assert ann.answers[question].body.endswith(b"bob")
+
+
+async def test_denial_when_hidden_among_many_then_the_last_one_is_told_with_their_number(
+    pair: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """AT-45."""
+    monkeypatch.setattr(service, "LOG_WINDOW_SECONDS", 3_600)  # until all has been tried
+    await pair.start(1, 2)
+    ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
+    names: list[Any] = [b"dull", b"secret"]
+    for name in names:
+        await ann.ask(OpenCheckpoint(name, 7, KEPT))
+    for _ in range(2 * AIS_AUDIT_LINES_MAX):
+        await bob.begin(OpenCheckpoint(b"dull", 1))
+    assert await bob.ask(OpenCheckpoint(b"secret", 1)) == CsError.ACCESS
+    monkeypatch.setattr(service, "LOG_WINDOW_SECONDS", 0.01)
+    flushing = asyncio.create_task(pair.services[2]._flush_audit())
+    await pair.until(lambda: pair.audit("res=deny", f"uid={BOB}", "obj=secret"))
+    flushing.cancel()
+    (line,) = pair.audit("res=deny", f"uid={BOB}", "obj=secret")
+    assert "suppressed=0" not in line.split()
+    await pair.agree()
+
+
+async def harass(services: Services, node: int, seed: int, count: int) -> int:
+    """Bob asks for anything about whatever there is, in his own words; how often he connected."""
+    random = Random(seed)
+    connections = 0
+    while count > 0:
+        bob = await services.connect_as(node, BOB)
+        connections += 1
+        for _ in range(min(count, 200)):
+            kind = random.choice(list(MESSAGES.values()))
+            request = sample(kind, random, name=(b"hers", b"his"), handle=(1_001, 1_002, 1_010))
+            await bob.begin_raw(mutated(encode_message(request), random))
+            await asyncio.sleep(0)  # others have their turn
+            count -= 1
+        await bob.ask(AskLimits())
+        bob.close()
+    return connections
+
+
+@pytest.mark.parametrize("count", [400, pytest.param(20_000, marks=pytest.mark.slow)])
+async def test_user_when_others_try_anything_then_counts_right(people: People, count: int) -> None:
+    """AT-50, with a victim: on both nodes at once."""
+    ann, services = people.ann, people.services
+    lock = (await ann.ask(lck.OpenResource(b"hers", True))).handle
+    table = (await ann.ask(OpenCheckpoint(b"count", 7, KEPT))).handle
+    attacks = [asyncio.create_task(harass(services, node, node, count)) for node in (1, 2)]
+    steps = 0
+    while not all(attack.done() for attack in attacks):
+        locked = await ann.ask(lck.Lock(lock, lck.LockMode.EXCLUSIVE))
+        (value,) = (await ann.ask(Read(table, (Range(b""),)))).data
+        assert int(value or b"0") == steps
+        steps += 1
+        assert await ann.ask(Overwrite(table, b"", b"%d" % steps)) == Done()
+        assert await ann.ask(lck.Unlock(locked.lock)) == Done()
+        await ann.send(encode_frame(FrameKind.CONFIRMED, sequence=ann.sequence))
+    assert [await attack for attack in attacks] == [count // 200] * 2
+    assert steps
+    assert services.audit("res=deny", f"uid={BOB}")

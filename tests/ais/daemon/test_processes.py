@@ -1,0 +1,163 @@
+"""The real thing: three rings' daemons, three AIS daemons without rights, programs of two users."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.ais.daemon.serving import SECONDS_MAX
+from unisono._cli.demo.daemons import Daemon, await_members, configuration, free_network, make_key
+
+pytestmark = [pytest.mark.root, pytest.mark.long]
+DAEMON, ANN, BOB = 990, 1001, 1002
+PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
+CONFIGURATION = """\
+ais {{
+    instance: {ring}
+    key_file: {key}
+    admit: uid={ann}
+    admit: uid={bob}
+}}
+logging {{
+    to_syslog: no
+    logger_subsys {{
+        subsys: AUDIT
+        to_logfile: yes
+        logfile: {directory}/audit.log
+    }}
+}}
+"""
+HEAD = """
+import sys
+from pathlib import Path
+from unisono import ClusterError
+from unisono.ais import blocking
+from unisono._client import discovery
+discovery.AIS_RUN_DIR = Path(sys.argv[1])
+"""
+"""Programs find their daemon as on a machine with one: its directory belongs to its user."""
+WRITER = """
+with blocking.connect() as ais, ais.checkpoint("sessions") as table:
+    table.set("ann", b"1")
+    print("written", flush=True)
+    sys.stdin.read()
+"""
+READER = """
+try:
+    with blocking.connect() as ais, ais.checkpoint("sessions") as table:
+        print(table["ann"])
+except ClusterError as reason:
+    print(reason.code.name)
+"""
+
+
+class Cluster:
+    """Everything in one directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        key = make_key(directory)
+        text = configuration(3, free_network(3), key) + f"uidgid {{\n    uid: {DAEMON}\n}}\n"
+        self.rings = [Daemon(directory / f"ring{index}", index, text) for index in range(3)]
+        self.key = directory / "ais.key"
+        self.key.write_bytes(os.urandom(256))
+        self.key.chmod(0o400)
+        os.chown(self.key, DAEMON, DAEMON)
+        self.daemons: dict[int, subprocess.Popen[bytes]] = {}
+
+    def path(self, index: int) -> Path:
+        return self.directory / f"ais{index}"
+
+    def start(self) -> None:
+        for ring in self.rings:
+            ring.directory.chmod(0o755)
+            ring.start()
+        await_members(self.rings)
+        for index, ring in enumerate(self.rings):
+            path = self.path(index)
+            path.mkdir()
+            os.chown(path, DAEMON, DAEMON)
+            file = path / "aisd.conf"
+            facts = {"ring": ring.directory, "key": self.key, "directory": path}
+            file.write_text(CONFIGURATION.format(ann=ANN, bob=BOB, **facts))
+            argv = [PROGRAM, "-f", "-c", file, "--instance", path]
+            with (path / "log").open("wb") as log:
+                self.daemons[index] = subprocess.Popen(
+                    argv, stdout=log, stderr=log, user=DAEMON, group=DAEMON, extra_groups=[]
+                )
+        for index in self.daemons:
+            self.wait_for(index, "Programs are served")
+
+    def wait_for(self, index: int, words: str, name: str = "log") -> None:
+        end = time.monotonic() + SECONDS_MAX
+        while words not in (text := (self.path(index) / name).read_text()):
+            assert time.monotonic() < end, text
+            assert self.daemons[index].poll() is None, text
+            time.sleep(0.05)
+
+    def run(self, index: int, user: int, program: str) -> "subprocess.Popen[str]":
+        argv = [sys.executable, "-c", HEAD + program, self.path(index)]
+        pipe = subprocess.PIPE
+        return subprocess.Popen(
+            argv, stdin=pipe, stdout=pipe, text=True, user=user, group=100, extra_groups=[]
+        )
+
+    def ask(self, index: int, user: int, program: str) -> str:
+        with self.run(index, user, program) as process:
+            return process.communicate(timeout=SECONDS_MAX)[0].strip()
+
+    def stop(self) -> None:
+        for daemon in self.daemons.values():
+            daemon.terminate()
+        statuses = [daemon.wait(SECONDS_MAX) for daemon in self.daemons.values()]
+        for ring in self.rings:
+            ring.stop()
+        assert not any(statuses)
+
+
+@pytest.fixture
+def cluster(public_directory: Path) -> Iterator[Cluster]:
+    made = Cluster(public_directory)
+    try:
+        made.start()
+        yield made
+    finally:
+        made.stop()
+
+
+def test_users_when_on_several_nodes_then_each_has_what_is_his(cluster: Cluster) -> None:
+    with cluster.run(0, ANN, WRITER) as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == "written\n"
+        assert cluster.ask(1, ANN, READER) == "b'1'"
+        assert cluster.ask(2, BOB, READER) == "ACCESS"
+        assert cluster.ask(2, 1003, READER) == "ACCESS"
+        writer.communicate("")
+    for index in range(3):
+        cluster.wait_for(index, f"res=allow uid={ANN}", "audit.log")
+    for stranger in (BOB, 1003):
+        cluster.wait_for(2, f"res=deny uid={stranger}", "audit.log")
+
+
+def test_daemon_when_the_configuration_changes_then_all_of_it_holds_or_nothing(
+    cluster: Cluster,
+) -> None:
+    file = cluster.path(0) / "aisd.conf"
+    text = file.read_text()
+    file.write_text(text.replace(f"uid={BOB}", "uid=nobody-knows-him"))
+    cluster.daemons[0].send_signal(signal.SIGHUP)
+    cluster.wait_for(0, "aisd.conf:5: ais.admit: found uid=nobody-knows-him")
+    cluster.wait_for(0, "The configuration of before stays in force")
+    file.write_text(text + "quota {\n    locks_per_user: 5\n}\n")
+    cluster.daemons[0].send_signal(signal.SIGHUP)
+    cluster.wait_for(0, "raise ais.version above 1")
+    file.write_text(text.replace(f"admit: uid={BOB}", "version: 2"))
+    cluster.daemons[0].send_signal(signal.SIGHUP)
+    cluster.wait_for(0, "was read again and holds now")
+    assert cluster.ask(0, BOB, READER) == "ACCESS"
+    assert cluster.ask(0, ANN, READER) == "NOT_EXIST"

@@ -1,0 +1,140 @@
+"""Who belongs to a group with a key: equal views at one place of the order, whoever else joins."""
+
+from random import Random
+from typing import Any
+
+from tests.support.cases import in_one_test
+from unisono._base.limits import AIS_NONCES_MAX
+from unisono.ais._daemon.proven_members import ProvenMembers, ProvenView, name_phase
+
+Member = tuple[int, int]
+A, B, C, X = (1, 1), (2, 1), (3, 1), (4, 666)
+
+
+def view(*members: Member, quorate: bool = True) -> ProvenView:
+    return ProvenView(frozenset(members), quorate)
+
+
+def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
+    """A nonce, in the phase that began with these members."""
+    return group.nonce(member, name_phase(members or group.everybody), value)
+
+
+def prove(group: ProvenMembers, *members: Member) -> ProvenView | None:
+    """All of them, and the last says what comes of it."""
+    for member in members:
+        give(group, member, b"nonce")
+    return [group.proved(member) for member in members][-1]
+
+
+def test_members_when_all_have_proved_themselves_then_in_the_view() -> None:
+    group = ProvenMembers()
+    assert group.view([A, B], quorate=True) is None
+    give(group, A, b"a")
+    assert not group.is_challenged
+    give(group, B, b"b")
+    assert group.is_challenged
+    assert group.proved(A) is None
+    assert group.proved(B) == view(A, B)
+    assert group.view([A], quorate=False) == view(A, quorate=False)
+    assert group.view([A], quorate=True) == view(A)
+
+
+def test_stranger_when_silent_then_the_others_go_on_without_him() -> None:
+    group = ProvenMembers()
+    group.view([A, B], quorate=True)
+    assert prove(group, A, B) == view(A, B)
+    assert group.view([A, B, X], quorate=True) is None
+    assert prove(group, A, B) is None
+    assert group.strangers == {X}
+    assert group.view([A, B, C, X], quorate=True) is None
+    assert prove(group, A, B, C) == view(A, B, C)
+    assert group.view([A, B, C], quorate=True) is None
+
+
+def test_stranger_when_he_gives_nonces_then_they_end_the_waiting_for_him() -> None:
+    group = ProvenMembers()
+    group.view([A, X], quorate=True)
+    give(group, X, b"x")
+    assert prove(group, A) is None
+    assert group.closed() == view(A)
+    challenges = set()
+    for number in range(2 * AIS_NONCES_MAX):
+        give(group, X, b"%d" % number)
+        group.proved(A)
+        assert group.closed() is None
+        challenges.add(group.challenge)
+    assert len(challenges) == AIS_NONCES_MAX - 1
+
+
+def test_member_when_late_then_added() -> None:
+    group = ProvenMembers()
+    group.view([A, B], quorate=True)
+    assert prove(group, A) == view(A)
+    give(group, B, b"late")
+    assert group.is_challenged
+    assert group.proved(A) is None
+    assert group.proved(B) == view(A, B)
+
+
+def test_nonce_when_of_an_earlier_phase_then_not_heard() -> None:
+    group = ProvenMembers()
+    group.view([A, B], quorate=True)
+    group.view([A, B, C], quorate=True)
+    assert [give(group, A, b"a", A, B), give(group, A, b"a"), give(group, X, b"x")] == [
+        False,
+        True,
+        False,
+    ]
+
+
+def test_challenge_when_a_nonce_is_new_then_another_one() -> None:
+    challenges = set()
+    for nonces in ((b"a", b"b"), (b"a", b"c"), (b"c", b"b"), (b"b", b"a")):
+        group = ProvenMembers()
+        group.view([A, B], quorate=True)
+        for member, nonce in zip((A, B), nonces, strict=True):
+            give(group, member, nonce)
+        challenges.add(group.challenge)
+    assert len(challenges) == 4
+
+
+def test_side_without_quorum_when_joined_by_others_then_waits_for_the_common_view() -> None:
+    group = ProvenMembers()
+    group.view([A], quorate=False)
+    assert prove(group, A) == view(A, quorate=False)
+    assert group.view([A, B, C], quorate=True) is None
+    assert prove(group, A, B, C) == view(A, B, C)
+
+
+@in_one_test("seed", range(50))
+def test_views_when_anything_happens_then_equal_for_newcomers_and_others(seed: int) -> None:
+    """Each member sees the same events from its own first view on."""
+    random = Random(seed)
+    people = [A, B, C, X]
+    present: set[Member] = set()
+    groups: dict[Member, ProvenMembers] = {}
+    phase = b""
+    for number in range(300):
+        views: dict[Member, Any] = {}
+        who = random.choice(people)
+        what = random.choice(("move", "nonce", "nonce", "proved", "proved", "proved", "closed"))
+        if what == "move":
+            present ^= {who}
+            if who in present:
+                groups[who] = ProvenMembers()
+            else:
+                groups.pop(who)
+            views = {each: groups[each].view(present, quorate=True) for each in present}
+            phase = name_phase(present) if who in present else phase
+        elif what == "nonce":
+            for each in present:
+                groups[each].nonce(who, phase, b"%d" % number)
+        elif what == "proved" and who in present - {X} and groups[who].is_challenged:
+            views = {each: groups[each].proved(who) for each in present}
+        elif what == "closed":
+            views = {each: groups[each].closed() for each in present}
+        told = {groups[each]._told for each in present if groups[each].is_complete}
+        assert len(told) <= 1
+        assert len({groups[each].challenge for each in present}) <= 1
+        assert not any(found and X in found.members for found in views.values())

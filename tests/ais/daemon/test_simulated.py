@@ -1,0 +1,262 @@
+"""The daemons' state on simulated rings that break: whoever counts under a lock counts right."""
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any, cast
+
+import pytest
+
+import unisono
+from unisono._base.errors import CsError
+from unisono._base.ids import NodeId, Pid
+from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._daemon.shared_state import SharedState
+from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais._wire.identity import ConnectionId, Principal
+from unisono.ais._wire.lck import Lock, LockMode, OpenResource, Unlock
+from unisono.ais._wire.messages import decode_message, encode_message
+from unisono.ais._wire.objects import END, Closed, Notice, Output, Reply, Settings
+from unisono.testing import Cluster, Process
+
+KEPT = CheckpointAttributes(1, 9, END, 1, 9, 0)
+AGAIN_SECONDS = 0.2
+PAUSE_SECONDS = 0.5
+
+
+class Ended(Exception):
+    """The daemon has ended the connection, or refuses."""
+
+
+class Counter:
+    """A daemon and its program, which adds one again and again."""
+
+    def __init__(self) -> None:
+        self.certain = 0
+        self.tried = 0
+        self.lines: list[str] = []
+        self.connection = ConnectionId(0, 0, 0)
+        self.answers: dict[int, asyncio.Future[Any]] = {}
+        self.sequence = 0
+        self.shared: SharedState
+
+    def deliver(self, output: Output) -> None:
+        if isinstance(output, Reply) and output.connection == self.connection:
+            self.answers.pop(output.sequence).set_result(output.answer)
+        elif isinstance(output, Notice) and isinstance(output.value, Closed):
+            if output.connection == self.connection and not output.value.handle:
+                for answer in self.answers.values():
+                    answer.set_exception(Ended())
+                self.answers.clear()
+
+    async def ask(self, request: Any) -> Any:
+        self.sequence += 1
+        sequence = self.sequence
+        future = self.answers[sequence] = asyncio.get_running_loop().create_future()
+        self.shared.requests.confirm(self.connection, sequence - 1)
+        self.shared.request(self.connection, sequence, encode_message(request))
+        answer = await future
+        if answer.code != CsError.OK:
+            raise Ended(answer)
+        return decode_message(answer.body)
+
+    async def serve(self, instance: Process) -> None:
+        async with unisono.connect(instance, reconnect=True) as node:
+            self.shared = SharedState(
+                node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.tell(text)
+            )
+            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, self.tell, "/nowhere")
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.shared.run(sealed, "ais"))
+                tasks.create_task(self.count())
+
+    def tell(self, text: str) -> None:
+        self.lines.append(text)
+
+    async def count(self) -> None:
+        number = 0
+        while True:
+            number += 1
+            node = self.shared.node
+            self.connection, self.sequence = ConnectionId(node, 1, number), 0
+            self.shared.connect(self.connection, Principal(node, 1001, 100))
+            try:
+                await self.count_once_connected()
+            except Ended:
+                await asyncio.sleep(AGAIN_SECONDS)
+            self.shared.disconnect(self.connection)
+
+    async def count_once_connected(self) -> None:
+        resource = (await self.ask(OpenResource(b"counter", True))).handle
+        table = (await self.ask(OpenCheckpoint(b"counter", 7, KEPT))).handle
+        while True:
+            lock = (await self.ask(Lock(resource, LockMode.EXCLUSIVE))).lock
+            (value,) = (await self.ask(Read(table, (Range(b""),)))).data
+            self.tried += 1
+            await self.ask(Overwrite(table, b"", b"%d" % (int(value or b"0") + 1)))
+            self.certain += 1
+            await self.ask(Unlock(lock))
+            await asyncio.sleep(PAUSE_SECONDS)
+
+
+def value_of(counter: Counter) -> int:
+    (found,) = counter.shared.state.collections[1].objects.values()
+    return int(found.sections[b""].data)
+
+
+def test_counter_when_a_node_is_cut_off_then_no_certain_step_is_lost() -> None:
+    run(1, 15)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2, 8))
+def test_counter_when_nodes_are_cut_off_again_then_no_certain_step_is_lost(seed: int) -> None:
+    random = Random(seed)
+    run(seed, 15, random.uniform(1, 20), random.uniform(1, 20))
+
+
+def run(seed: int, *cuts: float) -> None:
+    """`cuts`: how long somebody is alone, in seconds."""
+    cluster = Cluster(3, seed=seed)
+    random = Random(seed)
+    counters = {node: Counter() for node in cluster.nodes}
+
+    async def main() -> None:
+        for node, counter in counters.items():
+            cluster.spawn(node, counter.serve)
+        for seconds in cuts:
+            await asyncio.sleep(random.uniform(0.5, 2))
+            lonely = random.choice(cluster.nodes)
+            cluster.partition([lonely], [node for node in cluster.nodes if node != lonely])
+            await asyncio.sleep(seconds)
+            cluster.heal()
+        before = [counter.certain for counter in counters.values()]
+        async with asyncio.timeout(120):
+            while any(
+                counter.certain <= count
+                for counter, count in zip(counters.values(), before, strict=True)
+            ):
+                await asyncio.sleep(0.1)
+        certain = sum(counter.certain for counter in counters.values())
+        tried = sum(counter.tried for counter in counters.values())
+        assert certain <= value_of(counters[1]) <= tried
+        lines = [line for counter in counters.values() for line in counter.lines]
+        assert any("no quorum" in line for line in lines)
+        assert not any("error" in line for line in lines)
+
+    cluster.run(main())
+
+
+# -- a process that has the number of a dead daemon ------------------------------------------------
+
+
+class Words:
+    """A state: all words in their order."""
+
+    def __init__(self) -> None:
+        self.words: list[bytes] = []
+        self.views: list[tuple[unisono.Member, ...]] = []
+
+    def apply(self, word: bytes) -> None:
+        self.words.append(word)
+
+    def snapshot(self) -> list[bytes]:
+        return self.words
+
+    def restore(self, words: Iterator[bytes]) -> None:
+        self.words = list(words)
+
+    def watch(self, event: object) -> None:
+        if isinstance(event, unisono.View):
+            self.views.append(event.members)
+
+    async def replicate(self, instance: Process, word: bytes) -> None:
+        async with unisono.connect(instance, reconnect=True) as node:
+            sealed = SealedNode(node, [b"key"], 0, lambda *_: None, lambda _: None, "/nowhere")
+            ring = cast("unisono.Node", sealed)
+            async with unisono.replicate(ring, "ais", self, watch=self.watch) as replica:
+                await replica.commit(word)
+                await asyncio.Event().wait()
+
+
+def test_stranger_when_he_has_a_dead_daemons_pid_and_messages_then_nobody_believes_him() -> None:
+    """He can listen without the key, and send again what he has heard."""
+    cluster = Cluster(3, seed=1)
+    heard: list[bytes] = []
+
+    async def listen(instance: Process) -> None:
+        async with unisono.connect(instance) as node, node.group("ais") as group:
+            async for event in group:
+                if isinstance(event, unisono.Message) and event.sender == victim:
+                    heard.append(event.data)
+
+    async def pose(instance: Process) -> None:
+        async with unisono.connect(instance) as node, node.group("ais") as group:
+            assert group.me == victim
+            async for event in group:
+                if isinstance(event, unisono.View) and event.joined:
+                    for message in heard:
+                        await group.send(message)
+
+    async def until(condition: Callable[[], bool]) -> None:
+        async with asyncio.timeout(60):
+            while not condition():
+                await asyncio.sleep(0.1)
+
+    async def main() -> None:
+        nonlocal victim
+        states = {node: Words() for node in cluster.nodes}
+        cluster.spawn(2, listen)
+        daemons = {
+            node: cluster.spawn(node, state.replicate, b"%d" % node)
+            for node, state in states.items()
+        }
+        victim = unisono.Member(daemons[2].node, daemons[2].pid)
+        await until(lambda: all(len(state.words) == 3 for state in states.values()))
+        daemons[2].kill()
+        daemons[3].kill()
+        cluster._pids[victim.node_id] = itertools.count(victim.pid)
+        cluster.spawn(2, pose)
+        late = Words()
+        cluster.spawn(3, late.replicate, b"late")
+        await until(lambda: b"late" in states[1].words)
+        assert late.words == states[1].words
+        assert heard
+        assert not any(victim in view for view in late.views)
+
+    victim = unisono.Member(NodeId(0), Pid(0))
+    cluster.run(main())
+
+
+def test_strangers_when_they_join_again_and_again_then_new_daemons_are_let_in() -> None:
+    """There is always one of them, and never one for long."""
+    cluster = Cluster(3, seed=1)
+    states = {node: Words() for node in cluster.nodes}
+
+    async def annoy(instance: Process) -> None:
+        async with unisono.connect(instance) as node:
+            while True:
+                async with node.group("ais"):
+                    await asyncio.sleep(0.3)
+                await asyncio.sleep(0.1)
+
+    async def until(condition: Callable[[], bool]) -> None:
+        async with asyncio.timeout(20):
+            while not condition():
+                await asyncio.sleep(0.1)
+
+    async def main() -> None:
+        daemons = [
+            cluster.spawn(node, state.replicate, b"%d" % node) for node, state in states.items()
+        ]
+        await until(lambda: all(len(state.words) == 3 for state in states.values()))
+        daemons[2].kill()
+        for _ in range(2):
+            cluster.spawn(2, annoy)
+            await asyncio.sleep(0.2)
+        late = Words()
+        cluster.spawn(3, late.replicate, b"late")
+        await until(lambda: b"late" in late.words)
+
+    cluster.run(main())

@@ -1,0 +1,175 @@
+"""Programs on the nodes of a cluster whose AIS states apply the same operations, in virtual time.
+
+Every step checks what must always hold: the states and their outputs are equal, `examine` foretells
+the answer and changes nothing, and a state made from a snapshot equals the one that gave it.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono.ais._services.state import State
+from unisono.ais._wire.identity import ConnectionId, Principal
+from unisono.ais._wire.messages import (
+    Input,
+    Members,
+    Operation,
+    decode_message,
+    encode_message,
+    encode_operation,
+)
+from unisono.ais._wire.objects import Answer, Audit, Notice, Reply, Settings
+from unisono.ais._wire.records import encode
+
+BEGIN = 1_000_000 * SECOND
+
+
+class Program:
+    """One connection."""
+
+    def __init__(self, cluster: "Cluster", ident: ConnectionId, who: Principal) -> None:
+        self.cluster = cluster
+        self.ident = ident
+        self.who = who
+        self.sequence = 0
+        self.answers: dict[int, Answer] = {}
+        self.notices: list[Any] = []
+        cluster.programs[ident] = self
+        cluster.order(Input.CONNECT, encode(Principal, who), ident)
+
+    def send(self, request: Any) -> int:
+        """Ask; the sequence of the request."""
+        self.sequence += 1
+        data = request if isinstance(request, bytes) else encode_message(request)
+        foretold = self.cluster.examine(self.ident, data)
+        if foretold and self.ident not in self.cluster.states[0].context.connections:
+            self.answers[self.sequence] = foretold  # its daemon says so
+            return self.sequence
+        self.cluster.order(Input.REQUEST, data, self.ident, self.sequence)
+        if foretold is not None:
+            assert self.answers[self.sequence] == foretold, request
+        return self.sequence
+
+    def answer(self, sequence: int) -> Any:
+        """The result, the code of the error, or None without an answer."""
+        answer = self.answers.get(sequence)
+        if answer is None:
+            return None
+        return decode_message(answer.body) if answer.code == CsError.OK else CsError(answer.code)
+
+    def ask(self, request: Any) -> Any:
+        """The same at once."""
+        return self.answer(self.send(request))
+
+    def open(self, request: Any) -> int:
+        """A handle."""
+        opened = self.ask(request)
+        assert not isinstance(opened, CsError), self.answers[self.sequence]
+        return int(opened.handle)
+
+    def told(self) -> list[Any]:
+        """Notices since the last call."""
+        notices, self.notices = self.notices, []
+        return notices
+
+    def exit(self) -> None:
+        """The program ends."""
+        self.cluster.order(Input.DISCONNECT, b"", self.ident)
+
+
+class Cluster:
+    """Two nodes' states stand for all; any number of nodes has programs."""
+
+    def __init__(self, settings: Settings | None = None) -> None:
+        self.now = BEGIN
+        self.states = [State(), State()]
+        self.programs: dict[ConnectionId, Program] = {}
+        self.audit: list[Audit] = []
+        self.numbers = iter(range(1, 1 << 30))
+        if settings:
+            self.order(Input.SETTINGS, encode(Settings, settings))
+
+    def order(
+        self, kind: Input, body: bytes = b"", origin: ConnectionId | None = None, sequence: int = 0
+    ) -> None:
+        """All apply this; what comes of it goes to the programs."""
+        origin = origin or ConnectionId(1, 1, 0)
+        operation = encode_operation(
+            Operation(kind, origin, self.now, sequence, max(0, sequence - 1), body)
+        )
+        for state in self.states:
+            state.apply(operation)
+        outputs, others = (state.drain() for state in self.states)
+        assert outputs == others
+        for output in outputs:
+            match output:
+                case Reply(connection, number, answer):
+                    self.programs[connection].answers[number] = answer
+                case Notice(connection, value):
+                    self.programs[connection].notices.append(value)
+                case Audit():
+                    self.audit.append(output)
+
+    def examine(self, ident: ConnectionId, data: bytes) -> Answer | None:
+        """What a daemon says before, which changes nothing."""
+        state = self.states[0]
+        before = state.context.last_id, len(state.context.connections)
+        answer = state.examine(ident, data)
+        assert before == (state.context.last_id, len(state.context.connections))
+        state.drain()
+        return answer
+
+    def connect(self, node: int = 1, uid: int = 1001, gid: int = 0, **more: Any) -> Program:
+        """A new program; its group has the user's number."""
+        who = Principal(node, uid, gid or uid, **more)
+        return Program(self, ConnectionId(node, 1, next(self.numbers)), who)
+
+    def wait(self, seconds: float) -> None:
+        """Time passes, and the daemons notice what is due."""
+        end = self.now + int(seconds * SECOND)
+        while (due := self.states[0].deadline()) <= end:
+            self.now = max(due, self.now)
+            self.order(Input.TICK)
+        self.now = end
+        self.order(Input.TICK)
+
+    def lose(self, *gone: int) -> None:
+        """These nodes leave."""
+        nodes = sorted({ident.node for ident in self.programs}.difference(gone))
+        origin = ConnectionId(nodes[0], 1, 0)
+        self.order(Input.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
+
+    def restart(self, node: int) -> None:
+        """The daemon of this node ends, and another one begins."""
+        nodes = tuple(sorted({ident.node for ident in self.programs}))
+        self.order(Input.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
+
+    def join(self) -> None:
+        """A node comes, and gets the state of another."""
+        self.states[1] = copied(self.states[0])
+
+    def check(self) -> None:
+        """What holds at any time."""
+        one, two = self.states
+        assert list(one.snapshot()) == list(two.snapshot())
+        again = copied(one)
+        assert list(again.snapshot()) == list(one.snapshot())
+        assert again.context.used == one.context.used
+        assert again.deadline() == one.deadline()
+        assert one.rejected == 0
+        assert not one.faults
+
+
+def copied(state: State) -> State:
+    """By state transfer."""
+    new = State()
+    new.restore(iter(list(state.snapshot())))
+    return new
+
+
+def run(settings: Settings | None = None) -> Iterator[Cluster]:
+    """For fixtures."""
+    cluster = Cluster(settings)
+    yield cluster
+    cluster.check()

@@ -1,0 +1,459 @@
+"""CKPT: return codes, scenarios, and what ours does where OpenAIS has defects."""
+
+from copy import copy
+from typing import Any
+
+import pytest
+
+from tests.ais.services.cluster import Cluster, Program
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
+from unisono.ais._services.checkpoint import Section, free_name
+from unisono.ais._services.context import Refused
+from unisono.ais._wire.ckpt import (
+    AskCheckpoint,
+    CheckpointAttributes,
+    Chosen,
+    CreateSection,
+    DeleteSection,
+    Iterate,
+    NextSection,
+    OpenCheckpoint,
+    Overwrite,
+    Part,
+    Range,
+    Read,
+    SectionName,
+    SectionNames,
+    SectionsChanged,
+    SetActiveReplica,
+    SetExpiration,
+    SetRetention,
+    Synchronize,
+    TrackSections,
+    Update,
+    Write,
+)
+from unisono.ais._wire.identity import ALL_RIGHTS, Entry
+from unisono.ais._wire.objects import END, Close, Done, Kind, Unlink
+
+READ, WRITE, BOTH, ALL = 1, 2, 3, 7
+ATTRIBUTES = CheckpointAttributes(Update.ALL_REPLICAS, 500, 3 * SECOND, 5, 100, 10)
+SINGLE = ATTRIBUTES._replace(sections_max=1, size=100)
+LOCATED = ATTRIBUTES._replace(update=Update.ACTIVE_REPLICA | Update.COLLOCATED)
+
+
+def create(program: Program, attributes: CheckpointAttributes = ATTRIBUTES, **more: Any) -> int:
+    return program.open(OpenCheckpoint(b"x", ALL, attributes, **more))
+
+
+def data(program: Program, handle: int, section: bytes = b"s") -> Any:
+    answer = program.ask(Read(handle, (Range(section),)))
+    return answer if isinstance(answer, CsError) else answer.data[0]
+
+
+@pytest.mark.parametrize(
+    ("request_", "code"),
+    [
+        (OpenCheckpoint(b"x", 0), CsError.BAD_FLAGS),
+        (OpenCheckpoint(b"x", 8 | READ), CsError.BAD_FLAGS),
+        (OpenCheckpoint(b"x", READ), CsError.NOT_EXIST),
+        (OpenCheckpoint(b"x", ALL), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", READ, ATTRIBUTES), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES, timeout=0), CsError.TIMEOUT),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(size=501)), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(update=0)), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(update=3)), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(update=17)), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(retention=-1)), CsError.INVALID_PARAM),
+        (OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(sections_max=0)), CsError.INVALID_PARAM),
+        (
+            OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(sections_max=AIS_SECTIONS_MAX + 1)),
+            CsError.INVALID_PARAM,
+        ),
+        (
+            OpenCheckpoint(
+                b"x", ALL, ATTRIBUTES._replace(section_bytes_max=AIS_SECTION_BYTES_MAX + 1)
+            ),
+            CsError.INVALID_PARAM,
+        ),
+        (Unlink(Kind.CHECKPOINT, b"x"), CsError.NOT_EXIST),
+        (Close(1), CsError.BAD_HANDLE),
+        (AskCheckpoint(1), CsError.BAD_HANDLE),
+        (b"", CsError.INVALID_PARAM),
+        (b"\xff\xff", CsError.INVALID_PARAM),
+        (Done(), CsError.INVALID_PARAM),
+    ],
+)
+def test_request_when_wrong_then_has_its_code(
+    cluster: Cluster, request_: Any, code: CsError
+) -> None:
+    assert cluster.connect().ask(request_) == code
+
+
+def test_section_when_request_is_wrong_then_has_its_code(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s", END, b"abc"))
+    for request, code in (
+        (CreateSection(at, b"s"), CsError.EXIST),
+        (CreateSection(at, b"x" * 11), CsError.INVALID_PARAM),
+        (CreateSection(at, b"x", END, bytes(101)), CsError.INVALID_PARAM),
+        (CreateSection(at, b"x", cluster.now), CsError.INVALID_PARAM),
+        (DeleteSection(at, b"x"), CsError.NOT_EXIST),
+        (SetExpiration(at, b"x", END), CsError.NOT_EXIST),
+        (Write(at, ()), CsError.INVALID_PARAM),
+        (Write(at, (Part(b"s", 0, b"a"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
+        (Read(at, (Range(b"s"),) * (AIS_PARTS_MAX + 1)), CsError.INVALID_PARAM),
+        (Write(at, (Part(b"x", 0, b"a"),)), CsError.NOT_EXIST),
+        (Write(at, (Part(b"s", 0, b""),)), CsError.INVALID_PARAM),
+        (Overwrite(at, b"x", b"a"), CsError.NOT_EXIST),
+        (Overwrite(at, b"s", bytes(101)), CsError.INVALID_PARAM),
+        (Read(at, (Range(b"x"),)), CsError.NOT_EXIST),
+        (Read(at, (Range(b"s", 4),)), CsError.INVALID_PARAM),
+        (Read(at, (Range(b"s", -1),)), CsError.INVALID_PARAM),
+        (SetActiveReplica(at), CsError.BAD_OPERATION),
+        (Synchronize(at), CsError.BAD_OPERATION),
+        (SetRetention(at, -1), CsError.INVALID_PARAM),
+    ):
+        assert program.ask(request) == code, request
+    for _ in range(4):
+        program.ask(CreateSection(at, b""))
+    assert program.ask(CreateSection(at, b"x")) == CsError.NO_SPACE
+    program.ask(Unlink(Kind.CHECKPOINT, b"x"))
+    assert program.ask(SetRetention(at, 1)) == CsError.BAD_OPERATION
+
+
+def test_checkpoint_when_full_then_has_no_space(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program, ATTRIBUTES._replace(size=5))
+    program.ask(CreateSection(at, b"s", END, b"abc"))
+    assert program.ask(CreateSection(at, b"t", END, b"def")) == CsError.NO_SPACE
+    assert program.ask(Write(at, (Part(b"s", 5, b"x"),))) == CsError.NO_RESOURCES
+    assert program.ask(Overwrite(at, b"s", b"123456")) == CsError.NO_RESOURCES
+    status = program.ask(AskCheckpoint(at))
+    assert (status.sections, status.memory_used) == (1, 3)
+
+
+# -- the scenarios, by number ----------------------------------------------------------------------
+
+
+def test_ckpt_1_write_when_answered_then_seen_on_other_nodes(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
+    for number in range(5):
+        one.ask(CreateSection(at, b"%d" % number))
+    one.ask(Write(at, tuple(Part(b"%d" % number, 1, b"new") for number in range(5))))
+    assert [data(two, other, b"%d" % number) for number in range(5)] == [b"\0new"] * 5
+
+
+def test_ckpt_2_single_section_when_changed_as_a_section_then_refused(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program, SINGLE)
+    assert program.ask(CreateSection(at, b"s")) == CsError.EXIST
+    assert program.ask(DeleteSection(at, b"")) == CsError.INVALID_PARAM
+    assert program.ask(SetExpiration(at, b"", END)) == CsError.INVALID_PARAM
+    assert program.ask(Overwrite(at, b"", b"data")) == Done()
+
+
+def test_d_ckpt_7_ckpt_3_section_when_a_node_joins_meanwhile_then_expires_on_time(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s", cluster.now + 2 * SECOND, b"abc"))
+    cluster.wait(1)
+    cluster.join()
+    cluster.wait(0.9)
+    assert data(program, at) == b"abc"
+    cluster.wait(0.1)
+    assert data(program, at) == CsError.NOT_EXIST
+
+
+def test_d_ckpt_7_ckpt_4_checkpoint_when_its_last_node_dies_then_ends_after_its_retention(
+    cluster: Cluster,
+) -> None:
+    create(cluster.connect(2))
+    program = cluster.connect(1)
+    cluster.lose(2)
+    cluster.wait(2.9)
+    program.ask(Close(program.open(OpenCheckpoint(b"x", READ))))
+    cluster.join()
+    cluster.wait(3)
+    assert program.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
+
+
+def test_ckpt_5_checkpoint_when_opened_again_in_time_then_stays(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    one.ask(Close(create(one)))
+    cluster.wait(2)
+    at = two.open(OpenCheckpoint(b"x", BOTH))
+    cluster.wait(3)
+    assert two.ask(AskCheckpoint(at)).sections == 0
+    assert two.ask(SetRetention(at, END)) == Done()
+    two.exit()
+    cluster.wait(10**6)
+    one.open(OpenCheckpoint(b"x", READ))
+
+
+def test_retention_when_of_another_user_then_only_managers_set_it(cluster: Cluster) -> None:
+    writers = Entry(ALL_RIGHTS, is_owner=True), Entry(7, everybody=True)
+    ann, bob = cluster.connect(), cluster.connect(uid=1002)
+    create(ann, policy=writers)
+    at = bob.open(OpenCheckpoint(b"x", BOTH))
+    assert bob.ask(SetRetention(at, 0)) == CsError.ACCESS
+    assert bob.ask(CreateSection(at, b"s")) == SectionName(b"s")
+
+
+def test_ckpt_6_checkpoint_when_unlinked_then_its_openings_go_on(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    old = create(one, SINGLE)
+    two.ask(Unlink(Kind.CHECKPOINT, b"x"))
+    assert two.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
+    new = create(two, SINGLE)
+    one.ask(Overwrite(old, b"", b"old"))
+    assert (data(one, old, b""), data(two, new, b"")) == (b"old", b"")
+    one.ask(Close(old))
+    assert len(cluster.states[0].collections[Kind.CHECKPOINT].objects) == 1
+
+
+def test_d_ckpt_5_ckpt_7_attributes_when_any_but_the_retention_differs_then_it_exists(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    create(program)
+    for change in (
+        {"update": Update.ACTIVE_REPLICA},
+        {"size": 499},
+        {"sections_max": 6},
+        {"section_bytes_max": 101},
+        {"section_name_bytes_max": 9},
+    ):
+        request = OpenCheckpoint(b"x", ALL, ATTRIBUTES._replace(**change))
+        assert program.ask(request) == CsError.EXIST
+    create(program, ATTRIBUTES._replace(retention=0))
+
+
+def test_d_ckpt_4_ckpt_8_opening_when_only_for_reading_then_changes_nothing(
+    cluster: Cluster,
+) -> None:
+    program, other = cluster.connect(), cluster.connect()
+    writer = create(program)
+    program.ask(CreateSection(writer, b"s"))
+    at = program.open(OpenCheckpoint(b"x", READ))
+    for request in (
+        Write(at, (Part(b"s", 0, b"a"),)),
+        Overwrite(at, b"s", b"a"),
+        CreateSection(at, b"t"),
+        DeleteSection(at, b"s"),
+        SetExpiration(at, b"s", END),
+        Synchronize(at),
+        SetActiveReplica(at),
+        SetRetention(at, 1),
+    ):
+        assert program.ask(request) == CsError.ACCESS
+        assert other.ask(request._replace(handle=writer)) == CsError.BAD_HANDLE
+    only_writes = program.open(OpenCheckpoint(b"x", WRITE))
+    assert data(program, only_writes) == CsError.ACCESS
+    assert program.ask(Iterate(only_writes)) == CsError.ACCESS
+
+
+def test_d_ckpt_6_ckpt_9_active_replica_when_set_then_known_on_all_nodes(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at, other = create(one, LOCATED), two.open(OpenCheckpoint(b"x", BOTH))
+    assert two.ask(CreateSection(other, b"s")) == CsError.NOT_EXIST
+    one.ask(SetActiveReplica(at))
+    two.ask(CreateSection(other, b"s", END, b"abc"))
+    assert data(one, at) == b"abc"
+    assert two.ask(Synchronize(other)) == Done()
+    assert two.ask(Synchronize(other, 0)) == CsError.TIMEOUT
+    cluster.lose(1)
+    assert data(two, other) == CsError.NOT_EXIST
+    two.ask(SetActiveReplica(other))
+    assert data(two, other) == b"abc"
+
+
+def test_ckpt_10_write_when_one_part_is_wrong_then_no_part_is_written(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s", END, b"abc"))
+    parts = Part(b"s", 0, b"x"), Part(b"t", 0, b"x"), Part(b"s", 1, b"x")
+    assert program.ask(Write(at, parts)) == CsError.NOT_EXIST
+    assert program.answers[program.sequence].part == 1
+    assert data(program, at) == b"abc"
+
+
+def test_write_when_small_then_the_rest_of_the_section_is_not_copied_again(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s", END, b"abc"))
+    stored = set()
+    for offset in (0, 1, 4):
+        program.ask(Write(at, (Part(b"s", offset, b"x"),)))
+        (found,) = cluster.states[0].collections[Kind.CHECKPOINT].objects.values()
+        stored.add(id(found.sections[b"s"].data))
+    assert len(stored) == 1
+    assert data(program, at) == b"xxc\0x"
+
+
+def test_d_ckpt_1_ckpt_11_write_when_beyond_the_section_then_invalid(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s"))
+    assert program.ask(Write(at, (Part(b"s", 98, b"ab"),))) == Done(1)
+    for offset in (99, 1 << 40, END, -1, -END):
+        assert program.ask(Write(at, (Part(b"s", offset, b"ab"),))) == CsError.INVALID_PARAM
+    assert data(program, at) == bytes(98) + b"ab"
+
+
+def test_ckpt_12_checkpoint_when_a_node_joins_among_writes_then_all_is_there(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect(2)
+    at = create(program, CheckpointAttributes(1, 10_000, 0, 1_000, 10, 10))
+    for number in range(1_000):
+        program.ask(CreateSection(at, b"%d" % number, END, b"old"))
+        if number % 300 == 0:
+            cluster.join()
+    names = program.ask(Iterate(at)).sections
+    assert len(names) == 1_000
+
+
+def test_d_ckpt_3_ckpt_13_iteration_when_sections_go_then_skips_them(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    for number in range(5):
+        program.ask(CreateSection(at, b"%d" % number, END if number % 2 else cluster.now + SECOND))
+    left = program.ask(Iterate(at)).sections
+    program.ask(DeleteSection(at, b"0"))
+    program.ask(DeleteSection(at, b"3"))
+    program.ask(CreateSection(at, b"9"))
+    seen = []
+    while not isinstance(status := program.ask(NextSection(at, left)), CsError):
+        seen.append(status.section)
+        left = left[status.position + 1 :]
+    assert status == CsError.NO_SECTIONS
+    assert seen == [b"1", b"2", b"4"]
+    for chosen, names in (
+        (Chosen.FOREVER, (b"1", b"9")),
+        (Chosen.EXPIRING_UNTIL, (b"2", b"4")),
+        (Chosen.EXPIRING_FROM, (b"2", b"4")),
+        (Chosen.CORRUPTED, ()),
+    ):
+        assert program.ask(Iterate(at, chosen, cluster.now + SECOND)) == SectionNames(names)
+
+
+def test_d_ckpt_2_checkpoint_when_closed_then_every_call_says_so(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(Close(at))
+    for request in (
+        Close(at), AskCheckpoint(at), Iterate(at), NextSection(at, (b"s",)), Read(at, ()),
+        CreateSection(at, b"s"), DeleteSection(at, b"s"), Write(at, ()), TrackSections(at, True),
+    ):  # fmt: skip
+        assert program.ask(request) == CsError.BAD_HANDLE
+
+
+def test_d_ckpt_8_d_ckpt_11_name_when_used_again_then_an_old_deadline_does_not_matter(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    program.ask(Close(create(program)))
+    cluster.wait(2)
+    program.ask(Unlink(Kind.CHECKPOINT, b"x"))
+    program.ask(Close(create(program)))
+    cluster.wait(2)
+    program.open(OpenCheckpoint(b"x", READ))
+
+
+def test_d_ckpt_9_names_when_one_begins_like_the_other_then_are_two(cluster: Cluster) -> None:
+    program = cluster.connect()
+    for name in (b"ckpt", b"ckpt2", b"ckp", b"CKPT", b"x" * 255, b"x" * 256):
+        program.open(OpenCheckpoint(name, ALL, SINGLE))
+    assert len(cluster.states[0].collections[Kind.CHECKPOINT].names) == 6
+
+
+def test_d_ckpt_10_sections_when_counted_then_equal_after_a_state_transfer(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    at = create(program, SINGLE)
+    before = program.ask(AskCheckpoint(at))
+    cluster.join()
+    assert program.ask(AskCheckpoint(at)) == before
+    assert before.sections == 1
+
+
+def test_d_ckpt_12_read_when_from_an_offset_then_begins_with_it(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program, SINGLE)
+    program.ask(Overwrite(at, b"", b"abcdef"))
+    answer = program.ask(Read(at, (Range(b"", 2, 3), Range(b"", 6), Range(b"", 0, 0))))
+    assert answer.data == (b"cde", b"", b"")
+
+
+def test_section_when_its_expiration_is_moved_then_ends_at_the_new_time(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"s", cluster.now + SECOND))
+    program.ask(SetExpiration(at, b"s", cluster.now + 3 * SECOND))
+    cluster.wait(2)
+    assert data(program, at) == b""
+    program.ask(SetExpiration(at, b"s", cluster.now))
+    assert data(program, at) == CsError.NOT_EXIST
+
+
+def test_section_when_without_a_name_then_gets_a_free_one(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = create(program)
+    program.ask(CreateSection(at, b"1"))
+    assert program.ask(CreateSection(at, b"")) == SectionName(b"2")
+    program.ask(DeleteSection(at, b"2"))
+    program.ask(CreateSection(at, b"3"))
+    assert program.ask(CreateSection(at, b"")) == SectionName(b"4")  # none is looked at again
+    short = create_named(program, b"z", ATTRIBUTES._replace(section_name_bytes_max=1))
+    for number in (*range(1, 10), 1, 2):
+        assert program.ask(CreateSection(short, b"")) == SectionName(b"%d" % number)
+        program.ask(DeleteSection(short, b"%d" % number))
+    nameless = create_named(program, b"y", ATTRIBUTES._replace(section_name_bytes_max=0))
+    assert program.ask(CreateSection(nameless, b"")) == CsError.INVALID_PARAM
+
+
+def test_section_when_without_a_name_and_few_are_free_then_not_looked_for(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    create(program, ATTRIBUTES._replace(section_name_bytes_max=4))
+    found = copy(cluster.states[0].collections[Kind.CHECKPOINT].names[b"x"])
+    section = Section(b"", END, 0)
+    found.sections = {b"%d" % number: section for number in range(1, 5_000)}
+    assert free_name(found) == 5_000
+    found.sections = {b"%d" % number: section for number in range(1, 9_999)}
+    with pytest.raises(Refused, match="too short"):
+        free_name(found)
+
+
+def create_named(program: Program, name: bytes, attributes: CheckpointAttributes) -> int:
+    return program.open(OpenCheckpoint(name, ALL, attributes))
+
+
+def test_tracker_when_others_change_a_section_then_hears_of_it(cluster: Cluster) -> None:
+    one, two = cluster.connect(), cluster.connect()
+    at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
+    two.ask(TrackSections(other, True))
+    one.ask(CreateSection(at, b"s", cluster.now + SECOND))
+    one.ask(Overwrite(at, b"s", b"new"))
+    cluster.wait(1)
+    assert two.told() == [SectionsChanged(other, (b"s",))] * 3
+    names = [b"%d" % number for number in range(2)]
+    for name in names:
+        one.ask(CreateSection(at, name, cluster.now + SECOND))
+    two.told()
+    cluster.wait(1)
+    assert two.told() == [SectionsChanged(other, tuple(names))]  # however many end together
+    two.ask(TrackSections(other, False))
+    one.ask(CreateSection(at, b"s"))
+    assert two.told() == []

@@ -1,0 +1,155 @@
+"""CLM: return codes, scenarios, and what ours does where OpenAIS has defects."""
+
+import pytest
+
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono.ais._services.clm import Membership
+from unisono.ais._services.context import Refused
+from unisono.ais._wire.clm import (
+    LOCAL_NODE,
+    UNKNOWN_TIME,
+    AskNode,
+    Change,
+    ClusterNode,
+    ClusterView,
+    StopTracking,
+    Track,
+    TrackCluster,
+)
+from unisono.ais._wire.identity import ConnectionId
+from unisono.ais._wire.objects import END, Done
+
+ANN, BOB = ConnectionId(2, 1, 1), ConnectionId(2, 1, 2)
+NO_CHANGE, JOINED, LEFT, RECONFIGURED = Change
+
+
+def described(*nodes: int) -> list[ClusterNode]:
+    """As the configuration has them."""
+    return [ClusterNode(node, b"node%d" % node, (b"::%d" % node,), False, 0, 0) for node in nodes]
+
+
+def form(membership: Membership, number: int, *nodes: int) -> None:
+    """A ring forms, and its nodes say when they started."""
+    membership.change_view(number, described(*nodes), 0)
+    for node in nodes:
+        membership.learn(node, 1000 + node)
+
+
+@pytest.fixture
+def membership() -> Membership:
+    """Node 2 of three."""
+    membership = Membership(2)
+    form(membership, 8, 1, 2, 3)
+    return membership
+
+
+def changes(view: ClusterView) -> dict[int, Change]:
+    return {each.node.node: each.change for each in view.nodes}
+
+
+def told(membership: Membership) -> list[dict[int, Change]]:
+    return [changes(notice.value) for notice in membership.drain()]
+
+
+def code(membership: Membership, request: TrackCluster | StopTracking | AskNode) -> CsError:
+    with pytest.raises(Refused) as refused:
+        membership.ask(ANN, request)
+    return refused.value.code
+
+
+def test_d_clm_5_clm_1_node_when_local_then_found_by_its_id(membership: Membership) -> None:
+    expected = ClusterNode(2, b"node2", (b"::2",), True, 1002, 8)
+    assert membership.ask(ANN, AskNode()) == expected
+    assert membership.ask(ANN, AskNode(2)) == expected
+
+
+def test_d_clm_1_clm_2_node_when_unknown_then_invalid(membership: Membership) -> None:
+    assert code(membership, AskNode(4)) == CsError.INVALID_PARAM
+    assert code(membership, AskNode(0)) == CsError.INVALID_PARAM
+    assert code(membership, AskNode(LOCAL_NODE, 0)) == CsError.TIMEOUT
+    assert code(Membership(1), AskNode()) == CsError.TRY_AGAIN
+    assert code(Membership(1), TrackCluster(Track.CURRENT)) == CsError.TRY_AGAIN
+
+
+def test_d_clm_2_clm_3_tracker_when_a_node_dies_then_one_notice_has_all(
+    membership: Membership,
+) -> None:
+    membership.ask(ANN, TrackCluster(Track.CHANGES))
+    form(membership, 12, 1, 2)
+    (notice,) = membership.drain()
+    view = notice.value
+    assert changes(view) == {1: NO_CHANGE, 2: NO_CHANGE, 3: LEFT}
+    assert (view.number, view.members, view.nodes[2].node.is_member) == (12, 2, False)
+
+
+def test_d_clm_3_clm_4_tracker_when_two_join_at_once_then_one_notice_has_both() -> None:
+    membership = Membership(1)
+    form(membership, 4, 1)
+    membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
+    form(membership, 8, 1, 2, 3)
+    assert told(membership) == [{2: JOINED, 3: JOINED}]
+
+
+def test_clm_5_tracking_when_wrong_then_has_its_code(membership: Membership) -> None:
+    for request, expected in (
+        (TrackCluster(0), CsError.BAD_FLAGS),
+        (TrackCluster(Track.LOCAL), CsError.BAD_FLAGS),
+        (TrackCluster(16), CsError.BAD_FLAGS),
+        (TrackCluster(Track.CHANGES | Track.CHANGES_ONLY), CsError.BAD_FLAGS),
+        (TrackCluster(Track.CHANGES, has_callback=False), CsError.INIT),
+        (TrackCluster(Track.CURRENT, nodes_max=0), CsError.INVALID_PARAM),
+        (TrackCluster(Track.CURRENT, nodes_max=2), CsError.NO_SPACE),
+    ):
+        assert code(membership, request) == expected, request
+
+
+def test_clm_6_tracking_when_stopped_then_nothing_comes(membership: Membership) -> None:
+    assert code(membership, StopTracking()) == CsError.NOT_EXIST
+    for connection in (ANN, BOB):
+        membership.ask(connection, TrackCluster(Track.CHANGES))
+    assert membership.ask(ANN, StopTracking()) == Done()
+    membership.leave(BOB)
+    form(membership, 12, 2)
+    assert membership.drain() == []
+
+
+def test_d_clm_4_view_always_has_all_nodes(membership: Membership) -> None:
+    form(membership, 12, *range(1, 385))
+    view = membership.ask(ANN, TrackCluster(Track.CURRENT, has_callback=False))
+    assert isinstance(view, ClusterView)
+    assert len(view.nodes) == view.members == 384
+
+
+def test_tracker_when_only_local_then_hears_of_its_own_node(membership: Membership) -> None:
+    view = membership.ask(ANN, TrackCluster(Track.CURRENT | Track.CHANGES | Track.LOCAL))
+    assert isinstance(view, ClusterView)
+    assert changes(view) == {2: NO_CHANGE}
+    form(membership, 12, 1, 2)
+    assert told(membership) == []
+    membership.learn(2, 5)
+    assert told(membership) == [{2: RECONFIGURED}]
+
+
+def test_view_when_a_node_says_nothing_then_told_after_a_second(membership: Membership) -> None:
+    membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
+    membership.change_view(12, described(1, 2, 3, 4), 5 * SECOND)
+    assert told(membership) == []
+    membership.expire(6 * SECOND - 1)
+    assert (told(membership), membership.deadline()) == ([], 6 * SECOND)
+    membership.expire(6 * SECOND)
+    assert (told(membership), membership.deadline()) == ([{4: JOINED}], END)
+    late = membership.ask(ANN, AskNode(4))
+    assert isinstance(late, ClusterNode)
+    assert late.booted == UNKNOWN_TIME
+    membership.learn(4, 7)
+    membership.learn(4, 7)
+    membership.learn(9, 7)
+    assert told(membership) == [{4: RECONFIGURED}]
+
+
+def test_view_when_its_number_does_not_grow_then_gets_a_larger_one(membership: Membership) -> None:
+    form(membership, 8, 1, 2)
+    view = membership.ask(ANN, TrackCluster(Track.CURRENT))
+    assert isinstance(view, ClusterView)
+    assert view.number == 9

@@ -1,0 +1,98 @@
+"""unisono-aisd.conf: what is read, and what every mistake is told as."""
+
+import pytest
+
+from tests.support.cases import in_one_test
+from unisono._base.errors import ConfigError
+from unisono.ais._services.configuration import load
+from unisono.ais._wire.identity import ALL_RIGHTS, Entry, NodeRule, Right, Trust
+from unisono.ais._wire.objects import LIMITS, Limit, Namespace, Quota, Settings
+
+GOOD = """\
+ais {
+    version: 7
+    admit: not uid=guest
+    admit: gid=staff
+    permissive: yes
+}
+namespace {
+    prefix: shop/
+    create: uid=ann node=2
+    policy: open,read gid=staff
+    policy: all owner
+    hidden: yes
+}
+node {
+    nodeid: 3
+    realm: 1
+    users: names
+    trust: squash
+}
+quota {
+    locks_per_user: 5
+}
+logging {
+    debug: on
+    logger_subsys {
+        subsys: AUDIT
+        logfile: /var/log/audit.log
+    }
+}
+"""
+
+
+class Accounts:
+    def user(self, name: str) -> int | None:
+        return {"ann": 1001, "guest": 1002}.get(name)
+
+    def group(self, name: str) -> int | None:
+        return {"staff": 50}.get(name)
+
+
+def test_file_when_good_then_all_of_it_holds() -> None:
+    settings, warnings = load(GOOD, "x", Accounts())
+    assert settings.admitted == (Entry(0, uid=1002, denies=True), Entry(0, gid=50))
+    policy = Entry(Right.OPEN | Right.READ, gid=50), Entry(ALL_RIGHTS, is_owner=True)
+    assert settings.common.namespaces == (
+        Namespace(b"shop/", (Entry(0, uid=1001, node=2),), policy, True),
+    )
+    assert settings.common.limits[Quota.LOCKS] == Limit(5, LIMITS[Quota.LOCKS].in_all)
+    assert (settings.common.version, settings.common.is_permissive) == (7, True)
+    assert settings.rules == (NodeRule(3, 1, True, Trust.SQUASH),)
+    assert settings.logging.debug == "on"
+    assert settings.logging.subsystems[0].logfile == "/var/log/audit.log"
+    assert warnings == []
+
+
+def test_file_when_empty_then_only_root_is_admitted_and_the_limits_are_the_usual_ones() -> None:
+    settings, _ = load("", "x", Accounts())
+    assert settings.admitted == (Entry(0, uid=0),)
+    assert settings.common == Settings(version=1)
+    assert not settings.allow_insecure_ring
+
+
+@in_one_test(
+    ("text", "error"),
+    [
+        ("ais {\n admit: uid=bob\n}", "x:2: ais.admit: found uid=bob: bob: there is no such user"),
+        ("ais {\n admit: uid\n}", "x:2: ais.admit: found uid: uid says nothing about a program"),
+        ("ais {\n admit: not\n}", "x:2: ais.admit: found not: nobody is named"),
+        (
+            "ais {\n admit: not user=ann\n}",
+            "x:2: ais.admit: found not user=ann: programs connect by",
+        ),
+        ("ais {\n version: 0\n}", "x:2: ais.version: found 0; allowed: 1..4294967295"),
+        ("ais {\n versions: 1\n}", "x:2: ais.versions: unknown key; did you mean version?"),
+        ("asi {\n}", "x:1: asi: unknown section; did you mean ais?"),
+        ("abc: d", "x:1: abc: key outside of any section"),
+        ("namespace {\n}", "x:1: namespace.prefix: found 0 bytes; allowed: 1..256"),
+        ("namespace {\n prefix: a\n policy: fly everybody\n}", "x:3: namespace.policy: found fly"),
+        ("node {\n trust: half\n}", "x:2: node.trust: found half; allowed: full, squash, deny"),
+        ("node {\n}\nnode {\n}", "x:3: node.nodeid: 0 has another section"),
+        ("ais {", "x:1: ais: section is never closed"),
+    ],
+)
+def test_file_when_wrong_then_refused_with_line_key_and_range(text: str, error: str) -> None:
+    with pytest.raises(ConfigError) as found:
+        load(text, "x", Accounts())
+    assert str(found.value).startswith(error)

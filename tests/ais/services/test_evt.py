@@ -1,0 +1,360 @@
+"""EVT: return codes, scenarios, and what ours does where OpenAIS has defects."""
+
+from collections.abc import Iterable
+from itertools import product
+from typing import Any
+
+import pytest
+
+from tests.ais.services.cluster import Cluster, Program
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono._base.limits import (
+    AIS_EVENT_BYTES_MAX,
+    AIS_EVENT_BYTES_WAITING_MAX,
+    AIS_RETENTION_NS_MAX,
+    AIS_SUBSCRIPTIONS_PER_OPENING_MAX,
+)
+from unisono.ais._services.channel import passes
+from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
+from unisono.ais._wire.evt import (
+    LOST,
+    LOST_PATTERN,
+    ClearRetention,
+    Event,
+    EventDelivered,
+    Filter,
+    FilterKind,
+    OpenChannel,
+    Publish,
+    Subscribe,
+    Unsubscribe,
+)
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_RECEIVES, Entry, Principal
+from unisono.ais._wire.objects import (
+    LIMITS,
+    Close,
+    Done,
+    Kind,
+    Limit,
+    Notice,
+    Quota,
+    Settings,
+    Unlink,
+)
+
+PUBLISHER, SUBSCRIBER, ALL = 1, 2, 7
+ANYTHING = (Filter(FilterKind.PASS_ALL),)
+ANYBODY = (Entry(0, everybody=True),)
+
+
+def channel(program: Program, name: bytes = b"x", **more: Any) -> int:
+    return program.open(OpenChannel(name, ALL, **more))
+
+
+def subscriber(
+    program: Program, filters: Iterable[Filter] = ANYTHING, ident: int = 1, name: bytes = b"x"
+) -> int:
+    handle = channel(program, name)
+    assert program.ask(Subscribe(handle, ident, tuple(filters))) == Done()
+    return handle
+
+
+def received(program: Program) -> list[bytes]:
+    return [notice.event.data for notice in program.told() if isinstance(notice, EventDelivered)]
+
+
+def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = channel(program)
+    program.ask(Subscribe(at, 1, ANYTHING))
+    publisher = program.open(OpenChannel(b"x", PUBLISHER))
+    reader = program.open(OpenChannel(b"x", SUBSCRIBER))
+    for request, code in (
+        (OpenChannel(b"x", 0), CsError.BAD_FLAGS),
+        (OpenChannel(b"x", 9), CsError.BAD_FLAGS),
+        (OpenChannel(b"y", SUBSCRIBER), CsError.NOT_EXIST),
+        (OpenChannel(b"x", SUBSCRIBER, timeout=0), CsError.TIMEOUT),
+        (Publish(at, ()), CsError.INVALID_PARAM),
+        (Publish(at, (b"p",), priority=4), CsError.INVALID_PARAM),
+        (Publish(at, (b"p",), priority=-1), CsError.INVALID_PARAM),
+        (Publish(at, (b"p",), retention=-1), CsError.INVALID_PARAM),
+        (Publish(at, (b"p",), retention=AIS_RETENTION_NS_MAX + 1), CsError.TOO_BIG),
+        (Publish(at, (b"p",), bytes(AIS_EVENT_BYTES_MAX + 1)), CsError.TOO_BIG),
+        (Publish(at, (b"p",) * 11), CsError.INVALID_PARAM),
+        (Publish(at, (b"p",), claim=bytes(256)), CsError.INVALID_PARAM),
+        (Publish(reader, (b"p",)), CsError.ACCESS),
+        (Subscribe(publisher, 1, ANYTHING), CsError.ACCESS),
+        (Subscribe(at, 1, ANYTHING), CsError.EXIST),
+        (Subscribe(at, 2, ()), CsError.INVALID_PARAM),
+        (Unsubscribe(at, 2), CsError.NOT_EXIST),
+        (ClearRetention(at, 1000), CsError.INVALID_PARAM),
+        (ClearRetention(at, 1001), CsError.NOT_EXIST),
+        (Unlink(Kind.CHANNEL, b"y"), CsError.NOT_EXIST),
+    ):
+        assert program.ask(request) == code, request
+
+
+def should_pass(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
+    """The table of the specification, position by position."""
+    padded = patterns + (b"",) * (len(filters) - len(patterns))
+    return all(
+        kind == FilterKind.PASS_ALL
+        or (kind == FilterKind.EXACT and data == pattern)
+        or (kind == FilterKind.PREFIX and data == pattern[: len(data)])
+        or (kind == FilterKind.SUFFIX and data == pattern[max(0, len(pattern) - len(data)) :])
+        for (kind, data), pattern in zip(filters, padded, strict=False)
+    )
+
+
+def test_d_evt_7_evt_1_filter_always_compares_all_bytes() -> None:
+    words = b"", b"a", b"a\0x", b"a\0y", b"\xff", b"x"
+    for kind, data, pattern in product(FilterKind, words, words):
+        filters = (Filter(kind, data),)
+        assert passes(filters, (pattern,)) is should_pass(filters, (pattern,))
+    assert not passes((Filter(FilterKind.EXACT, b"a\0x"),), (b"a\0y",))
+
+
+def test_d_evt_6_evt_2_filter_when_there_is_no_pattern_then_meets_an_empty_one() -> None:
+    prefix = Filter(FilterKind.PREFIX, b"a")
+    three = prefix, Filter(FilterKind.EXACT), Filter(FilterKind.SUFFIX, b"b")
+    assert not passes(three, (b"ab",))
+    assert passes(three[:2], (b"ab",))
+    assert passes((prefix,), (b"a", b"b", b"c", b"d", b"e"))
+
+
+def test_evt_3_event_when_several_subscriptions_match_then_comes_once_for_each_opening(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    first, second = subscriber(program), subscriber(program)
+    program.ask(Subscribe(first, 2, ANYTHING))
+    program.ask(Publish(first, (b"p",)))
+    told = program.told()
+    assert [(notice.handle, notice.subscription) for notice in told] == [(first, 1), (second, 1)]
+
+
+def delivered(priority: int, data: bytes, handle: int = 1, subscription: int = 1) -> EventDelivered:
+    event = Event(2000, Principal(1, 0, 0), 0, (b"p",), priority, 0, b"", data)
+    return EventDelivered(handle, subscription, event)
+
+
+def drained(queue: DeliveryQueue) -> list[EventDelivered]:
+    return list(iter(queue.take, None))
+
+
+def test_evt_4_queue_when_full_then_important_events_come_and_the_loss_is_told_once() -> None:
+    queue = DeliveryQueue(10)
+    for number in range(30):
+        queue.put(delivered(3, b"%d" % number))
+    for number in range(5):
+        queue.put(delivered(0, b"%d!" % number))
+    events = [notice.event for notice in drained(queue)]
+    assert [event.data for event in events if event.ident != LOST] == [
+        b"0!", b"1!", b"2!", b"3!", b"4!", b"0", b"1", b"2", b"3", b"4",
+    ]  # fmt: skip
+    assert [event.patterns for event in events if event.ident == LOST] == [(LOST_PATTERN,)]
+    for number in range(11):
+        queue.put(delivered(0, b"%d" % number))
+    assert [notice.event.ident for notice in drained(queue)].count(LOST) == 1
+
+
+def test_queue_when_full_then_every_subscription_that_loses_events_is_told() -> None:
+    queue = DeliveryQueue(10)
+    for _ in range(9):
+        for handle in (1, 2, 3):
+            queue.put(delivered(3, b"", handle))
+    queue.forget(1)  # with what it was told
+    told = [each.handle for each in drained(queue) if each.event.ident == LOST]
+    assert sorted(told) == [2, 3]
+
+
+def test_subscriptions_when_too_many_then_refused_until_some_have_ended() -> None:
+    limits = list(LIMITS)
+    limits[Quota.OPENINGS] = Limit(3, 100)
+    ann = Cluster(Settings(limits=tuple(limits))).connect()
+    for _ in range(2):  # an opening and its subscriptions count alike
+        handle = ann.open(OpenChannel(b"x", 7))
+        answers = [ann.ask(Subscribe(handle, number, ANYTHING)) for number in range(3)]
+        assert answers == [Done(), Done(), CsError.NO_RESOURCES]
+        ann.ask(Close(handle))
+
+
+def test_queues_when_of_one_user_then_all_that_waits_has_a_bound() -> None:
+    backlog = Backlog()
+    queues = [DeliveryQueue(backlog=backlog) for _ in range(10)]
+    most = AIS_EVENT_BYTES_WAITING_MAX // AIS_EVENT_BYTES_MAX
+    for _ in range(most):
+        for queue in queues:
+            queue.put(delivered(3, bytes(AIS_EVENT_BYTES_MAX)))
+    assert backlog.event_bytes <= AIS_EVENT_BYTES_WAITING_MAX + 100_000
+    assert most - 10 < sum(map(len, queues)) - len(queues) < most
+    queues[0].put(delivered(0, b"important"))
+    assert next(event for event in drained(queues[0]) if event.event.ident != LOST).event.data == (
+        b"important"
+    )
+    for queue in queues:
+        queue.clear()
+    assert backlog.event_bytes == 0
+
+
+def test_d_evt_9_evt_8_queue_when_an_opening_ends_then_only_its_events_go() -> None:
+    queue = DeliveryQueue(10)
+    for handle, subscription in product((1, 2), (1, 2)):
+        queue.put(delivered(3, b"", handle, subscription))
+    queue.forget(1)
+    assert len(queue) == 2
+    queue.forget(2, 1)
+    assert [(each.handle, each.subscription) for each in drained(queue)] == [(2, 2)]
+
+
+def test_d_evt_10_evt_5_event_when_retained_then_comes_later_and_once(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at = subscriber(one)
+    one.ask(Publish(at, (b"p",), b"kept", retention=10 * SECOND))
+    assert received(one) == [b"kept"]
+    cluster.wait(9)
+    cluster.join()
+    late = subscriber(two)
+    two.ask(Subscribe(late, 2, ANYTHING))
+    one.ask(Unsubscribe(at, 1))
+    one.ask(Subscribe(at, 2, ANYTHING))
+    assert (received(one), received(two)) == ([], [b"kept"])
+    cluster.wait(1)
+    subscriber(two)
+    assert received(two) == []
+
+
+def test_evt_6_event_when_cleared_then_does_not_come_any_more(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at = channel(one)
+    event = one.ask(Publish(at, (b"p",), retention=10 * SECOND)).event
+    assert one.ask(ClearRetention(at, event)) == Done()
+    subscriber(two)
+    assert received(two) == []
+
+
+def test_d_evt_11_evt_7_evt_10_channel_when_unlinked_then_old_and_new_stay_apart(
+    cluster: Cluster,
+) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    old, other_old = subscriber(one), subscriber(two)
+    one.ask(Publish(old, (b"p",), b"kept", retention=SECOND))
+    two.ask(Unlink(Kind.CHANNEL, b"x"))
+    cluster.join()
+    assert one.ask(OpenChannel(b"x", SUBSCRIBER)) == CsError.NOT_EXIST
+    received(one), received(two)
+    new = subscriber(one)
+    one.ask(Publish(old, (b"p",), b"old"))
+    two.ask(Publish(other_old, (b"p",), b"old"))
+    one.ask(Publish(new, (b"p",), b"new"))
+    assert received(one) == [b"old", b"old", b"new"]
+    assert received(two) == [b"old", b"old"]
+    one.ask(Close(old))
+    two.ask(Close(other_old))
+    assert len(cluster.states[0].collections[Kind.CHANNEL].objects) == 1
+
+
+def test_d_evt_1_evt_9_event_when_retained_for_many_openings_then_needs_no_more_memory(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    at = channel(program)
+    program.ask(Publish(at, (b"p",), retention=SECOND))
+    size = len(list(cluster.states[0].snapshot())[-1])
+    for _ in range(50):
+        subscriber(program)
+    assert len(received(program)) == 50
+    for _ in range(200):
+        program.ask(Subscribe(at, 1, ANYTHING))
+        program.ask(Unsubscribe(at, 1))
+    assert len(received(program)) == 1
+    assert len(list(cluster.states[0].snapshot())[-1]) < size + 64 * 1_000
+
+
+def test_d_evt_2_d_evt_3_d_evt_4_request_when_its_lengths_lie_then_invalid(
+    cluster: Cluster,
+) -> None:
+    from unisono.ais._wire.messages import encode_message
+
+    program = cluster.connect()
+    at = channel(program)
+    data = encode_message(Subscribe(at, 1, (Filter(FilterKind.EXACT, b"abc"),)))
+    for position in range(18, len(data)):
+        changed = data[:position] + b"\xff" + data[position + 1 :]
+        assert program.ask(changed) in (CsError.INVALID_PARAM, CsError.EXIST, Done())
+    assert program.ask(data[:-1]) == CsError.INVALID_PARAM
+    assert program.ask(OpenChannel(b"x" * 257, ALL)) == CsError.INVALID_PARAM
+
+
+def test_d_evt_5_d_evt_12_event_always_carries_its_sender_and_goes_to_whom_it_may(
+    cluster: Cluster,
+) -> None:
+    ann, bob = cluster.connect(1, pid=7), cluster.connect(2, uid=1002)
+    at = channel(ann, policy=EVERYBODY_RECEIVES)
+    assert bob.ask(OpenChannel(b"x", PUBLISHER)) == CsError.ACCESS
+    reader = bob.open(OpenChannel(b"x", SUBSCRIBER))
+    bob.ask(Subscribe(reader, 1, ANYTHING))
+    ann.ask(Publish(at, (b"p",), b"not wanted", retention=SECOND))
+    assert received(bob) == []
+    bob.ask(Subscribe(reader, 2, ANYTHING, (Entry(0, uid=1001),)))
+    (notice,) = bob.told()
+    assert notice.event.sender == ann.who._replace(pid=0)
+    assert notice.event.published == cluster.now
+    ann.ask(Publish(at, (b"p",), b"secret", audience=(Entry(0, is_same=True),), retention=SECOND))
+    bob.ask(Subscribe(reader, 3, ANYTHING, ANYBODY))
+    assert received(bob) == []
+
+
+def test_d_evt_8_retained_event_when_of_somebody_else_then_only_managers_clear_it(
+    cluster: Cluster,
+) -> None:
+    ann, bob = cluster.connect(), cluster.connect(uid=1002)
+    policy = Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~128, everybody=True)
+    at, other = channel(ann, policy=policy), channel(bob)
+    mine = ann.ask(Publish(at, (b"p",), retention=SECOND)).event
+    yours = bob.ask(Publish(other, (b"p",), retention=SECOND)).event
+    assert bob.ask(ClearRetention(other, mine)) == CsError.ACCESS
+    elsewhere = channel(bob, b"y")
+    assert bob.ask(ClearRetention(elsewhere, yours)) == CsError.NOT_EXIST
+    assert bob.ask(ClearRetention(other, yours)) == Done()
+    assert ann.ask(ClearRetention(at, mine)) == Done()
+
+
+def test_retained_events_when_too_many_then_refused_until_some_are_over() -> None:
+    limits = list(LIMITS)
+    limits[Quota.RETAINED_EVENTS] = Limit(2, 3)
+    cluster = Cluster(Settings(limits=tuple(limits)))
+    program = cluster.connect()
+    at = channel(program)
+    for _ in range(2):
+        program.ask(Publish(at, (b"p",), retention=SECOND))
+    assert program.ask(Publish(at, (b"p",), retention=SECOND)) == CsError.NO_RESOURCES
+    cluster.wait(1)
+    program.ask(Publish(at, (b"p",), retention=SECOND))
+    program.ask(Unlink(Kind.CHANNEL, b"x"))
+    program.ask(Publish(at, (b"p",), retention=SECOND))
+    program.exit()
+    assert (None, Quota.RETAINED_EVENTS, 0) not in cluster.states[0].context.used
+    cluster.check()
+
+
+def test_state_when_copied_then_subscribers_of_that_node_hear_of_a_loss(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    subscriber(one)
+    handle = subscriber(two)
+    *_, notice = cluster.states[0].catch_up(2)
+    assert isinstance(notice, Notice)
+    assert notice == Notice(two.ident, EventDelivered(handle, 1, notice.value.event))
+    assert notice.value.event.ident == LOST
+
+
+@pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_OPENING_MAX])
+def test_opening_when_it_has_too_many_subscriptions_then_refused(
+    cluster: Cluster, count: int
+) -> None:
+    program = cluster.connect()
+    at = channel(program)
+    for ident in range(count):
+        assert program.ask(Subscribe(at, ident, ANYTHING)) == Done()
+    assert program.ask(Subscribe(at, count, ANYTHING)) == CsError.NO_RESOURCES

@@ -1,0 +1,59 @@
+"""Lists of objects: nobody sees more than his rights allow, and no list is too long."""
+
+from tests.ais.services.cluster import Cluster
+from unisono._base.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LISTED_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._wire.evt import OpenChannel
+from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
+from unisono.ais._wire.msg import CreateGroup
+from unisono.ais._wire.objects import AskObjects, Kind
+
+OWNER = Entry(ALL_RIGHTS, is_owner=True)
+
+
+def test_list_when_objects_belong_to_others_then_only_those_with_status_are_in_it(
+    cluster: Cluster,
+) -> None:
+    ann, bob, root = cluster.connect(1, 1001), cluster.connect(2, 1002), cluster.connect(1, 0)
+    ann.open(OpenChannel(b"a", 7, (OWNER, Entry(Right.STATUS, uid=1002))))
+    ann.open(OpenChannel(b"b", 7))
+    bob.open(OpenChannel(b"c", 7))
+
+    def names(program: object, request: AskObjects) -> list[bytes]:
+        return [each.name for each in program.ask(request).objects]  # type: ignore[attr-defined]  # a Program
+
+    wanted = AskObjects(Kind.CHANNEL)
+    assert names(ann, wanted) == [b"a", b"b"]
+    assert names(bob, wanted) == [b"a", b"c"]
+    assert names(root, wanted) == []
+    assert names(bob, wanted._replace(as_admin=True)) == [b"a", b"c"]
+    assert names(root, wanted._replace(as_admin=True)) == [b"a", b"b", b"c"]
+    assert cluster.audit[-1].operation == b"list as admin"
+    assert names(ann, AskObjects(Kind.QUEUE)) == []
+
+
+def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) -> None:
+    ann = cluster.connect()
+    long = Entry(Right.OPEN, label=bytes(AIS_ENTRY_NAMES_BYTES_MAX))
+    for number in range(10, 40):
+        policy = (OWNER, *[long] * (AIS_POLICY_ENTRIES_MAX - 1))
+        ann.open(OpenChannel(b"%d" % number, 7, policy))
+    parts, last = [], 0
+    while last or not parts:
+        found = ann.ask(AskObjects(Kind.CHANNEL, last))
+        parts.append([each.name for each in found.objects])
+        last = found.last
+    assert [name for part in parts for name in part] == [b"%d" % n for n in range(10, 40)]
+    assert len(parts) > 1
+
+
+def test_list_when_others_have_very_many_then_a_request_looks_at_some(cluster: Cluster) -> None:
+    ann, bob = cluster.connect(1, 1001), cluster.connect(1, 1002)
+    for number in range(AIS_LISTED_MAX):
+        ann.ask(CreateGroup(b"%04d" % number))
+    bob.ask(CreateGroup(b"x"))
+    first = bob.ask(AskObjects(Kind.GROUP))
+    assert first.objects == ()
+    answer = bob.answers[bob.sequence].body
+    assert b"%04d" % (AIS_LISTED_MAX - 1) not in answer  # whose it is, he may not know
+    (found,), last = bob.ask(AskObjects(Kind.GROUP, first.last))
+    assert (found.name, last) == (b"x", 0)

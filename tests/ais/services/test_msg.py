@@ -1,0 +1,497 @@
+"""MSG: return codes, scenarios, and what ours does where OpenAIS has defects."""
+
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from tests.ais.services.cluster import Cluster, Program
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
+from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
+from unisono.ais._wire.msg import (
+    AreaStatus,
+    AskQueue,
+    CancelGets,
+    CreateGroup,
+    Get,
+    GroupChange,
+    GroupMember,
+    GroupMembers,
+    GroupPolicy,
+    InsertQueue,
+    MessageArrived,
+    OpenQueue,
+    QueueAttributes,
+    QueueCapacity,
+    QueueFlag,
+    Received,
+    RemoveQueue,
+    Replied,
+    Reply,
+    Send,
+    SetQueueRetention,
+    SetThresholds,
+    TrackGroup,
+)
+from unisono.ais._wire.objects import (
+    END,
+    LIMITS,
+    Cancel,
+    Close,
+    Closed,
+    Done,
+    Kind,
+    Limit,
+    Quota,
+    Settings,
+    Unlink,
+)
+
+CREATE, CALLBACK, EMPTY = QueueFlag.CREATE, QueueFlag.RECEIVE_CALLBACK, QueueFlag.EMPTY
+ATTRIBUTES = QueueAttributes((100,) * 4, retention=2 * SECOND)
+PERSISTENT = QueueAttributes((100,) * 4, is_persistent=True)
+
+
+def queue(
+    program: Program,
+    name: bytes = b"x",
+    attributes: QueueAttributes = ATTRIBUTES,
+    flags: int = CREATE,
+    **more: Any,
+) -> int:
+    return program.open(OpenQueue(name, flags, attributes, **more))
+
+
+def got(program: Program, handle: int) -> list[bytes]:
+    """All that is there."""
+    messages = []
+    while isinstance(received := program.ask(Get(handle, timeout=0)), Received):
+        messages.append(received.data)
+    assert received == CsError.TIMEOUT
+    return messages
+
+
+def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = queue(program)
+    persistent = queue(program, b"p", PERSISTENT)
+    program.ask(CreateGroup(b"g"))
+    program.ask(CreateGroup(b"all", GroupPolicy.BROADCAST))
+    for request, code in (
+        (OpenQueue(b"x", 8), CsError.BAD_FLAGS),
+        (OpenQueue(b"x", CREATE), CsError.INVALID_PARAM),
+        (OpenQueue(b"x", 0, ATTRIBUTES), CsError.INVALID_PARAM),
+        (OpenQueue(b"y", CREATE, QueueAttributes((1,))), CsError.INVALID_PARAM),
+        (OpenQueue(b"y", CREATE, QueueAttributes((-1,) * 4)), CsError.INVALID_PARAM),
+        (OpenQueue(b"y", CREATE, QueueAttributes((AIS_AREA_BYTES_MAX + 1,) * 4)), CsError.TOO_BIG),
+        (OpenQueue(b"y", CREATE, ATTRIBUTES, timeout=0), CsError.TIMEOUT),
+        (OpenQueue(b"y"), CsError.NOT_EXIST),
+        (OpenQueue(b"x", CREATE, PERSISTENT), CsError.EXIST),
+        (OpenQueue(b"g", CREATE, ATTRIBUTES), CsError.EXIST),
+        (AskQueue(b"y"), CsError.NOT_EXIST),
+        (SetQueueRetention(at, -1), CsError.INVALID_PARAM),
+        (SetQueueRetention(persistent, 1), CsError.BAD_OPERATION),
+        (SetThresholds(at, (1,), (1,)), CsError.INVALID_PARAM),
+        (SetThresholds(at, (50,) * 4, (60,) * 4), CsError.INVALID_PARAM),
+        (Unlink(Kind.QUEUE, b"y"), CsError.NOT_EXIST),
+        (Unlink(Kind.GROUP, b"y"), CsError.NOT_EXIST),
+        (CreateGroup(b"g"), CsError.EXIST),
+        (CreateGroup(b"x"), CsError.EXIST),
+        (InsertQueue(b"y", b"x"), CsError.NOT_EXIST),
+        (InsertQueue(b"g", b"y"), CsError.NOT_EXIST),
+        (RemoveQueue(b"g", b"x"), CsError.NOT_EXIST),
+        (TrackGroup(b"y", 1), CsError.NOT_EXIST),
+        (TrackGroup(b"g", 0), CsError.BAD_FLAGS),
+        (TrackGroup(b"g", 6), CsError.BAD_FLAGS),
+        (Send(b"y"), CsError.NOT_EXIST),
+        (Send(b"g"), CsError.QUEUE_NOT_AVAILABLE),
+        (Send(b"x", timeout=0), CsError.TIMEOUT),
+        (Send(b"x", bytes(101)), CsError.TOO_BIG),
+        (Send(b"x", bytes(AIS_MESSAGE_BYTES_MAX + 1)), CsError.TOO_BIG),
+        (Send(b"x", reply_bytes_max=-2), CsError.INVALID_PARAM),
+        (Send(b"x", claim=bytes(257)), CsError.INVALID_PARAM),
+        (Get(at, -1), CsError.INVALID_PARAM),
+        (Get(at, timeout=0), CsError.TIMEOUT),
+        (CancelGets(at), CsError.NOT_EXIST),
+        (Reply(5), CsError.NOT_EXIST),
+    ):
+        assert program.ask(request) == code, request
+    program.ask(InsertQueue(b"g", b"x"))
+    assert program.ask(InsertQueue(b"g", b"x")) == CsError.EXIST
+
+
+@pytest.mark.parametrize("priority", [-1, 4, 255, END])
+def test_d_msg_2_message_when_its_priority_is_none_then_invalid(
+    cluster: Cluster, priority: int
+) -> None:
+    program = cluster.connect()
+    queue(program)
+    assert program.ask(Send(b"x", priority=priority)) == CsError.INVALID_PARAM
+
+
+def test_msg_1_queue_when_its_reader_dies_then_the_next_gets_its_messages(
+    cluster: Cluster,
+) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    queue(one)
+    two.ask(Send(b"x", b"kept"))
+    assert two.ask(OpenQueue(b"x")) == CsError.BUSY
+    cluster.lose(1)
+    at = two.open(OpenQueue(b"x", CALLBACK))
+    assert two.told() == [MessageArrived(at)]
+    assert got(two, at) == [b"kept"]
+
+
+def test_msg_2_messages_always_come_by_priority_then_in_order(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = queue(program)
+    for data, priority in ((b"1", 3), (b"2", 0), (b"3", 3), (b"4", 0), (b"5", 1)):
+        program.ask(Send(b"x", data, priority))
+    assert got(program, at) == [b"2", b"4", b"5", b"1", b"3"]
+
+
+def test_d_msg_4_msg_3_queue_when_closed_then_kept_for_its_retention(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    one.ask(Close(queue(one)))
+    closed = cluster.now
+    two.ask(Send(b"x", b"kept"))
+    cluster.wait(1)
+    assert two.ask(AskQueue(b"x")).closed == closed
+    at = two.open(OpenQueue(b"x"))
+    cluster.wait(2)
+    assert got(two, at) == [b"kept"]
+    two.ask(Close(at))
+    cluster.wait(2)
+    assert two.ask(OpenQueue(b"x")) == CsError.NOT_EXIST
+
+
+def test_queue_when_persistent_then_stays_until_unlinked(cluster: Cluster) -> None:
+    program = cluster.connect()
+    program.ask(Close(queue(program, attributes=PERSISTENT)))
+    program.ask(Send(b"x", b"old"))
+    cluster.wait(10**6)
+    at = program.open(OpenQueue(b"x", EMPTY))
+    assert got(program, at) == []
+    program.ask(Close(at))
+    program.ask(Unlink(Kind.QUEUE, b"x"))
+    assert program.ask(OpenQueue(b"x")) == CsError.NOT_EXIST
+
+
+def spread(
+    sender: Program, readers: dict[bytes, tuple[Program, int]], count: int
+) -> Counter[bytes]:
+    """How many of so many messages each queue gets."""
+    for _ in range(count):
+        assert sender.ask(Send(b"g", b"m")) == Done(1)
+    return Counter({name: len(got(*reader)) for name, reader in readers.items()})
+
+
+def test_d_msg_3_msg_4_group_when_a_queue_goes_then_the_others_take_turns(
+    cluster: Cluster,
+) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    one.ask(CreateGroup(b"g"))
+    readers = {name: (two, queue(two, name)) for name in (b"a", b"b", b"c", b"d")}
+    for name in readers:
+        one.ask(InsertQueue(b"g", name))
+    assert spread(one, readers, 8) == Counter(dict.fromkeys(readers, 2))
+    one.ask(Send(b"g"))
+    got(*readers[b"a"]), got(*readers[b"d"])
+    one.ask(RemoveQueue(b"g", b"a"))
+    two.ask(Unlink(Kind.QUEUE, b"b"))
+    got(*readers.pop(b"a")), got(*readers.pop(b"b"))
+    assert spread(one, readers, 6) == Counter({b"c": 3, b"d": 3})
+    two.ask(Close(readers.pop(b"c")[1]))
+    assert spread(one, readers, 2) == Counter({b"d": 2})
+    two.exit()
+    assert one.ask(Send(b"g")) == Done(1)
+    cluster.wait(2)
+    assert one.ask(Send(b"g")) == CsError.QUEUE_NOT_AVAILABLE
+
+
+def test_msg_5_group_when_local_queues_are_read_then_prefers_them(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    one.ask(CreateGroup(b"g", GroupPolicy.LOCAL_ROUND_ROBIN))
+    local, remote = queue(one, b"a"), queue(two, b"b")
+    one.ask(InsertQueue(b"g", b"a"))
+    one.ask(InsertQueue(b"g", b"b"))
+    assert spread(one, {b"a": (one, local), b"b": (two, remote)}, 4) == Counter({b"a": 4, b"b": 0})
+    one.ask(Close(local))
+    assert spread(one, {b"b": (two, remote)}, 2) == Counter({b"b": 2})
+
+
+def test_group_when_for_the_best_queue_then_that_is_the_emptiest_local_one(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    program.ask(CreateGroup(b"g", GroupPolicy.LOCAL_BEST_QUEUE))
+    readers = {name: (program, queue(program, name)) for name in (b"a", b"b")}
+    for name in readers:
+        program.ask(InsertQueue(b"g", name))
+    program.ask(Send(b"a", bytes(50)))
+    assert spread(program, readers, 3) == Counter({b"a": 1, b"b": 3})
+
+
+def test_msg_6_group_when_for_all_then_full_queues_are_left_out(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    one.ask(CreateGroup(b"g", GroupPolicy.BROADCAST))
+    full, free = queue(one, b"a"), queue(two, b"b")
+    one.ask(InsertQueue(b"g", b"a"))
+    one.ask(InsertQueue(b"g", b"b"))
+    one.ask(Send(b"a", bytes(100)))
+    assert one.ask(Send(b"g", bytes(60))) == Done(1)
+    assert one.ask(Send(b"g", bytes(60))) == CsError.QUEUE_FULL
+    assert one.ask(Send(b"g", reply_bytes_max=1)) == CsError.INVALID_PARAM
+    assert (got(one, full), got(two, free)) == ([bytes(100)], [bytes(60)])
+
+
+def test_d_msg_6_d_msg_8_msg_7_message_when_it_expects_a_reply_then_gets_one_at_most(
+    cluster: Cluster,
+) -> None:
+    one, two, other = cluster.connect(1, pid=7), cluster.connect(2), cluster.connect(2)
+    at = queue(two, flags=CREATE | CALLBACK)
+
+    def call(**more: Any) -> tuple[int, Received]:
+        sequence = one.send(Send(b"x", b"ask", reply_bytes_max=5, claim=b"me", **more))
+        assert two.told() == [MessageArrived(at)]
+        return sequence, two.ask(Get(at))
+
+    sequence, received = call()
+    assert (received.expects_reply, received.claim) == (True, b"me")
+    assert received.sender == one.who  # of the same user
+    assert other.ask(Reply(received.ident, b"false")) == CsError.NOT_EXIST
+    assert two.ask(Reply(received.ident, b"true", claim=b"you")) == Done()
+    assert one.answer(sequence) == Replied(two.who, cluster.now, 0, 0, b"you", b"true")
+    assert two.ask(Reply(received.ident, b"true")) == CsError.NOT_EXIST
+
+    sequence, received = call(timeout=SECOND)
+    cluster.wait(1)
+    assert one.answer(sequence) == CsError.TIMEOUT
+    assert two.ask(Reply(received.ident, b"late")) == CsError.NOT_EXIST
+
+    sequence, received = call()
+    assert two.ask(Reply(received.ident, b"too big")) == CsError.NO_SPACE
+    assert one.answer(sequence) == CsError.NO_SPACE
+
+    one.ask(Send(b"x"))
+    assert two.ask(Reply(two.ask(Get(at)).ident)) == CsError.NOT_EXIST
+
+
+def test_reply_when_it_cannot_come_any_more_then_the_sender_waits_no_longer(
+    cluster: Cluster,
+) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at = queue(two, attributes=PERSISTENT)
+    taken, left = one.send(Send(b"x", reply_bytes_max=5)), one.send(Send(b"x", reply_bytes_max=5))
+    received = two.ask(Get(at))
+    two.ask(Close(at))
+    assert (one.answer(taken), one.answer(left)) == (CsError.TIMEOUT, None)
+    at = two.open(OpenQueue(b"x"))
+    assert two.ask(Reply(received.ident)) == CsError.NOT_EXIST
+    two.ask(Close(at))
+    two.open(OpenQueue(b"x", EMPTY))
+    assert one.answer(left) == CsError.TIMEOUT
+    cancelled = one.send(Send(b"x", reply_bytes_max=5))
+    assert one.ask(Cancel(cancelled)) == Done()
+    assert one.answer(cancelled) == CsError.INTERRUPT
+    one.send(Send(b"x", reply_bytes_max=5))
+    one.exit()
+    assert cluster.states[0].deadline() == END
+
+
+def test_replies_when_their_receiver_confirms_nothing_then_take_no_more_than_his_share() -> None:
+    limits = list(LIMITS)
+    limits[Quota.ANSWERS] = Limit(300, 9_000)
+    cluster = Cluster(Settings(limits=tuple(limits)))
+    server, caller = cluster.connect(), cluster.connect(uid=1002)
+    at = queue(server, policy=EVERYBODY_SENDS)
+    calls = [caller.send(Send(b"x", reply_bytes_max=100)) for _ in range(5)]
+    answers = [server.ask(Reply(server.ask(Get(at)).ident, bytes(100))) for _ in calls]
+    assert [type(caller.answer(call)) for call in calls] == [Replied] + [CsError] * 4
+    assert answers == [Done()] + [CsError.NO_SPACE] * 4
+    cluster.check()
+
+
+class Unseen(dict[Any, Any]):
+    """Of which nobody looks at all items."""
+
+    def __iter__(self) -> Any:
+        raise AssertionError
+
+    items = values = __iter__
+
+
+def test_program_when_it_ends_then_those_who_wait_for_replies_cost_nothing() -> None:
+    cluster = Cluster()
+    server, caller, other = (cluster.connect() for _ in range(3))
+    at = queue(server)
+    for program in (caller, other):
+        program.send(Send(b"x", reply_bytes_max=1))
+    received = server.ask(Get(at))
+    for state in cluster.states:
+        (found,) = state.collections[Kind.QUEUE].objects.values()
+        found.calls = Unseen(found.calls)
+    other.exit()
+    assert len(found.calls) == 1
+    server.ask(Close(at))
+    assert not found.calls
+    assert server.ask(Reply(received.ident)) == CsError.NOT_EXIST
+    assert not cluster.states[0].faults
+
+
+def test_msg_8_get_when_cancelled_then_interrupted(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = queue(program)
+    waits = [program.send(Get(at)) for _ in range(3)]
+    assert program.ask(Cancel(waits[1])) == Done()
+    assert program.ask(CancelGets(at)) == Done(2)
+    assert [program.answer(each) for each in waits] == [CsError.INTERRUPT] * 3
+    assert program.ask(CancelGets(at)) == CsError.NOT_EXIST
+
+
+def test_get_when_it_waits_then_gets_the_next_message_or_its_time_ends(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at = queue(one, flags=CREATE | CALLBACK)
+    waits = [one.send(Get(at, timeout=SECOND)) for _ in range(3)]
+    cluster.join()
+    two.ask(Send(b"x", b"1"))
+    assert one.answer(waits[0]).data == b"1"
+    assert one.told() == []
+    cluster.wait(1)
+    assert one.answer(waits[1]) == CsError.TIMEOUT
+    last = one.send(Get(at))
+    one.ask(Close(at))
+    assert one.answer(last) == CsError.BAD_HANDLE
+
+
+def test_d_msg_9_msg_9_get_when_its_buffer_is_too_small_then_the_message_stays(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    at = queue(program)
+    waiting = program.send(Get(at, 2))
+    program.ask(Send(b"x", b"abc"))
+    assert program.answer(waiting) == CsError.NO_SPACE
+    assert program.ask(Get(at, 2)) == CsError.NO_SPACE
+    assert program.answers[program.sequence].part == 3
+    assert program.ask(Get(at, 3)).data == b"abc"
+
+
+def test_d_msg_11_msg_10_queue_when_nodes_come_and_go_then_each_message_comes_once(
+    cluster: Cluster,
+) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    at = queue(two, attributes=QueueAttributes((1000,) * 4))
+    for number in range(100):
+        two.ask(Send(b"x", b"%d" % number))
+    cluster.join()
+    received = [two.ask(Get(at)).data for _ in range(50)]
+    cluster.lose(1)
+    assert one.ask(AskQueue(b"x")) == CsError.BAD_HANDLE
+    cluster.join()
+    assert received + got(two, at) == [b"%d" % number for number in range(100)]
+
+
+def test_d_msg_7_msg_11_group_when_it_changes_then_every_tracker_is_told(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    for name in (b"a", b"b"):
+        queue(one, name)
+    one.ask(CreateGroup(b"g"))
+    one.ask(InsertQueue(b"g", b"a"))
+    unchanged = GroupMember(b"a", GroupChange.NO_CHANGE)
+    assert two.ask(TrackGroup(b"g", 1)) == GroupMembers(0, (unchanged,), 1)
+    both, only = two.ask(TrackGroup(b"g", 3)), two.ask(TrackGroup(b"g", 4))
+    assert (both.members, only.members) == ((unchanged,), ())
+    one.ask(InsertQueue(b"g", b"b"))
+    added = GroupMember(b"b", GroupChange.ADDED)
+    assert two.told() == [
+        GroupMembers(both.handle, (unchanged, added), 2),
+        GroupMembers(only.handle, (added,), 2),
+    ]
+    two.ask(Close(both.handle))
+    one.exit()
+    cluster.wait(2)
+    assert [notice.members[-1].change for notice in two.told()] == [GroupChange.REMOVED] * 2
+    two.ask(Unlink(Kind.GROUP, b"g"))
+    assert two.told() == [Closed(only.handle, b"the group is deleted")]
+
+
+def test_d_msg_1_msg_12_message_when_its_destination_is_missing_then_answered(
+    cluster: Cluster,
+) -> None:
+    program = cluster.connect()
+    assert program.answer(program.send(Send(b"x", reply_bytes_max=5))) == CsError.NOT_EXIST
+    assert cluster.states[0].context.connections[program.ident].pending == {}
+
+
+def test_d_msg_5_queue_when_of_another_connection_then_out_of_reach(cluster: Cluster) -> None:
+    one, two, bob = cluster.connect(), cluster.connect(), cluster.connect(uid=1002)
+    at = queue(one)
+    for request in (
+        Get(at), CancelGets(at), Close(at), SetQueueRetention(at, 1),
+        SetThresholds(at, (1,) * 4, (1,) * 4),
+    ):  # fmt: skip
+        assert two.ask(request) == CsError.BAD_HANDLE
+    one.ask(CreateGroup(b"g"))
+    for request in (
+        Send(b"x"), AskQueue(b"x"), Unlink(Kind.QUEUE, b"x"), Unlink(Kind.GROUP, b"g"),
+        TrackGroup(b"g", 1), InsertQueue(b"g", b"x"), RemoveQueue(b"g", b"x"),
+    ):  # fmt: skip
+        assert bob.ask(request) == CsError.ACCESS, request
+    bob.ask(CreateGroup(b"h"))
+    assert bob.ask(InsertQueue(b"h", b"x")) == CsError.ACCESS
+    one.ask(InsertQueue(b"g", b"x"))
+    assert bob.ask(Send(b"g")) == CsError.ACCESS
+
+
+def test_d_msg_10_queue_when_unlinked_then_its_name_is_free_at_once(cluster: Cluster) -> None:
+    one, two = cluster.connect(1), cluster.connect(2)
+    old = queue(one)
+    one.ask(Send(b"x", b"old"))
+    two.ask(Unlink(Kind.QUEUE, b"x"))
+    new = queue(two)
+    one.ask(Send(b"x", b"new"))
+    assert one.ask(SetQueueRetention(old, 1)) == CsError.BAD_OPERATION
+    assert (got(one, old), got(two, new)) == ([b"old"], [b"new"])
+    one.ask(Close(old))
+    assert len(cluster.states[0].collections[Kind.QUEUE].objects) == 1
+
+
+def test_sender_when_it_expects_somebody_else_to_read_then_refused(cluster: Cluster) -> None:
+    ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
+    everybody = Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | 24, everybody=True)
+    ann.ask(Close(queue(ann, policy=everybody, attributes=PERSISTENT)))
+    expect = (Entry(0, uid=1001),)
+    assert root.ask(Send(b"x", expect=expect)) == Done(1)
+    bob.open(OpenQueue(b"x"))
+    assert root.ask(Send(b"x", expect=expect)) == CsError.ACCESS
+    assert root.ask(Send(b"x")) == Done(1)
+
+
+def test_queue_when_thresholds_are_crossed_then_its_reader_is_told(cluster: Cluster) -> None:
+    program = cluster.connect()
+    at = queue(program)
+    program.ask(SetThresholds(at, (80,) * 4, (20,) * 4))
+    for _ in range(2):
+        program.ask(Send(b"x", bytes(45)))
+    assert program.told() == [QueueCapacity(at, 3, True)]
+    assert program.ask(AskQueue(b"x")).areas[3] == AreaStatus(100, 90, 2, 80, 20)
+    got(program, at)
+    assert program.told() == [QueueCapacity(at, 3, False)]
+
+
+def test_messages_when_one_user_floods_a_queue_then_others_still_send() -> None:
+    limits = list(LIMITS)
+    limits[Quota.MESSAGES] = Limit(3, 10)
+    cluster = Cluster(Settings(limits=tuple(limits)))
+    ann, bob = cluster.connect(), cluster.connect(uid=1002)
+    at = queue(ann, policy=EVERYBODY_SENDS)
+    for _ in range(3):
+        bob.ask(Send(b"x"))
+    assert bob.ask(Send(b"x")) == CsError.NO_RESOURCES
+    assert ann.ask(Send(b"x")) == Done(1)
+    got(ann, at)
+    assert bob.ask(Send(b"x")) == Done(1)
+    cluster.check()

@@ -1,0 +1,390 @@
+"""Random requests, departures, partitions and merges: all states stay equal, nothing escapes."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.ais.services.cluster import BEGIN, Cluster, Program, copied
+from tests.ais.services.samples import sample
+from tests.replicated.core.group import Group, Replica
+from tests.support.cases import one_in
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_ROOT_SHARE
+from unisono.ais._services.outbox import Outbox
+from unisono.ais._services.state import State
+from unisono.ais._wire import ckpt, evt, lck, msg, objects
+from unisono.ais._wire.identity import (
+    EVERYBODY_RECEIVES,
+    EVERYBODY_SENDS,
+    ConnectionId,
+    Entry,
+    Principal,
+    Right,
+)
+from unisono.ais._wire.messages import (
+    Input,
+    Members,
+    Operation,
+    decode_message,
+    encode_message,
+    encode_operation,
+)
+from unisono.ais._wire.objects import END, Limit, Quota, Reply, Settings
+from unisono.ais._wire.records import encode
+from unisono.replicated._core.replica import ReplicaCore
+
+OFTEN = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
+REQUESTS = (*State()._handlers, *OFTEN, *OFTEN)
+NAMES = b"a", b"b"
+TIMES = END, END, END, SECOND, 2 * SECOND, 0
+SECTIONS = b"", b"s", b"t"
+FIELDS: dict[str, Any] = {
+    "name": NAMES, "queue": NAMES, "group": (b"g",), "destination": (*NAMES, b"g", b"g"),
+    "flags": (0, 0, 1, 2, 3), "timeout": TIMES, "creates": (True,), "retention": TIMES,
+    "duration": TIMES, "policy": ((), EVERYBODY_RECEIVES, EVERYBODY_SENDS), "expect": ((),),
+    "section": SECTIONS, "sections": (SECTIONS,), "offset": (0, 0, 1, 99, END),
+    "data": (b"", b"x", bytes(9), bytes(9), bytes(99)), "priority": (0, 3, 3, 4),
+    "patterns": ((b"p",), (b"p", b"q")), "filters": ((evt.Filter(evt.FilterKind.PASS_ALL),),),
+    "senders": ((Entry(0, everybody=True),), evt.SAME_SENDER), "reply_bytes_max": (-1, 9),
+    "full": ((9,) * 4,), "free": ((1,) * 4,), "audience": ((),), "subscription": (1, 2),
+    "bytes_max": (END, END, 5), "claim": (b"", b"me"), "size": (END, 5),
+}  # fmt: skip
+MANY = ckpt.CheckpointAttributes(1, 100, SECOND, 3, 100, 5)
+QUEUE = msg.QueueAttributes((100,) * 4, retention=SECOND)
+OPENING: tuple[Any, ...] = (
+    ckpt.OpenCheckpoint(b"a", 7, MANY),
+    ckpt.OpenCheckpoint(b"b", 7, MANY._replace(update=10, retention=0)),
+    ckpt.OpenCheckpoint(b"a", 3),
+    evt.OpenChannel(b"a", 7),
+    evt.OpenChannel(b"b", 7, EVERYBODY_RECEIVES),
+    msg.OpenQueue(b"a", 3, QUEUE),
+    msg.OpenQueue(b"b", 1, QUEUE._replace(is_persistent=True), EVERYBODY_SENDS),
+    msg.OpenQueue(b"a", 4),
+    msg.CreateGroup(b"g"),
+    msg.InsertQueue(b"g", b"a"),
+    msg.InsertQueue(b"g", b"b"),
+    lck.OpenResource(b"a", True),
+    lck.OpenResource(b"b", True),
+)
+LARGE = Quota.BYTES, Quota.ANSWERS
+FEW = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota in Quota)
+
+
+class Knowledge:
+    """What a program has learned from the answers, so that it asks for what exists."""
+
+    def __init__(self, random: Random) -> None:
+        self.random = random
+        self.handles: dict[str, list[int]] = {}
+        self.numbers: dict[str, list[int]] = {"lock": [1], "event": [1], "message": [1]}
+
+    def any_request(self, time: int, sequence: int) -> Any:
+        random = self.random
+        kind = random.choice(REQUESTS)
+        needs_opening = "handle" in kind._fields and kind.__module__ not in self.handles
+        ends = kind in (objects.Unlink, objects.SetPolicy, objects.Close)
+        if ends and not needs_opening and random.random() < 0.8:
+            return self.any_request(time, sequence)
+        return self.request_of(kind, time, sequence)
+
+    def request_of(self, kind: Any, time: int, sequence: int) -> Any:
+        """One that may succeed; or one that opens what it needs."""
+        random = self.random
+        if "handle" in kind._fields and kind.__module__ not in self.handles:
+            near = [each for each in OPENING if type(each).__module__ == kind.__module__]
+            return random.choice(near or OPENING)
+        near = random.choice(list(self.handles)) if kind is objects.Close and self.handles else ""
+        handles = self.handles.get(near or kind.__module__, [1])[-3:]
+        if random.random() < 0.1:
+            handles = [random.choice(handles) + random.choice((-2, -1, 1, 2))]  # of somebody else
+        fields = FIELDS | {name: ids[-3:] for name, ids in self.numbers.items()} | {
+            "handle": handles,
+            "sequence": (sequence, sequence - 1, sequence - 2), "time": (time,),
+            "expires": (END, time + SECOND, time + 3 * SECOND, 0),
+        }  # fmt: skip
+        return sample(kind, random, **fields)
+
+    def own_handles(self) -> set[int]:
+        return {handle for handles in self.handles.values() for handle in handles}
+
+    def learn(self, request: Any, result: Any) -> None:
+        if handle := getattr(result, "handle", 0):
+            self.handles.setdefault(type(request).__module__, []).append(handle)
+        for name, ids in self.numbers.items():
+            if number := getattr(result, "ident" if name == "message" else name, 0):
+                ids.append(number)
+
+
+def check_rights(state: State) -> None:
+    """Openings are those that the plain sense of the policies above allows."""
+    for collection in state.collections.values():
+        for found in collection.objects.values():
+            for opening in found.openings.values():
+                who = state.connections[opening.connection].principal
+                if (who.uid, who.gid) != (found.owner.uid, found.owner.gid):
+                    shared = {EVERYBODY_RECEIVES: Right.RECEIVE, EVERYBODY_SENDS: Right.SEND}
+                    assert not opening.rights & ~(Right.OPEN | shared[found.policy])
+
+
+def check_locks(state: State) -> None:
+    """Only locks that were meant to are orphans."""
+    for resource in state.collections[objects.Kind.RESOURCE].objects.values():
+        for lock in resource.held.values():
+            assert lock.handle in resource.openings or lock.flags & lck.LockFlag.ORPHAN
+
+
+def check_limits(state: State) -> None:
+    for (account, quota, _), used in state.context.used.items():
+        if quota == Quota.ANSWERS:
+            continue  # checked before the answer is known
+        limit = state.context.settings.limits[quota]
+        assert 0 < used <= (limit.in_all if account is None else AIS_ROOT_SHARE * limit.per_user)
+    for checkpoint in state.collections[objects.Kind.CHECKPOINT].objects.values():
+        sizes = [len(section.data) for section in checkpoint.sections.values()]
+        assert sum(sizes) == checkpoint.memory_used <= checkpoint.attributes.size
+    for queue in state.collections[objects.Kind.QUEUE].objects.values():
+        for area in queue.areas:
+            assert sum(len(each.data) for each in area.messages) == area.used <= area.size
+
+
+@pytest.mark.parametrize("seed", one_in(2, range(6)))
+def test_requests_when_random_then_states_are_equal_and_answers_foretold(seed: int) -> None:
+    random = Random(seed)
+    cluster = Cluster(Settings(limits=FEW))
+    programs: list[Program] = []
+    known: dict[Program, Knowledge] = {}
+    for _ in range(1_000):
+        chance = random.random()
+        if len(programs) < 3 or (chance < 0.02 and len(programs) < 5):
+            node, uid = random.choice((1, 2, 3)), random.choice((1001,) * 6 + (1002, 0))
+            programs.append(cluster.connect(node, uid))
+            known[programs[-1]] = Knowledge(random)
+        elif chance < 0.025:
+            programs.pop(random.randrange(len(programs))).exit()
+        elif chance < 0.03:
+            gone = random.choice(programs).ident.node
+            if any(each.ident.node != gone for each in programs):
+                cluster.lose(gone)
+                programs = [each for each in programs if each.ident.node != gone]
+        elif chance < 0.04:
+            cluster.join()
+        elif chance < 0.08:
+            cluster.wait(random.choice((0.5, 1, 2)))
+        else:
+            program = random.choice(programs)
+            request = known[program].any_request(cluster.now, program.sequence)
+            answer = program.ask(request)
+            known[program].learn(request, answer)
+            if "handle" in request._fields and request.handle not in known[program].own_handles():
+                assert isinstance(answer, CsError)
+            check_rights(cluster.states[0])
+    cluster.check()
+    check_limits(cluster.states[0])
+    check_locks(cluster.states[0])
+
+
+class Node(Replica):
+    """The AIS daemon of a node, with one program, over the replicated state."""
+
+    def __init__(self, number: int, incarnation: int, random: Random) -> None:
+        super().__init__((number, incarnation))
+        self.ais = State(number)
+        self.outbox = Outbox()
+        self.written: dict[int, bytes] = {}
+        """Own operations that are not certain."""
+        self.random = random
+        self.incarnation = incarnation
+        name = b"%4d%4d" % self.me
+        self.core = ReplicaCore(self.me, name, self)
+        self.programs = 0
+        self.was_cut = False
+        self.kept: set[bytes] = set()
+        """Sections that a program was told to have created."""
+        self.connect()
+
+    # -- the daemon's state, as the replica sees it ------------------------------------------------
+
+    def apply(self, operation: bytes) -> None:
+        """Nobody speaks for the programs of another node."""
+        assert self.core.writer is not None
+        self.ais.apply(operation, self.core.writer[0], self.core.round_name)
+        self.outbox.applied(operation, self.ais.drain(), is_own=self.core.writer == self.me)
+
+    def snapshot(self) -> Iterator[bytes]:
+        return self.ais.snapshot()
+
+    def restore(self, records: Iterator[bytes]) -> None:
+        self.ais.restore(records)
+        self.outbox.copied(self.ais.catch_up(self.me[0]))
+
+    # -- what it writes, and tells its program -----------------------------------------------------
+
+    def write(self, now: int, kind: Input, body: bytes = b"", sequence: int = 0) -> None:
+        confirmed = min(self.waits, default=sequence) - 1 if sequence else 0
+        operation = encode_operation(
+            Operation(kind, self.ident, now, sequence, max(0, confirmed), body)
+        )
+        self.written[self.core.write(operation)] = operation
+
+    def tell(self) -> None:
+        """What is true for good."""
+        for number in [number for number in self.written if number <= self.certain]:
+            for output in self.outbox.certain(self.written.pop(number)):
+                if isinstance(output, Reply) and output.connection == self.ident:
+                    self.take(output)
+
+    def take(self, reply: Reply) -> None:
+        request = self.waits.pop(reply.sequence, None)
+        if request is not None and reply.answer.code == CsError.OK:
+            result = decode_message(reply.answer.body)
+            self.known.learn(request, result)
+            if isinstance(result, ckpt.SectionName):
+                self.kept.add(result.section)
+
+    # -- its program -------------------------------------------------------------------------------
+
+    def connect(self) -> None:
+        """A program comes; a former one has found its connection closed."""
+        self.programs += 1
+        self.ident = ConnectionId(self.me[0], self.incarnation, self.programs)
+        self.sequence = 0
+        self.waits: dict[int, Any] = {}
+        self.known = Knowledge(self.random)
+        self.greeted = False
+
+    def act(self, now: int, *, creates_only: bool = False) -> None:
+        """If all are in step, its program asks for something."""
+        if not self.core.is_synced:
+            return
+        if self.greeted and self.ident not in self.ais.connections and not self.written:
+            assert self.was_cut  # else somebody took it for gone
+            self.was_cut = False
+            self.connect()
+        if not self.greeted:
+            self.greeted = True
+            self.write(now, Input.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001)))
+        if self.waits and self.random.random() < 0.1:  # somebody is impatient
+            last = max(self.waits)
+            self.write(now, Input.REQUEST, encode_message(self.waits[last]), last)
+        self.sequence += 1
+        request = self.known.any_request(now, self.sequence)
+        if creates_only:
+            handles = self.known.handles.get(ckpt.__name__)
+            name = b"%d.%d.%d" % (self.me[0], self.programs, self.sequence)
+            request = ckpt.CreateSection(handles[0], name) if handles else KEPT
+        self.waits[self.sequence] = request
+        self.write(now, Input.REQUEST, encode_message(request), self.sequence)
+
+
+KEPT = ckpt.OpenCheckpoint(b"k", 7, ckpt.CheckpointAttributes(1, 9_000, END, 9_000, 10, 10))
+
+
+class Network:
+    """Three nodes; one of them may be cut off."""
+
+    def __init__(self, random: Random) -> None:
+        self.random = random
+        self.now = BEGIN
+        self.nodes = [Node(number, 1, random) for number in (1, 2, 3)]
+        self.group, self.apart = Group(), Group()
+        self.group.change(*self.nodes)
+
+    def deliver(self, count: int) -> None:
+        """So many messages. When all are in step, each tells first who is there."""
+        for _ in range(count):
+            known = {node.me: len(node.synced) for node in self.nodes}
+            self.reorder()
+            if not self.group.deliver():
+                return
+            for node in self.nodes:
+                if len(node.synced) > known[node.me]:
+                    nodes = tuple(sorted({each for each, _ in self.group.replicas}))
+                    members = Members(nodes, node.core.round_name)
+                    node.write(self.now, Input.MEMBERS, encode(Members, members))
+                node.tell()
+
+    def reorder(self) -> None:
+        """Anybody's next message can be the next one."""
+        waiting = self.group.waiting
+        if waiting:
+            sender, _ = self.random.choice(waiting)
+            at = next(at for at, (each, _) in enumerate(waiting) if each == sender)
+            message = waiting[at]
+            del waiting[at]
+            waiting.appendleft(message)
+
+    def cut(self, turn: int, *, creates_only: bool) -> None:
+        """One is cut off. Its last messages may reach it alone; perhaps it starts again."""
+        lost = self.random.choice(self.nodes)
+        for _ in range(5):
+            lost.act(self.now, creates_only=creates_only)
+        self.deliver(1)
+        for sender, data in list(self.group.waiting)[: self.random.randrange(20)]:
+            lost.core.receive(data, sender)
+        lost.was_cut = True
+        self.group.change(left=(lost,))
+        if self.random.random() < 0.5:
+            again = Node(lost.me[0], turn + 2, self.random)
+            again.kept = lost.kept
+            self.nodes[self.nodes.index(lost)] = lost = again
+        self.apart.change(lost, quorate=False)
+
+    def heal(self) -> None:
+        """It comes back."""
+        back = list(self.apart.replicas.values())
+        self.apart.replicas.clear()
+        self.group.change(*back)
+
+    def run(self, turns: int, *, creates_only: bool = False) -> None:
+        for turn in range(turns):
+            self.now += self.random.choice((0, SECOND // 3, SECOND))
+            for node in self.nodes:
+                for _ in range(self.random.randrange(3)):
+                    node.act(self.now, creates_only=creates_only)
+            self.deliver(self.random.randrange(60))
+            chance = self.random.random()
+            if chance < 0.15 and not self.apart.replicas:
+                self.cut(turn, creates_only=creates_only)
+            elif chance < 0.5 and self.apart.replicas:
+                self.heal()
+        self.heal()
+        self.deliver(10_000)
+        for node in self.nodes:
+            if node.outbox.needs_tick:
+                node.write(self.now, Input.TICK)
+        self.deliver(10_000)
+
+
+@pytest.mark.parametrize("seed", one_in(2, range(5)))
+def test_dist_13_nodes_when_cut_off_restarted_and_merged_then_states_are_equal(seed: int) -> None:
+    network = Network(Random(seed))
+    network.run(80)
+    one, *others = (node.ais for node in network.nodes)
+    assert network.nodes[0].core.count > 50
+    for other in others:
+        assert list(other.snapshot()) == list(one.snapshot())
+        assert other.digests() == one.digests()
+    assert copied(one).context.used == one.context.used
+    for node in network.nodes:
+        assert node.core.is_synced
+        if node.ident in one.connections:
+            connection = one.connections[node.ident]
+            assert node.waits.keys() == connection.pending.keys()
+            assert connection.handles.keys() <= node.known.own_handles()
+    assert one.rejected == 0
+    assert not one.faults
+    check_limits(one)
+    check_locks(one)
+
+
+@pytest.mark.parametrize("seed", one_in(2, range(5)))
+def test_write_when_its_program_was_told_of_it_then_never_lost(seed: int) -> None:
+    network = Network(Random(seed))
+    network.run(80, creates_only=True)
+    (checkpoint,) = network.nodes[0].ais.collections[objects.Kind.CHECKPOINT].objects.values()
+    told = set().union(*(node.kept for node in network.nodes))
+    assert len(told) > 20
+    assert told <= checkpoint.sections.keys()

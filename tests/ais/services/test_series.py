@@ -1,0 +1,191 @@
+"""Requests that come together are what they would be one by one, on every node."""
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.ais.services.cluster import BEGIN, copied
+from tests.ais.services.samples import mutated
+from unisono._base.errors import CsError, WireError
+from unisono._base.ids import SECOND
+from unisono._base.limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
+from unisono.ais._services.state import FAULT, State
+from unisono.ais._wire.ckpt import (
+    CheckpointAttributes,
+    CreateSection,
+    OpenCheckpoint,
+    Overwrite,
+    Part,
+    TrackSections,
+    Write,
+)
+from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Published, Subscribe
+from unisono.ais._wire.identity import ConnectionId, Entry, Principal
+from unisono.ais._wire.messages import (
+    Input,
+    Operation,
+    decode_message,
+    encode_message,
+    encode_operation,
+    encode_published,
+)
+from unisono.ais._wire.objects import (
+    LIMITS,
+    Answer,
+    AskLimits,
+    Limit,
+    Notice,
+    Quota,
+    Replies,
+    Reply,
+    Settings,
+)
+from unisono.ais._wire.records import encode
+from unisono.ais._wire.series import decode_run, encode_run, split_run
+
+HERE = ConnectionId(1, 5, 1)
+EVERYTHING = (Filter(FilterKind.PASS_ALL),)
+FEW = tuple(
+    {Quota.RETAINED_EVENTS: Limit(5, 9), Quota.BYTES: Limit(2000, 9000)}.get(quota, limit)
+    for quota, limit in zip(Quota, LIMITS, strict=True)
+)
+
+
+def apply(state: State, kind: Input, body: bytes, sequence: int = 0) -> list[Any]:
+    """What the program is told."""
+    state.apply(encode_operation(Operation(kind, HERE, BEGIN, sequence, 0, body)))
+    assert not state.faults
+    told: list[Any] = []
+    for each in state.drain():
+        if isinstance(each, Replies):
+            told += [
+                Reply(each.connection, number, answer)
+                for number, answer in enumerate(each.answers, each.sequence)
+            ]
+        else:
+            told.append(each)
+    return told
+
+
+def ask(state: State, request: Any, sequence: int) -> Any:
+    replies = apply(state, Input.REQUEST, encode_message(request), sequence)
+    return decode_message(replies[-1].answer.body)
+
+
+def begun() -> tuple[State, list[int]]:
+    """A program with a checkpoint and a channel, of whose events and writes it is told."""
+    state = State()
+    apply(state, Input.SETTINGS, encode(Settings, Settings(version=1, limits=FEW)))
+    apply(state, Input.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
+    attributes = CheckpointAttributes(1, 300, 0, 3, 100, 10)
+    table = ask(state, OpenCheckpoint(b"x", 7, attributes), 1).handle
+    channel = ask(state, OpenChannel(b"x", 7), 2).handle
+    reader = ask(state, OpenCheckpoint(b"x", 3), 3).handle
+    for number, request in enumerate(
+        (
+            Subscribe(channel, 1, EVERYTHING), TrackSections(reader, True),
+            *(CreateSection(table, name) for name in (b"a", b"b", b"c")),
+        ), 4,
+    ):  # fmt: skip
+        ask(state, request, number)
+    return state, [table, channel]
+
+
+def some_message(random: Random, table: int, channel: int) -> bytes:
+    handle = random.choice([table] * 9 + [channel, 7])
+    data = bytes(random.choice((0, 1, 50, 90, 101)))
+    event = Publish(handle + channel - table, (random.choice((b"p", b"p", b"q")),), data)
+    requests = [
+        *[Overwrite(handle, random.choice((b"a", b"b", b"c", b"c", b"a", b"no")), data)] * 4,
+        *[event] * 4,
+        event._replace(retention=SECOND),
+        event._replace(audience=(Entry(0, everybody=True),), claim=b"me"),
+        event._replace(priority=9),
+        Write(handle, (Part(b"a", 3, b"x"),)),
+        AskLimits(),
+    ]
+    message = encode_message(random.choice(requests))
+    return mutated(message, random) if random.random() < 0.1 else message
+
+
+def test_requests_when_together_then_as_one_by_one() -> None:
+    for seed in range(150):
+        random = Random(seed)
+        together, handles = begun()
+        alone = copied(together)
+        message, messages = b"", []
+        for _ in range(random.choice((1, 5, 30))):
+            if not message or random.random() < 0.5:
+                message = some_message(random, *handles)
+            messages.append(message)
+        told = apply(together, Input.REQUESTS, encode_run(messages), 9)
+        expected = [
+            each
+            for number, message in enumerate(messages, 9)
+            for each in apply(alone, Input.REQUEST, message, number)
+        ]
+        for kind in (Reply, Notice):
+            assert [each for each in told if isinstance(each, kind)] == [
+                each for each in expected if isinstance(each, kind)
+            ]
+        assert list(together.snapshot()) == list(alone.snapshot())
+        used = together.context.used
+        assert used == alone.context.used == copied(together).context.used
+
+
+def test_run_when_encoded_then_is_the_same_again_and_shorter() -> None:
+    alike = [Publish(5, (b"topic",), b"%d" % number * 9, claim=b"me") for number in range(50)]
+    writes = [Overwrite(5, b"%d" % number, b"data") for number in range(50)]
+    messages = [encode_message(each) for each in (*alike, *writes, AskLimits())]
+    body = encode_run(messages)
+    found = list(decode_run(body))
+    assert [each.messages for each in found] == [50, 50, 1]
+    assert list(split_run(body)) == messages
+    assert list(found[0].split(48)) == messages[48:50]
+    assert len(body) < 0.5 * sum(map(len, messages))
+
+
+def test_run_when_broken_then_refused_or_another_one() -> None:
+    messages = [encode_message(Overwrite(5, b"%d" % number, b"data")) for number in range(5)]
+    body, random = encode_run(messages), Random(1)
+    for end in range(1, len(body)):
+        with pytest.raises(WireError):
+            list(decode_run(body[:end]))
+    for _ in range(2000):
+        try:
+            for series in decode_run(mutated(body, random)):
+                assert len(list(series.split())) == series.messages
+        except WireError:
+            pass
+
+
+def test_answers_of_events_are_what_records_make_of_them() -> None:
+    expected = [Answer(CsError.OK, body=encode_message(Published(at))) for at in (7, 8)]
+    assert encode_published(range(7, 9)) == expected
+
+
+def test_events_when_one_is_too_large_or_answers_have_no_space_then_the_others_go_on() -> None:
+    state, (_, channel) = begun()
+    sizes = [0, AIS_EVENT_BYTES_MAX + 1, *[0] * AIS_REQUESTS_PER_CONNECTION_MAX]
+    messages = [encode_message(Publish(channel, (b"p",), bytes(size))) for size in sizes]
+    told = apply(state, Input.REQUESTS, encode_run(messages), 9)
+    codes = [each.answer.code for each in told if isinstance(each, Reply)]
+    free = AIS_REQUESTS_PER_CONNECTION_MAX - 8
+    full = len(sizes) - free
+    assert (
+        codes
+        == [CsError.OK, CsError.TOO_BIG] + [CsError.OK] * (free - 2) + [CsError.TRY_AGAIN] * full
+    )
+
+
+def test_series_when_the_service_fails_then_all_are_told_and_nobody_waits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    state, (_, channel) = begun()
+    monkeypatch.setattr(state.context, "new_ids", None)
+    body = encode_run([encode_message(Publish(channel, (b"p",)))] * 3)
+    state.apply(encode_operation(Operation(Input.REQUESTS, HERE, BEGIN, 9, 0, body)))
+    (replies,) = state.drain()
+    assert replies == Replies(HERE, 9, [Answer(CsError.LIBRARY, FAULT)] * 3)
+    assert len(state.faults) == 1

@@ -1,0 +1,126 @@
+"""Frames between programs and the AIS daemon: there and back, in pieces, and broken."""
+
+from random import Random
+
+import pytest
+
+from tests.ais.services.samples import sample
+from unisono._base.errors import CsError, WireError
+from unisono._base.limits import AIS_RUN_BYTES_MAX
+from unisono.ais._wire.evt import EventDelivered
+from unisono.ais._wire.identity import ConnectionId
+from unisono.ais._wire.messages import DONE_ANSWER, encode_message
+from unisono.ais._wire.objects import Answer, Closed, Opened
+from unisono.ais._wire.series import split_run
+from unisono.ais._wire.stream import (
+    HEADER,
+    RUN,
+    Frame,
+    FrameKind,
+    FrameReader,
+    Goodbye,
+    Hello,
+    Welcome,
+    decode_body,
+    encode_delivery,
+    encode_frame,
+    encode_results,
+)
+
+FRAMES = (
+    (FrameKind.HELLO, Hello(), 0),
+    (FrameKind.WELCOME, Welcome(1, ConnectionId(7, 8, 9), 7), 0),
+    (FrameKind.REQUEST, Opened(5), 1),
+    (FrameKind.RESULT, Answer(CsError.OK, body=b"x"), 1),
+    (FrameKind.NOTICE, Closed(1, b"because"), 0),
+    (FrameKind.CONFIRMED, None, 1 << 40),
+    (FrameKind.GOODBYE, Goodbye(CsError.ACCESS, b"because"), 0),
+)
+
+
+@pytest.mark.parametrize("piece", [1, 7, 10_000])
+def test_frames_when_read_in_pieces_then_are_the_same(piece: int) -> None:
+    data = b"".join(encode_frame(kind, value, sequence) for kind, value, sequence in FRAMES)
+    reader = FrameReader()
+    found = [
+        frame for at in range(0, len(data), piece) for frame in reader.feed(data[at : at + piece])
+    ]
+    assert [(frame.kind, decode_body(frame), frame.sequence) for frame in found] == list(FRAMES)
+    assert not reader.is_inside
+
+
+@pytest.mark.parametrize("piece", [1, 7, 100, 10_000])
+def test_requests_when_of_a_kind_that_goes_together_then_come_as_runs(piece: int) -> None:
+    frames = [
+        encode_frame(FrameKind.REQUEST, Opened(5) if number % 10 else Closed(5, b"x"), number)
+        for number in range(1, 40)
+    ]
+    data = b"".join(frames)
+    reader = FrameReader(together=frozenset((encode_message(Opened(5))[:2],)))
+    found, runs = [], 0
+    for at in range(0, len(data), piece):
+        for frame in reader.feed(data[at : at + piece]):
+            parts = [(frame.sequence, frame.body)]
+            if frame.kind == RUN:
+                parts = list(enumerate(split_run(frame.body), frame.sequence))
+                runs += 1
+            assert len(parts) == frame.requests
+            found += parts
+    assert found == [(n, frame[HEADER.size :]) for n, frame in enumerate(frames, 1)]
+    assert runs == 4 or piece < len(data)
+
+
+def test_run_ends_where_a_sequence_is_missing_and_before_it_becomes_too_large() -> None:
+    kinds = frozenset((encode_message(Closed(0, b""))[:2],))
+    reason = bytes(AIS_RUN_BYTES_MAX // 2)
+    large = [encode_frame(FrameKind.REQUEST, Closed(0, reason), number) for number in (1, 2, 4)]
+    reader = FrameReader(together=kinds)
+    assert [(frame.sequence, frame.requests) for frame in reader.feed(b"".join(large))] == [
+        (1, 1),
+        (2, 1),
+        (4, 1),
+    ]
+    small = [encode_frame(FrameKind.REQUEST, Closed(0, b""), number) for number in (1, 2, 4, 5)]
+    assert [(frame.sequence, frame.requests) for frame in reader.feed(b"".join(small))] == [
+        (1, 2),
+        (4, 2),
+    ]
+
+
+def test_result_when_it_says_only_that_it_is_done_then_is_a_frame_like_any_other() -> None:
+    for answer in (DONE_ANSWER, Answer(CsError.OK, b"because"), Answer(CsError.ACCESS)):
+        assert encode_results(7, (answer,)) == encode_frame(FrameKind.RESULT, answer, 7)
+
+
+def test_event_when_delivered_then_is_a_notice_like_any_other() -> None:
+    random = Random(1)
+    for _ in range(50):
+        delivered = sample(EventDelivered, random, data=(b"", b"x", bytes(5000)))
+        for each in (delivered, delivered._replace(handle=8)):
+            assert encode_delivery(each) == encode_frame(FrameKind.NOTICE, each)
+
+
+def test_frame_has_its_length_kind_and_sequence_first() -> None:
+    expected = b"\x1a\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
+    assert encode_frame(FrameKind.REQUEST, Opened(5), 3)[:16] == expected
+
+
+@pytest.mark.parametrize(
+    ("header", "text"),
+    [
+        ((15, 1, bytes(3), 0), "15 bytes"),
+        ((1 << 31, 1, bytes(3), 0), "2147483648 bytes"),
+        ((16, 9, bytes(3), 0), "kind of frame: 9"),
+        ((16, 1, b"\0\1\0", 0), "has to be zero"),
+    ],
+)
+def test_frame_when_its_header_is_wrong_then_refused_at_once(
+    header: tuple[int, int, bytes, int], text: str
+) -> None:
+    with pytest.raises(WireError, match=text):
+        list(FrameReader().feed(HEADER.pack(*header)))
+
+
+def test_confirmed_with_a_body_is_refused() -> None:
+    with pytest.raises(WireError, match="no body"):
+        decode_body(Frame(FrameKind.CONFIRMED, 1, b"x"))

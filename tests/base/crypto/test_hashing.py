@@ -1,0 +1,25 @@
+"""Hashes and MACs: the values of the standard library, without it."""
+
+import hashlib
+import hmac
+
+import pytest
+
+from unisono._base.crypto.hashing import HASH_BYTES, hmac_sha256, is_equal, sha256
+
+KEY = bytes(range(32))
+
+
+@pytest.mark.parametrize("data", [b"", b"abc", memoryview(bytes(1_000))])
+def test_hashes_when_compared_with_the_standard_library_then_the_same(
+    data: bytes | memoryview,
+) -> None:
+    assert sha256(data) == hashlib.sha256(data).digest()
+    assert hmac_sha256(KEY, data) == hmac.digest(KEY, data, hashlib.sha256)
+    assert len(sha256(data)) == HASH_BYTES
+
+
+def test_values_when_compared_then_equal_only_if_they_are() -> None:
+    assert is_equal(KEY, b"0123456789abcdef", b"0123456789abcdef")
+    assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcdeg")
+    assert not is_equal(KEY, b"0123456789abcdef", b"0123456789abcde")

@@ -1,0 +1,44 @@
+"""Messages in fragments: whole again, or dropped, within their bounds."""
+
+import pytest
+
+from unisono._base.errors import WireError
+from unisono._base.wire.ipc.cpg import Fragment
+from unisono._base.wire.ipc.fragments import Assembler
+
+FIRST, NEXT, LAST = Fragment
+
+
+def test_fragments_when_senders_interleave_then_each_message_is_whole() -> None:
+    assembler = Assembler(bytes_max=3, senders_max=2)
+    for sender in ((1, 9), (2, 9)):
+        assert assembler.add(sender, FIRST, 3, b"a") is None
+        assert assembler.add(sender, NEXT, 3, b"b") is None
+    assert assembler.add((1, 9), LAST, 3, b"c") == b"abc"
+    assembler.forget((2, 9))
+    with pytest.raises(WireError, match="beginning"):
+        assembler.add((2, 9), LAST, 3, b"c")
+
+
+@pytest.mark.parametrize(
+    ("fragment", "message_bytes", "payload"),
+    [(NEXT, 3, b"abc"), (LAST, 3, b"abc"), (LAST, 3, b"b"), (NEXT, 4, b"b")],
+    ids=["longer", "longer-last", "shorter", "too-long"],
+)
+def test_fragment_when_it_does_not_add_up_then_the_message_is_dropped(
+    fragment: Fragment, message_bytes: int, payload: bytes
+) -> None:
+    assembler = Assembler(bytes_max=3, senders_max=1)
+    assembler.add((1, 9), FIRST, 3, b"a")
+    with pytest.raises(WireError, match="fragments of"):
+        assembler.add((1, 9), fragment, message_bytes, payload)
+    with pytest.raises(WireError, match="beginning"):
+        assembler.add((1, 9), LAST, 3, b"bc")
+
+
+def test_fragment_when_too_many_senders_begin_then_the_last_is_refused() -> None:
+    assembler = Assembler(bytes_max=3, senders_max=1)
+    assembler.add((1, 9), FIRST, 2, b"a")
+    with pytest.raises(WireError, match="too many"):
+        assembler.add((2, 9), FIRST, 2, b"a")
+    assert assembler.add((1, 9), LAST, 2, b"b") == b"ab"

@@ -1,0 +1,204 @@
+"""The stream protocol: every frame round-trips, every cut frame is refused by WireError alone."""
+
+import contextlib
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from unisono._base.errors import UsageError, WireError
+from unisono._base.ids import RingId
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.stream_protocol import Kind, Member
+
+U32 = st.integers(0, 0xFFFF_FFFF)
+I32 = st.integers(-(1 << 31), (1 << 31) - 1)
+U64 = st.integers(0, (1 << 64) - 1)
+NAMES = st.binary(max_size=128)
+MEMBERS = st.lists(st.builds(Member, U32, U32, U32), max_size=5)
+RINGS = st.builds(RingId, U32, U64)
+
+TO_DAEMON = st.one_of(
+    st.builds(stream_protocol.Hello, U32),
+    st.builds(stream_protocol.Join, NAMES, st.booleans()),
+    st.just(stream_protocol.Leave()),
+    st.builds(stream_protocol.Send, st.binary(max_size=50), st.booleans()),
+    st.builds(stream_protocol.Query, U32, U32, NAMES),
+    st.builds(
+        stream_protocol.Keyring,
+        U32,
+        st.integers(0, 255),
+        st.booleans(),
+        U32,
+        st.binary(max_size=50),
+    ),
+)
+TO_CLIENT = st.one_of(
+    st.builds(stream_protocol.Welcome, U32, U32, U32, RINGS),
+    st.builds(stream_protocol.Reply, U32, I32),
+    st.builds(stream_protocol.View, MEMBERS, MEMBERS, MEMBERS, st.booleans()),
+    st.builds(stream_protocol.Ring, RINGS, st.lists(U32, max_size=5)),
+    st.builds(stream_protocol.Batch, U32, U32, st.binary(max_size=50), st.booleans()),
+    st.builds(stream_protocol.Answer, U32, I32, st.binary(max_size=50)),
+    st.builds(stream_protocol.Progress, U32, st.binary(max_size=50)),
+)
+
+
+def encode(frame: stream_protocol.ToDaemon | stream_protocol.ToClient) -> bytes:
+    match frame:
+        case stream_protocol.Hello(version):
+            return stream_protocol.encode_hello(version)
+        case stream_protocol.Join(name, rings):
+            return stream_protocol.encode_join(name, rings=rings)
+        case stream_protocol.Leave():
+            return stream_protocol.encode_leave()
+        case stream_protocol.Send(batch, safe):
+            return stream_protocol.encode_send(batch, safe=safe)
+        case stream_protocol.Query(request, what, argument):
+            return stream_protocol.encode_query(request, what, argument)
+        case stream_protocol.Keyring(request, verb, is_forced, timeout_ms, argument):
+            return stream_protocol.encode_keyring(
+                request, verb, argument, force=is_forced, timeout_ms=timeout_ms
+            )
+        case stream_protocol.Progress(request, body):
+            return stream_protocol.encode_progress(request, body)
+        case stream_protocol.Welcome(version, node_id, pid, ring):
+            return stream_protocol.encode_welcome(node_id, pid, ring, version)
+        case stream_protocol.Reply(kind, error):
+            return stream_protocol.encode_reply(kind, error)
+        case stream_protocol.View(members, joined, left, quorate):
+            return stream_protocol.encode_view(members, joined, left, quorate=quorate)
+        case stream_protocol.Ring(ring, nodes):
+            return stream_protocol.encode_ring(ring, nodes)
+        case stream_protocol.Batch(node_id, pid, batch, transitional):
+            return stream_protocol.encode_batch_frame(node_id, pid, batch, transitional)
+        case stream_protocol.Answer(request, error, body):
+            return stream_protocol.encode_answer(request, body, error)
+
+
+@given(TO_DAEMON)
+def test_request_when_decoded_then_equals_what_was_encoded(frame: stream_protocol.ToDaemon) -> None:
+    assert stream_protocol.decode_to_daemon(memoryview(encode(frame))) == frame
+
+
+@given(TO_CLIENT)
+def test_event_when_decoded_then_equals_what_was_encoded(frame: stream_protocol.ToClient) -> None:
+    assert stream_protocol.decode_to_client(memoryview(encode(frame))) == frame
+
+
+@given(st.one_of(TO_DAEMON, TO_CLIENT))
+def test_frame_when_cut_or_extended_at_any_byte_then_wire_error(
+    frame: stream_protocol.ToDaemon | stream_protocol.ToClient,
+) -> None:
+    whole = encode(frame)
+    decode = (
+        stream_protocol.decode_to_daemon
+        if whole[4] < Kind.WELCOME
+        else stream_protocol.decode_to_client
+    )
+    for cut in [*(whole[:length] for length in range(len(whole))), whole + b"\0"]:
+        with pytest.raises(WireError):
+            decode(memoryview(cut))
+
+
+@given(st.one_of(TO_DAEMON, TO_CLIENT), st.integers(0, 200))
+def test_body_when_cut_under_a_right_header_then_wire_error_or_another_meaning(
+    frame: stream_protocol.ToDaemon | stream_protocol.ToClient, cut: int
+) -> None:
+    whole = encode(frame)
+    body = whole[8:][:cut]
+    damaged = memoryview(stream_protocol.frame_header(whole[4], len(body), whole[5]) + body)
+    for decode in (stream_protocol.decode_to_daemon, stream_protocol.decode_to_client):
+        with contextlib.suppress(WireError):
+            assert encode(decode(damaged)) == damaged
+
+
+@given(st.binary(max_size=60))
+def test_frame_when_bytes_are_random_then_only_wire_error_escapes(junk: bytes) -> None:
+    framed = len(junk + b"x" * 8).to_bytes(4, "little") + junk + b"x" * 4
+    for view in (memoryview(junk), memoryview(framed)):
+        for decode in (
+            stream_protocol.decode_to_daemon,
+            stream_protocol.decode_to_client,
+            stream_protocol.decode_view_body,
+        ):
+            with contextlib.suppress(WireError):
+                decode(view)
+
+
+@given(st.lists(TO_CLIENT, max_size=6), st.data())
+def test_stream_when_split_anywhere_then_gives_each_frame_once(
+    frames: list[stream_protocol.ToClient], data: st.DataObject
+) -> None:
+    wholes = [encode(frame) for frame in frames]
+    stream = b"".join(wholes)
+    cut = data.draw(st.integers(0, len(stream)))
+    first, used = stream_protocol.split_frames(memoryview(stream)[:cut])
+    second, rest = stream_protocol.split_frames(memoryview(stream)[used:])
+    assert [bytes(view) for view in first + second] == wholes
+    assert used + rest == len(stream)
+
+
+@pytest.mark.parametrize("length", [0, 7, STREAM_FRAME_BYTES_MAX + 1, 0xFFFF_FFFF])
+def test_stream_when_a_length_is_impossible_then_wire_error_at_once(length: int) -> None:
+    good = stream_protocol.encode_leave()
+    with pytest.raises(WireError):
+        stream_protocol.split_frames(
+            memoryview(good + length.to_bytes(4, "little") + b"\x04\0\0\0")
+        )
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        stream_protocol.encode_leave()[:6] + b"\1\0",
+        stream_protocol.frame_header(Kind.LEAVE, 0, 1),
+        stream_protocol.frame_header(Kind.SEND, 0, 2),
+        stream_protocol.frame_header(Kind.JOIN, 129) + b"n" * 129,
+        stream_protocol.frame_header(99, 0),
+    ],
+    ids=["reserved", "flag-of-leave", "unknown-flag", "long-name", "unknown-kind"],
+)
+def test_request_when_it_breaks_a_rule_then_wire_error(frame: bytes) -> None:
+    with pytest.raises(WireError):
+        stream_protocol.decode_to_daemon(memoryview(frame))
+
+
+def test_client_when_it_speaks_as_the_daemon_then_wire_error() -> None:
+    with pytest.raises(WireError):
+        stream_protocol.decode_to_daemon(memoryview(stream_protocol.encode_reply(Kind.JOIN)))
+    with pytest.raises(WireError):
+        stream_protocol.decode_to_client(memoryview(stream_protocol.encode_leave()))
+
+
+def test_frame_when_too_long_to_send_then_usage_error() -> None:
+    with pytest.raises(UsageError):
+        stream_protocol.send_header(STREAM_FRAME_BYTES_MAX)
+    with pytest.raises(UsageError):
+        stream_protocol.batch_header(1, 2, STREAM_FRAME_BYTES_MAX)
+    with pytest.raises(UsageError):
+        stream_protocol.encode_join(b"n" * 129)
+
+
+def test_keyring_when_shown_then_without_the_key() -> None:
+    frame = stream_protocol.encode_keyring(1, stream_protocol.Verb.INSTALL, b"s3cret" * 30)
+    assert "s3cret" not in repr(stream_protocol.decode_to_daemon(memoryview(frame)))
+
+
+@given(TO_CLIENT)
+def test_batch_when_split_then_as_decoded_and_for_other_frames_none(
+    message: stream_protocol.ToClient,
+) -> None:
+    frame = memoryview(encode(message))
+    if isinstance(message, stream_protocol.Batch) and not message.transitional:
+        assert stream_protocol.split_batch(frame) == (message.node_id, message.pid, message.batch)
+        for damaged in (frame[:12], bytes(frame[:5]) + b"\1" + bytes(frame[6:])):
+            assert stream_protocol.split_batch(memoryview(damaged)) is None
+    else:
+        assert stream_protocol.split_batch(frame) is None
+
+
+def test_frame_bytes_when_asked_for_a_place_then_of_the_frame_that_begins_there() -> None:
+    stream = stream_protocol.encode_leave() + stream_protocol.encode_hello()
+    assert [stream_protocol.frame_bytes(stream, start) for start in (0, 8)] == [8, 12]

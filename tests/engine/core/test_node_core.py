@@ -1,0 +1,218 @@
+"""The node core without a network: whom it waits for, and what it hands out in which order."""
+
+from typing import Any, NamedTuple
+
+from unisono._base.ids import MS, ClientId, Nanos, NodeId, RingId, RingSeq, Seq
+from unisono._base.ipc_interface import (
+    AnswerClients,
+    ClientBehind,
+    ClientConnected,
+    Credentials,
+    Notify,
+    PauseClients,
+    Pid,
+    ReadersBehind,
+    ResumeClients,
+    Service,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    Delivered,
+    Leave,
+    Log,
+    Multicast,
+    SendAll,
+    Submitted,
+    SyncFinished,
+    Throttle,
+)
+from unisono._engine.core import NodeCore
+from unisono._engine.services.readers import Bounds
+
+CLIENT = ClientId(1)
+RING = RingId(NodeId(1), RingSeq(4))
+BOUNDS = Bounds(slow_bytes=100, far_bytes=200, client_bytes=1_000, all_bytes=4_000, awake_bytes=1)
+
+
+class Unread(NamedTuple):
+    """What a client has not read, and what it has."""
+
+    client: ClientId
+    output_bytes: int
+    taken_bytes: int = 0
+
+
+class Ring:
+    """Takes what fits, and hands out what a test puts there."""
+
+    def __init__(self) -> None:
+        self.queue_level = 0.0
+        self.is_full = False
+        self.taken: list[Any] = []
+        self.effects: list[Any] = []
+
+    def has_room(self, payload_bytes: int) -> bool:
+        return not self.is_full
+
+    def receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
+
+    def submit(self, request: Any, now: Nanos) -> Submitted:
+        if isinstance(request, Multicast) and self.is_full:
+            return Submitted.FULL
+        self.taken.append(request)
+        return Submitted.ACCEPTED
+
+    def send_alone(self, group: bytes, payload: Any, now: Nanos) -> None: ...
+    def receive_alone(self, datagram: Any, source: Any, now: Nanos) -> None: ...
+    def expire(self, now: Nanos) -> None: ...
+    def deadline(self) -> None: ...
+
+    def drain(self, now: Nanos | None = None) -> list[Any]:
+        effects, self.effects = self.effects, []
+        return effects
+
+
+class Services:
+    """Tells its one client whatever is delivered, and multicasts what it is asked."""
+
+    def __init__(self) -> None:
+        self.accepting = self.agreed = True
+        self.behind: list[frozenset[ClientId]] = []
+        self.effects: list[Any] = []
+
+    def describe(self, client: ClientId) -> str:
+        return f"client {client}"
+
+    def receive(self, event: Any, now: Nanos) -> None:
+        self.effects.append(Notify(CLIENT, [event.payload]))
+
+    def submit(self, request: ClientConnected | ReadersBehind, now: Nanos) -> None:
+        if isinstance(request, ReadersBehind):
+            self.behind.append(request.clients)
+            return
+        self.effects.append(Multicast(b"g", bytes([request.client])))
+
+    def expire(self, now: Nanos) -> None: ...
+    def deadline(self) -> None: ...
+
+    def drain(self) -> list[Any]:
+        effects, self.effects = self.effects, []
+        return effects
+
+
+def ask(core: NodeCore, number: int) -> bool:
+    """A request that becomes a multicast with this number."""
+    who = Credentials(Pid(1), 0, 0)
+    return core.submit(ClientConnected(ClientId(number), Service.STREAM, who), Nanos(0))
+
+
+def turn(core: NodeCore) -> list[Any]:
+    """Effects after something may have happened in the ring."""
+    core.expire(Nanos(0))
+    return core.drain(Nanos(0))
+
+
+def test_core_when_a_message_comes_back_then_own_clients_hear_of_it_before_it_leaves() -> None:
+    ring = Ring()
+    core = NodeCore(ring, Services())
+    delivered = Delivered(NodeId(1), b"g", memoryview(b"text"), RING, Seq(1))
+    ring.effects = [delivered, SendAll([b"datagram"])]
+    kinds = [type(effect) for effect in turn(core)]
+    assert kinds.index(Notify) < kinds.index(SendAll)
+
+
+def test_core_when_the_ring_refuses_messages_then_clients_wait_and_the_order_stays() -> None:
+    ring = Ring()
+    core = NodeCore(ring, Services())
+    assert ResumeClients() in turn(core)
+    ring.is_full = True
+    assert ask(core, 1)
+    assert PauseClients() in turn(core)
+    assert core.refused == 1
+    assert not ask(core, 2)  # nothing else may be submitted before the driver has looked
+    turn(core)
+    ring.is_full = False
+    assert ResumeClients() in turn(core)
+    assert [each.payload for each in ring.taken] == [b"\1", b"\2"]
+
+
+def test_core_when_the_members_agree_again_then_questions_are_answered_meanwhile() -> None:
+    ring, services = Ring(), Services()
+    services.accepting = services.agreed = False
+    core = NodeCore(ring, services)
+    assert AnswerClients() not in turn(core), "there is nothing to tell before the first ring"
+    services.accepting = services.agreed = True
+    services.effects.append(SyncFinished(all_unisono=True, ring=RING))
+    core.receive(b"", None, Nanos(0))
+    assert ResumeClients() in turn(core)
+    services.accepting = services.agreed = False
+    assert turn(core)[-1] == AnswerClients()
+    ring.is_full = True
+    ask(core, 1)
+    assert turn(core) == [PauseClients()], "a message waits: nobody may add to it"
+    ring.is_full = False
+    assert turn(core) == [AnswerClients()]
+    services.accepting = services.agreed = True
+    assert ResumeClients() in turn(core)
+
+
+def test_core_when_it_is_to_leave_then_the_services_say_goodbye_first() -> None:
+    class Polite(Services):
+        def submit(self, request: Any, now: Nanos) -> None:
+            self.effects += [Multicast(b"g", b"goodbye"), request]
+
+    ring = Ring()
+    core = NodeCore(ring, Polite())
+    core.submit(Leave(), Nanos(0))
+    assert ring.taken == []
+    core.drain(Nanos(0))
+    assert ring.taken == [Multicast(b"g", b"goodbye"), Leave()]
+
+
+def test_core_when_a_client_falls_behind_then_the_ring_is_slowed_within_milliseconds() -> None:
+    ring, unread = Ring(), [Unread(CLIENT, 10)]
+    services = Services()
+    core = NodeCore(ring, services, queues=lambda: unread, bounds=BOUNDS)
+    core.submit(ClientBehind(CLIENT), Nanos(0))
+    core.expire(Nanos(0))  # little: the next look is a second away
+    assert not ring.taken
+    unread[0] = Unread(CLIENT, 500)
+    core.submit(ClientBehind(CLIENT), Nanos(1 * MS))
+    due = core.deadline()
+    assert due is not None
+    assert due <= 5 * MS
+    core.expire(due)
+    assert [type(each) for each in ring.taken] == [Throttle]
+    assert Log(LogEvent.RING_SLOWED) in core.drain(due)
+    assert services.behind == [{CLIENT}]
+    unread[0] = Unread(CLIENT, 0)
+    due = core.deadline()
+    assert due is not None
+    core.expire(due)
+    assert services.behind == [{CLIENT}, frozenset()]
+
+
+def test_core_when_a_client_becomes_slow_just_after_a_look_then_others_wait_at_once() -> None:
+    unread, services = [Unread(CLIENT, 90)], Services()
+    core = NodeCore(Ring(), services, queues=lambda: unread, bounds=BOUNDS)
+    core.submit(ClientBehind(CLIENT), Nanos(0))
+    core.expire(Nanos(0))
+    unread[0] = Unread(CLIENT, 110)
+    core.submit(ClientBehind(CLIENT, is_slow=True), Nanos(0))
+    assert services.behind == [{CLIENT}]
+
+
+def test_core_when_a_client_tells_again_and_again_then_it_is_not_looked_at_each_time() -> None:
+    looks = []
+
+    def queues() -> list[Unread]:
+        looks.append(1)
+        return [Unread(CLIENT, 500)]
+
+    core = NodeCore(Ring(), Services(), queues=queues, bounds=BOUNDS)
+    for moment in range(0, 20 * MS, MS // 10):
+        core.submit(ClientBehind(CLIENT), Nanos(moment))
+        due = core.deadline()
+        if due is not None and due <= moment:
+            core.expire(Nanos(moment))
+    assert 2 <= len(looks) <= 5

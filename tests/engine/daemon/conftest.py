@@ -1,0 +1,223 @@
+"""Real daemons: in this process (`Ring`) and as processes (`Daemon`), on loopback addresses."""
+
+import asyncio
+import os
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.engine.daemon.places import LOOP
+from tests.support import forked
+from unisono._base.config.load import Loaded
+from unisono._base.config.settings import (
+    UDPU,
+    LoggingSettings,
+    NodeSettings,
+    RingSettings,
+    Settings,
+    TransportSettings,
+)
+from unisono._base.ids import MS, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.node import Node
+from unisono._engine.driver.config_reloader import Load, nothing_to_read
+from unisono._runtime.instance import Instance
+from unisono._runtime.logs.daemon_log import DaemonLog
+
+PORT = 26405
+SECONDS_MAX = 40
+QUICK = RingSettings(
+    token_timeout_ns=1000 * MS,
+    token_retransmit_ns=238 * MS,
+    hold_ns=180 * MS,
+    consensus_ns=1200 * MS,
+)
+PATIENT = replace(QUICK, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
+"""Where none may be missed: whatever is waited for comes before any time-out, or never."""
+
+
+class Watched(Node):
+    """A node that tells a test when something is logged."""
+
+    __slots__ = ("log_events", "marked")
+
+    def __init__(
+        self, settings: Settings, instance: Instance, log: DaemonLog, load: Load = nothing_to_read
+    ) -> None:
+        self.log_events: list[Log] = []
+        self.marked = asyncio.Event()
+        super().__init__(settings, instance, log, load=load, listener=self._overhear)
+
+    def _overhear(self, marked: Log) -> None:
+        self.log_events.append(marked)
+        self.marked.set()
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        async with asyncio.timeout(SECONDS_MAX):
+            while not condition():
+                self.marked.clear()
+                await self.marked.wait()
+
+    def texts(self, event: LogEvent) -> list[str]:
+        return [marked.text for marked in self.log_events if marked.event is event]
+
+
+class Ring:
+    """Nodes of one ring in this process, LOOP.0.x, each with an instance directory."""
+
+    def __init__(self, directory: Path, size: int) -> None:
+        self.directory = directory
+        self.size = size
+        self.nodes: dict[int, Watched] = {}
+        self.files: dict[int, Callable[[Settings], Settings]] = {}
+        """What makes of a node's settings those that it reads again."""
+
+    def read(self, node: int) -> Loaded:
+        edit = self.files.get(node, lambda settings: settings)
+        return Loaded(edit(self.settings(node)), [])
+
+    def settings(self, node: int) -> Settings:
+        nodes = tuple(
+            NodeSettings(NodeId(number), f"n{number}", (f"{LOOP}.0.{number}",))
+            for number in range(1, self.size + 1)
+        )
+        return Settings(
+            node_id=NodeId(node),
+            nodes=nodes,
+            transport=TransportSettings(UDPU, f"{LOOP}.0.{node}", port=PORT),
+            ring=QUICK,
+            logging=LoggingSettings(to_stderr=False, to_syslog=False),
+        )
+
+    def path(self, node: int) -> Path:
+        return self.directory / f"n{node}"
+
+    def make(self, node: int, **changes: object) -> Watched:
+        settings = replace(self.settings(node), **changes)
+        instance = Instance(self.path(node))
+        instance.prepare()
+        made = self.nodes[node] = Watched(
+            settings, instance, DaemonLog(settings.logging), lambda _written: self.read(node)
+        )
+        return made
+
+    def start(self, *numbers: int, **changes: object) -> None:
+        for number in numbers:
+            self.make(number, **changes).start()
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        """For what no log event tells."""
+        async with asyncio.timeout(SECONDS_MAX):
+            while not condition():
+                await asyncio.sleep(0.001)
+
+    async def until_agreed(self, *members: int) -> None:
+        """Until these nodes have one view of themselves and serve clients."""
+        wanted = f"Members[{len(members)}]: {' '.join(map(str, members))}"
+        for number in members:
+            node = self.nodes[number]
+            await node.until(
+                lambda node=node: (
+                    node.texts(LogEvent.MEMBERS_AGREED)[-1:] == [wanted]
+                    and not node.facts()["clients_paused"]
+                )
+            )
+
+    def close(self) -> None:
+        for node in self.nodes.values():
+            node.close()
+            node._log.close()
+
+
+@pytest.fixture
+async def ring(tmp_path: Path) -> AsyncIterator[Ring]:
+    made = Ring(tmp_path, 3)
+    yield made
+    made.close()
+
+
+CONFIG = f"""\
+totem {{
+    version: 2
+    transport: udpu
+    token: 1000
+    interface {{
+        linknumber: 0
+        mcastport: 26415
+    }}
+}}
+nodelist {{
+    node {{
+        nodeid: 1
+        ring0_addr: {LOOP}.1.1
+    }}
+    node {{
+        nodeid: 2
+        ring0_addr: {LOOP}.1.2
+    }}
+}}
+logging {{
+    to_syslog: no
+}}
+"""
+
+
+def children(pid: int) -> list[int]:
+    with open(f"/proc/{pid}/task/{pid}/children") as file:
+        return [int(number) for number in file.read().split()]
+
+
+class Host:
+    """A configuration, an instance directory, and `unisonod` run with them."""
+
+    def __init__(self, directory: Path) -> None:
+        self.config = directory / "corosync.conf"
+        self.config.write_text(CONFIG)
+        self.instance = directory / "instance"
+        self.started: list[int] = []
+
+    def command(self, *options: str) -> list[str]:
+        return [
+            sys.executable,
+            "-m",
+            "unisono._engine.daemon",
+            "-c",
+            str(self.config),
+            "--instance",
+            str(self.instance),
+            "--node-id",
+            "1",
+            *options,
+        ]
+
+    def run(self, *options: str) -> subprocess.CompletedProcess[str]:
+        return forked.run(*self.command(*options)[1:], timeout=SECONDS_MAX)
+
+    def stop(self) -> None:
+        """Kill what still runs; wait until its ports are free and its crash dumper has written."""
+        for pid in self.started:
+            try:
+                watches = [os.pidfd_open(pid)]
+            except ProcessLookupError:
+                continue
+            with suppress(OSError):  # it has just ended
+                watches.extend(map(os.pidfd_open, children(pid)))
+            signal.pidfd_send_signal(watches[0], signal.SIGKILL)
+            for watch in watches:
+                select.select([watch], [], [], SECONDS_MAX)
+                os.close(watch)
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Iterator[Host]:
+    made = Host(tmp_path)
+    yield made
+    made.stop()

@@ -1,0 +1,143 @@
+"""The brakes: a full ring pauses clients, a slow client holds the ring, nothing is lost."""
+
+import asyncio
+import gc
+import os
+import socket
+
+from unisono._base.ids import MS
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Delivered, Multicast
+from unisono._base.wire import stream_protocol
+from unisono._base.wire.batch import encode_batch
+from unisono._engine.services.readers import Bounds, Readers
+from unisono._runtime.gc_policy import (
+    COLLECT_OBJECTS_MIN,
+    IDLE_DATAGRAMS_PER_CHECK,
+    IdleGarbageCollector,
+)
+
+SECONDS_MAX = 30
+
+
+async def test_multicasts_when_the_ring_refuses_some_then_all_come_in_order(ring):
+    ring.start(1)
+    await ring.until_agreed(1)
+    node, delivered = ring.nodes[1], []
+    node._core._shown = frozenset([Delivered])
+
+    def note(effect: Delivered) -> None:
+        if effect.group == b"test":
+            delivered.append(effect.payload[0])
+
+    node._driver.register_handler(note, Delivered)
+    for number in range(20):
+        payload = bytes([number]) * (20 if number % 2 else 900_000)
+        node._driver.submit(Multicast(b"test", payload))
+    assert node._core.refused > 0
+    await node.until(lambda: len(delivered) == 20)
+    assert delivered == list(range(20))
+    await node.until(lambda: not node.facts()["clients_paused"])
+    assert node._core.refused == 0
+
+
+async def test_clients_when_paused_then_a_quorum_device_is_still_heard(ring):
+    ring.start(1)
+    await ring.until_agreed(1)
+    servers = ring.nodes[1]._ipc
+    servers.pause()
+    paused = {service.name for service, server in servers._servers.items() if server.paused}
+    assert paused == {"CMAP", "CFG", "CPG", "QUORUM", "STREAM"}
+    servers.answer()
+    paused = {service.name for service, server in servers._servers.items() if server.paused}
+    assert paused == {"CPG", "STREAM"}
+    servers.resume()
+    assert not any(server.paused for server in servers._servers.values())
+
+
+async def test_multicasts_when_a_queue_of_batches_becomes_single_messages_then_all_wait(ring):
+    """What a client queued in the smallest messages, before a Corosync member came."""
+    ring.start(1)
+    await ring.until_agreed(1)
+    node, count, delivered = ring.nodes[1], 66_000, []
+    node._core._shown = frozenset([Delivered])
+    node._driver.register_handler(
+        lambda effect: delivered.append(1) if effect.group == b"test" else None, Delivered
+    )
+    for number in range(count):
+        node._driver.submit(Multicast(b"test", bytes(0 if number > 4 else 900_000)))
+    await node.until(lambda: len(delivered) == count)
+
+
+async def test_client_when_it_does_not_read_holds_the_ring_until_it_does(ring):
+    ring.start(1)
+    await ring.until_agreed(1)
+    node = ring.nodes[1]
+    loop = asyncio.get_running_loop()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lazy:
+        lazy.setblocking(False)
+        async with asyncio.timeout(SECONDS_MAX):
+            await loop.sock_connect(lazy, str(ring.path(1) / "unisono.sock"))
+            await loop.sock_sendall(
+                lazy, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
+            )
+            message = stream_protocol.encode_send(encode_batch([bytes(100_000)]))
+            for _ in range(200):
+                await loop.sock_sendall(lazy, message)
+            await node.until(lambda: node.counters.of(LogEvent.RING_SLOWED) == 1)
+            assert node.facts()["ring_slowed"]
+            assert node._totem._visit._pace
+            received = 0
+            while received < 200 * 100_000:
+                received += len(await loop.sock_recv(lazy, 1 << 20))
+            await node.until(lambda: node.counters.of(LogEvent.RING_UNSLOWED) == 1)
+            assert not node._totem._visit._pace
+
+
+async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_is_named(ring):
+    ring.start(1)
+    await ring.until_agreed(1)
+    node = ring.nodes[1]
+    node._core.readers = Readers(Bounds(asleep_ns=200 * MS))
+    loop = asyncio.get_running_loop()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lazy:
+        lazy.setblocking(False)
+        async with asyncio.timeout(SECONDS_MAX):
+            await loop.sock_connect(lazy, str(ring.path(1) / "unisono.sock"))
+            await loop.sock_sendall(
+                lazy, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
+            )
+            message = stream_protocol.encode_send(encode_batch([bytes(100_000)]))
+            for _ in range(60):
+                await loop.sock_sendall(lazy, message)
+            await node.until(lambda: node.texts(LogEvent.CLIENT_ASLEEP) != [])
+            assert node.texts(LogEvent.CLIENT_ASLEEP) == [f"pid {os.getpid()}, group g"]
+            assert node._totem._visit._pace == 0
+            assert node._engine.status()["groups_held"] == []
+            (told,) = node.facts()["unread"]
+            assert (told["who"], told["reads"]) == (f"pid {os.getpid()}, group g", False)
+            # It gets what it has left unread, and what comes while it does not read.
+            await loop.sock_sendall(lazy, message)
+            received = 0
+            while received < 61 * 100_000:
+                received += len(await loop.sock_recv(lazy, 1 << 20))
+            await node.until(lambda: node.counters.of(LogEvent.CLIENT_AWAKE) == 1)
+            assert node.facts()["unread"] == []
+
+
+async def test_collector_collects_when_idle_and_not_under_load():
+    work = 0
+    collector = IdleGarbageCollector(asyncio.get_running_loop(), lambda: work)
+    collector.start()
+    try:
+        assert not gc.isenabled()
+        kept = [[] for _ in range(COLLECT_OBJECTS_MIN + 1_000)]
+        work = IDLE_DATAGRAMS_PER_CHECK + 1
+        assert not collector.check()
+        work += 10
+        assert collector.check()
+        assert not collector.check()  # nothing new
+        del kept
+    finally:
+        collector.stop()
+    assert gc.isenabled()

@@ -1,0 +1,40 @@
+"""The file with the most votes that were ever expected."""
+
+import struct
+
+import pytest
+
+from unisono._base.ipc_interface import StoreExpectedVotes
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
+
+
+def test_votes_when_stored_then_loaded_in_corosyncs_form(tmp_path):
+    told: list[Log] = []
+    file = ExpectedVotesFile(str(tmp_path), told.append)
+    assert file.load() == 0
+    for votes in (5, 7):
+        file.store(StoreExpectedVotes(votes))
+        assert file.load() == votes
+    assert [each.name for each in tmp_path.iterdir()] == ["ev_tracking"]
+    assert file.path.read_bytes() == struct.pack("=I", 7)
+    assert file.path.stat().st_mode & 0o777 == 0o600
+    assert told == []
+
+
+@pytest.mark.parametrize("content", [b"", b"abc", bytes(5)])
+def test_file_when_damaged_then_it_says_so_and_counts_as_none(tmp_path, content):
+    told: list[Log] = []
+    file = ExpectedVotesFile(str(tmp_path), told.append)
+    file.path.write_bytes(content)
+    assert file.load() == 0
+    assert [log.event for log in told] == [LogEvent.EXPECTED_VOTES_FILE]
+
+
+def test_votes_when_they_cannot_be_stored_then_the_log_says_why(tmp_path):
+    told: list[Log] = []
+    file = ExpectedVotesFile(str(tmp_path / "absent"), told.append)
+    file.store(StoreExpectedVotes(5))
+    [log] = told
+    assert "Cannot store the expected votes" in log.text

@@ -1,0 +1,114 @@
+"""When a node is of no use any more: what the monitor wants of its watchdog, in virtual time."""
+
+from typing import Any
+
+import pytest
+
+from unisono._base.config.settings import WatchdogSettings
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.host_monitor import (
+    Arm,
+    Armed,
+    Feed,
+    HostMonitor,
+    Joined,
+    Measure,
+    Measured,
+)
+
+DEVICE = "/dev/watchdog"
+
+
+class Host:
+    """The monitor with its host: each resource has the value that a test gives it."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.monitor = HostMonitor(WatchdogSettings(**settings))
+        self.now = Nanos(5 * SECOND)
+        self.values = {"memory_used": 50.0, "load_15min": 1.0}
+        self.done: list[tuple[float, object]] = []
+
+    def run(self, seconds: float) -> list[object]:
+        """Let time pass; what was done in it, but for measuring."""
+        end = self.now + int(seconds * SECOND)
+        self.done.clear()
+        self._carry_out()
+        while (due := self.monitor.deadline()) is not None and due <= end:
+            self.now = max(self.now, due)
+            self.monitor.expire(self.now)
+            self._carry_out()
+        self.now = Nanos(end)
+        return [effect for _, effect in self.done]
+
+    def _carry_out(self) -> None:
+        while effects := self.monitor.drain():
+            for effect in effects:
+                if isinstance(effect, Measure):
+                    measured = Measured(effect.resource, self.values[effect.resource])
+                    self.monitor.submit(measured, self.now)
+                    continue
+                self.done.append((self.now / SECOND, effect))
+                if isinstance(effect, Arm):
+                    self.monitor.submit(Armed(effect.timeout_seconds), self.now)
+
+    def state(self, resource: str) -> object:
+        keys = {name: value for name, _, value in self.monitor.cmap_keys()}
+        return keys[f"resources.system.{resource}.state"]
+
+
+def test_watchdog_when_the_node_is_no_member_yet_then_not_armed() -> None:
+    host = Host(device=DEVICE)
+    assert host.run(60) == []
+    host.monitor.submit(Joined(), host.now)
+    assert host.run(9) == [Arm(6), Feed(), Feed(), Feed()]
+    assert [time for time, _ in host.done] == [65, 68, 71, 74]
+    host.monitor.submit(Joined(), host.now)
+    assert Arm(6) not in host.run(9)
+
+
+def test_watchdog_when_there_is_none_then_there_is_nothing_to_do() -> None:
+    host = Host()
+    host.monitor.submit(Joined(), host.now)
+    assert host.run(60) == []
+    assert host.monitor.deadline() is None
+    assert host.state("memory_used") == host.state("load_15min") == "stopped"
+
+
+@pytest.mark.parametrize("recovery", ["none", "watchdog"])
+def test_resource_when_above_its_limit_then_failed_and_fed_only_if_it_may_not_reset(
+    recovery: str,
+) -> None:
+    host = Host(device=DEVICE, memory_max_percent=90, memory_recovery=recovery)
+    host.monitor.submit(Joined(), host.now)
+    host.run(10)
+    assert host.state("memory_used") == "running"
+    host.values["memory_used"] = 91
+    host.run(3)
+    assert host.state("memory_used") == "failed"
+    assert (Feed() in host.run(12)) is (recovery == "none")
+    host.values["memory_used"] = 90
+    made = [effect.event for effect in host.run(12) if isinstance(effect, Log)]
+    assert made == [LogEvent.RESOURCE_RECOVERED]
+    assert host.state("memory_used") == "running"
+    assert Feed() in host.run(4)
+
+
+def test_resource_when_measured_then_its_keys_tell_value_and_time() -> None:
+    host = Host(load_max=12.5)
+    host.values["load_15min"] = 12.75
+    (log,) = host.run(0)
+    assert isinstance(log, Log)
+    assert log.text == "load_15min is 12.75, its limit 12.5"
+    keys = {
+        name.split(".", 3)[3]: value
+        for name, _, value in host.monitor.cmap_keys()
+        if "load" in name
+    }
+    assert keys == {
+        "current": 12.75,
+        "last_updated": 5 * SECOND,
+        "poll_period": 3000,
+        "state": "failed",
+    }

@@ -1,0 +1,104 @@
+"""The daemon and its watchdog: a file in place of the device, which keeps what is written."""
+
+import asyncio
+import errno
+import time
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from unisono._base.config.settings import WatchdogSettings
+from unisono._base.ids import SECOND, Nanos
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.daemon.host_watch import SENSORS, HostWatch
+from unisono._linux.watchdog import Watchdog
+
+
+def accept(_descriptor: int, _request: int, argument: bytes) -> bytes:
+    return argument
+
+
+class Daemon:
+    """What a daemon gives to its watch."""
+
+    def __init__(self, device: Path, load_max: float = 0) -> None:
+        self.events: list[LogEvent] = []
+        self.measured = 0
+        self.watch = HostWatch(
+            WatchdogSettings(device=str(device), timeout_ns=SECOND, load_max=load_max),
+            on_log=self._on_log,
+            on_measured=self._on_measured,
+            clock=time.monotonic_ns,
+            loop=asyncio.get_running_loop(),
+            arm=partial(Watchdog, ioctl=accept),
+        )
+
+    def _on_measured(self) -> None:
+        self.measured += 1
+
+    def _on_log(self, entry: Log) -> None:
+        self.events.append(entry.event)
+
+
+async def test_watchdog_when_the_node_joins_then_fed_until_a_clean_end(tmp_path: Path) -> None:
+    device = tmp_path / "watchdog"
+    device.touch()
+    daemon = Daemon(device)
+    daemon.watch.start()
+    assert daemon.events == []
+    daemon.watch.joined()
+    while len(device.read_bytes()) < 2:
+        await asyncio.sleep(0.05)
+    daemon.watch.close(clean=True)
+    assert device.read_bytes().lstrip(b"\0") == b"V"
+    assert daemon.events == [LogEvent.WATCHDOG_ARMED, LogEvent.WATCHDOG_DISARMED]
+
+
+async def test_watchdog_when_the_daemon_fails_then_it_stays_armed(tmp_path: Path) -> None:
+    device = tmp_path / "watchdog"
+    device.touch()
+    daemon = Daemon(device)
+    daemon.watch.joined()
+    daemon.watch.close(clean=False)
+    assert device.read_bytes() == b""
+
+
+async def test_watchdog_when_there_is_no_device_then_the_log_says_so(tmp_path: Path) -> None:
+    daemon = Daemon(tmp_path / "none")
+    daemon.watch.joined()
+    daemon.watch.close(clean=True)
+    assert daemon.events == [LogEvent.WATCHDOG_FAILED]
+
+
+async def test_resource_when_it_has_a_limit_then_measured_at_once(tmp_path: Path) -> None:
+    daemon = Daemon(tmp_path / "none", load_max=1e6)
+    daemon.watch.start()
+    assert daemon.measured == 1
+    values = {name: value for name, _, value in daemon.watch.monitor.cmap_keys()}
+    assert values["resources.system.load_15min.state"] == "running"
+    daemon.watch.close(clean=True)
+
+
+async def test_resource_when_the_host_does_not_tell_then_said_once_and_the_daemon_goes_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse() -> float:
+        raise OSError(errno.ENOTCONN, "Transport endpoint is not connected")
+
+    daemon = Daemon(tmp_path / "none", load_max=1e6)
+    with monkeypatch.context() as patch:
+        patch.setitem(SENSORS, "load_15min", refuse)
+        for _ in range(2):
+            daemon.watch._measure("load_15min", Nanos(0))
+        daemon.watch.start()
+    assert (daemon.events, daemon.measured) == ([LogEvent.RESOURCE_FAILED], 0)
+    daemon.watch._measure("load_15min", Nanos(0))
+    assert daemon.measured == 1
+    daemon.watch.close(clean=True)
+
+
+def test_sensors_when_read_then_they_have_values_of_this_host() -> None:
+    assert 0 < SENSORS["memory_used"]() <= 100
+    assert SENSORS["load_15min"]() >= 0

@@ -1,0 +1,31 @@
+"""The servers of local clients, all together."""
+
+import asyncio
+import os
+from pathlib import Path
+from unittest.mock import Mock
+
+from unisono._base.ids import Pid
+from unisono._base.ipc_interface import Credentials
+from unisono._engine.daemon.ipc_servers import IpcServers
+from unisono._engine.ipc.directory import ConnectionDirectory
+from unisono._runtime.instance import Instance
+
+
+def test_start_when_a_killed_daemon_left_shared_memory_then_it_is_given_back(
+    tmp_path: Path,
+) -> None:
+    own = ConnectionDirectory(Credentials(Pid(1), os.geteuid(), os.getegid()), 3)
+    left = Path(own.path.replace(f"qb-{os.getpid()}-", "qb-999999999-"))
+    left.mkdir()
+    (left / "qb-request-cpg-data").touch()
+
+    async def start() -> None:
+        servers = IpcServers(Instance(tmp_path), Mock(), ipc_type="shm", log_events=Mock())
+        servers.start()
+        servers.close()
+
+    asyncio.run(start())
+    assert not left.exists()
+    assert Path(own.path).exists()
+    own.remove()

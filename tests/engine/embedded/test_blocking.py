@@ -1,0 +1,253 @@
+"""Members, objects and locks for programs without an event loop, on real sockets."""
+
+import os
+import signal
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from copy import copy
+from pathlib import Path
+
+import pytest
+
+from tests.engine.embedded.cluster import places
+from unisono import blocking
+from unisono._base.errors import ConnectionLost, LockLost, UsageError
+from unisono._cli.demo.daemons import await_members, make_daemons
+from unisono._client.sync.loop_thread import _Turns
+from unisono.replicated import Change, Counter, Dict, Queue, Replicated, command
+
+SECONDS_MAX = 60
+
+
+class Stock(Replicated, version=1):
+    """Of a user."""
+
+    def __init__(self) -> None:
+        self.items: dict[str, list[int]] = {}
+
+    @command
+    def add(self, name: str, number: int = 1) -> int:
+        """So many more."""
+        self.items[name] = [*self.items.get(name, []), number]
+        return self.count(name)
+
+    @command
+    def take(self, name: str) -> int:
+        """The last that came."""
+        if name not in self.items:
+            raise LookupError(f"{name} is sold out")
+        return self.items[name].pop()
+
+    def count(self, name: str) -> int:
+        """How many there are."""
+        return sum(self.items[name])
+
+    def find(self, is_wanted: Callable[[str], object]) -> list[str]:
+        """Those that are wanted."""
+        return [name for name in self.items if is_wanted(name)]
+
+    def sizes(self) -> Iterator[int]:
+        """Of each."""
+        yield from map(len, self.items.values())
+
+
+@contextmanager
+def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
+    """So many members, each in a thread of its own: on a busy machine they are slow together."""
+    peers = places(number)
+    nodes = [
+        blocking.embedded(
+            "test", listen=place, peers=peers, key_file=tmp_path / "key", timeout=SECONDS_MAX
+        )
+        for place in peers
+    ]
+    with ExitStack() as stack, ThreadPoolExecutor(number) as threads:
+        list(threads.map(stack.enter_context, nodes))
+        yield nodes
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[blocking.Node]:
+    """A member alone."""
+    with cluster(tmp_path, 1) as (node,):
+        yield node
+
+
+def test_programs_when_they_block_then_all_share_objects_locks_and_groups(tmp_path: Path) -> None:
+    inside: list[int] = []
+
+    def work(node: blocking.Node) -> list[bytes]:
+        carts, number = node.replicated("carts", Dict), node.replicated("number", Counter)
+        carts.set(node.node_id, ["tea"])
+        assert carts.until(lambda: len(carts) == 2)
+        with node.lock("one at a time") as lock:
+            inside.append(node.node_id)
+            assert len(inside) == 1
+            lock.check()
+            number.add(int(lock.token > 0))
+            inside.clear()
+        with node.group("orders") as group:
+            node.barrier("joined", 2).wait()
+            group.commit(b"%d" % node.node_id)
+            found: list[bytes] = []
+            while len(found) < 2:
+                event = group.next(SECONDS_MAX)
+                found += [event.data] if isinstance(event, blocking.Message) else []
+            node.barrier("read", 2).wait()
+        assert number.latest().value == 2
+        return found
+
+    with cluster(tmp_path, 2) as nodes, ThreadPoolExecutor(2) as threads:
+        first, second = threads.map(work, nodes)
+    assert first == second
+    assert sorted(first) == [b"1", b"2"]
+
+
+def test_object_when_used_by_a_thread_then_as_its_class_says(node: blocking.Node) -> None:
+    with node.replicated("stock", Stock) as stock:
+        assert stock.add("tea", 2) == 2
+        assert stock.add("tea", number=3) == 5
+        with pytest.raises(LookupError, match="coffee is sold out"):
+            stock.take("coffee")
+        found = stock.items
+        assert found == {"tea": [2, 3]}
+        found["tea"].clear()  # a copy, which may change
+        assert stock.latest().count("tea") == 5
+        assert list(stock.sizes()) == [2]
+        with pytest.raises(UsageError, match="@command"):
+            stock.items = {}
+        with pytest.raises(AttributeError):
+            stock.price("tea")
+        with pytest.raises(AttributeError):
+            copy(stock)
+    with pytest.raises(UsageError, match="closed"):
+        stock.add("tea")
+
+
+def test_ready_types_when_used_by_a_thread_then_as_with_asyncio(node: blocking.Node) -> None:
+    carts, queue = node.replicated("carts", Dict), node.replicated("queue", Queue)
+    changes = carts.changes()
+    carts.update({"ann": ["tea"], "bob": []})
+    assert "ann" in carts
+    assert carts["ann"] == ["tea"]
+    assert dict(carts.items()) == {"ann": ["tea"], "bob": []}
+    assert [*carts] == [*carts.keys()] == ["ann", "bob"]
+    assert [*carts.values()] == [["tea"], []]
+    change = next(changes)
+    assert isinstance(change, Change)
+    assert change.command == "update"
+    changes.close()
+    queue.put("job")
+    assert queue.get() == "job"
+
+
+def test_timeout_when_there_is_no_answer_then_ends_the_wait(node: blocking.Node) -> None:
+    queue = node.replicated("queue", Queue)
+    with pytest.raises(TimeoutError), blocking.timeout(0.05):
+        queue.get()
+    with blocking.timeout(SECONDS_MAX):
+        queue.put("job")
+        assert queue.get() == "job"
+
+
+def test_function_when_the_node_waits_for_it_then_may_read_and_not_wait(
+    node: blocking.Node,
+) -> None:
+    carts = node.replicated("carts", Dict)
+    with pytest.raises(UsageError, match="let it only read"):
+        carts.until(lambda: carts.set("a", 1))
+    stock = node.replicated("stock", Stock)
+    stock.add("tea")
+    assert stock.find(lambda name: name not in carts) == ["tea"]
+    with pytest.raises(UsageError, match="let it only read"):
+        stock.find(stock.take)
+
+
+def test_leader_when_followed_then_told_and_left_at_the_end(node: blocking.Node) -> None:
+    for _ in range(2):
+        for leader in node.leader("scheduler"):
+            assert leader.is_me
+            break
+
+
+def test_lock_when_its_member_is_cut_off_then_told_at_the_next_check(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2) as (one, two):
+        lock = one.lock("report", nodes=1)
+        lock.__enter__()
+        lock.check()
+        two.close()
+        with pytest.raises(LockLost, match="cut off"):
+            lock.check()
+        with pytest.raises(LockLost, match="cut off"):
+            lock.__exit__(None, None, None)
+
+
+def test_lock_when_taken_then_others_hear_no_at_once(node: blocking.Node) -> None:
+    with node.lock("report"):
+        assert not node.lock("report").acquire(wait=False)
+    lock = node.lock("report")
+    assert lock.acquire(wait=False)
+    lock.release()
+
+
+def test_node_when_closed_then_whoever_waits_hears_of_it(node: blocking.Node) -> None:
+    queue = node.replicated("queue", Queue)
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(queue.get)
+        assert not waiting.done()
+        node.close()
+        with pytest.raises((UsageError, ConnectionLost), match="closed"):
+            waiting.result(SECONDS_MAX)
+    with pytest.raises(ConnectionLost, match="closed"):
+        queue.put("late")
+    assert len(queue) == 0
+
+
+def test_fork_when_a_member_runs_then_the_child_is_told_to_open_its_own(
+    node: blocking.Node,
+) -> None:
+    carts = node.replicated("carts", Dict)
+    child = os.fork()
+    if not child:
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # ends the child, not the test in it
+        signal.alarm(SECONDS_MAX)
+        try:
+            carts.set("child", 1)
+        except ConnectionLost as error:
+            os._exit(7 if "after the fork" in str(error) else 8)
+        finally:
+            os._exit(9)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+    carts.set("parent", 1)
+    assert [*carts] == ["parent"]
+
+
+def test_turn_when_a_signal_handler_reads_in_the_middle_of_a_read_then_has_it_as_well() -> None:
+    turns = _Turns()
+    with turns._next:  # its thread waits
+        turns.take()
+        turns.take()  # or has it, and nobody knows yet
+        turns.give()
+        turns.give()
+
+
+def test_daemon_when_connected_then_the_same_objects(tmp_path: Path) -> None:
+    (daemon,) = make_daemons(tmp_path, 1)
+    try:
+        daemon.start()
+        await_members([daemon])
+        with blocking.connect(daemon.directory) as node:
+            carts = node.replicated("carts", Dict)
+            carts.set("ann", 1)
+            with node.lock("report") as lock:
+                lock.check()
+            assert carts["ann"] == 1
+    finally:
+        daemon.stop()
+
+
+def test_node_when_used_before_it_is_open_then_says_so() -> None:
+    node = blocking.embedded("test", listen="127.0.0.1:1026")
+    with pytest.raises(UsageError, match="use it within `with node:`"):
+        node.replicated("carts", Dict)

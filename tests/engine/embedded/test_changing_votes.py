@@ -1,0 +1,54 @@
+"""Members that come and go, reduced to their votes: one partition at most has the majority.
+
+The records of decisions (0012) say why that must be so.
+"""
+
+from random import Random
+
+import pytest
+
+from tests.engine.services.quorum_world import Ring, World, settings
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.ids import NodeId
+from unisono._engine.services.votequorum.state import QuorumState
+
+WALKS, STEPS = 15, 60
+
+
+def newcomers(size: int) -> World:
+    """So many members, whose numbers are in no list."""
+    common = settings([1] * size, QuorumSettings(votequorum=True, expected_votes=size))
+    world = World(common)
+    nodes = [NodeId(100 + number) for number in range(size)]
+    world.states = {node: QuorumState(node, common) for node in nodes}
+    return world.parted([frozenset((node,)) for node in nodes])
+
+
+def replaced(world: World, gone: NodeId, new: NodeId) -> World:
+    """A member ends for good, and another one comes elsewhere."""
+    world = world.copied()
+    del world.states[gone]
+    world.states[new] = QuorumState(new, world.common)
+    rings = [ring - {gone} for ring in world.rings if ring != {gone}]
+    world.rings = tuple(ring for ring in world.rings if gone not in ring)
+    return world.parted([frozenset((new,)), *rings])
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_members_when_any_come_and_go_then_one_partition_has_the_majority(size: int) -> None:
+    for seed in range(WALKS):
+        random, world = Random(f"{size}/{seed}"), newcomers(size)
+        for step in range(STEPS):
+            nodes = sorted(world.states)
+            if random.random() < 0.4:
+                world = replaced(world, random.choice(nodes), NodeId(1_000 + step))
+            else:
+                sides: dict[int, set[NodeId]] = {}
+                for node in nodes:
+                    sides.setdefault(random.randrange(random.choice((1, 2, 3))), set()).add(node)
+                rings: list[Ring] = [frozenset(side) for side in sides.values()]
+                world = world.parted(rings, judged=random.random() < 0.8)
+            judged = [ring for ring in world.rings if not world.states[min(ring)].is_changing]
+            assert sum(world.says(min(ring)) for ring in judged) <= 1
+            for ring in judged:
+                assert world.says(min(ring)) == (2 * len(ring) > size)

@@ -1,0 +1,89 @@
+"""What the README and the tutorial say about programs without a daemon, done as they say it."""
+
+import re
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.system.examples.program import Program
+from unisono._cli.demo.daemons import free_network
+
+ROOT = Path(__file__).resolve().parents[3]
+BATCH = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)
+
+
+@pytest.fixture
+def network() -> str:
+    """Takes the place of 127.0.0.1, where other tests may follow the same pages."""
+    return f"{free_network(1)}1"
+
+
+def code_of(page: str, word: str, network: str) -> tuple[str, str]:
+    """The program with this word, and what it prints if the page says so."""
+    batches = [*BATCH.findall((ROOT / page).read_text()), ("text", "")]
+    ((code, (kind, expected)),) = (
+        (code, batches[position + 1])
+        for position, (kind, code) in enumerate(batches)
+        if kind == "python" and word in code
+    )
+    return code.replace("127.0.0.1", network), expected if kind == "text" else ""
+
+
+def test_first_program_when_run_prints_what_the_tutorial_says(tmp_path: Path, network: str) -> None:
+    code, expected = code_of("docs/tutorial/first-steps.md", "one coffee", network)
+    script = tmp_path / "first.py"
+    script.write_text(code)
+    answer = subprocess.run(
+        [sys.executable, script], cwd=tmp_path, check=False, capture_output=True, text=True
+    )
+    assert (answer.stderr, answer.stdout) == ("", expected)
+
+
+def test_program_without_asyncio_when_run_prints_members_and_message(
+    tmp_path: Path, network: str
+) -> None:
+    code, _ = code_of("docs/how-to/embed-a-member.md", "blocking", network)
+    script = tmp_path / "first.py"
+    script.write_text(code)
+    answer = subprocess.run(
+        [sys.executable, script], cwd=tmp_path, check=False, capture_output=True, text=True
+    )
+    assert (answer.stderr, answer.stdout) == ("", "members: 1\nreceived: b'one coffee'\n")
+
+
+def test_three_programs_when_two_end_then_the_last_has_no_majority(
+    tmp_path: Path, network: str
+) -> None:
+    code, _ = code_of("docs/tutorial/first-steps.md", "a coffee for", network)
+    script = tmp_path / "orders.py"
+    script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
+    with ExitStack() as stack:
+        one, two, three = (
+            stack.enter_context(Program(str(script), str(number))) for number in (1, 2, 3)
+        )
+        for program in (one, two, three):
+            program.expect("3 members")
+        three.process.send_signal(signal.SIGINT)
+        one.expect("2 members")
+        two.process.kill()
+        one.expect("1 members (no majority)")
+
+
+@pytest.mark.long
+def test_program_of_the_readme_when_run_three_times_then_a_cluster(
+    tmp_path: Path, network: str
+) -> None:
+    code, _ = code_of("README.md", "two teas", network)
+    script = tmp_path / "orders.py"
+    script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
+    with ExitStack() as stack:
+        programs = [
+            stack.enter_context(Program(str(script), f"{network}:{port}"))
+            for port in (7001, 7002, 7003)
+        ]
+        for program in programs:
+            program.expect(f"members: 1:{programs[0].pid} 2:{programs[1].pid} 3:{programs[2].pid}")

@@ -1,0 +1,242 @@
+"""Members of a ring within this process, on real sockets: what a program sees of them."""
+
+import asyncio
+import logging
+import sys
+from pathlib import Path
+from typing import cast
+
+import pytest
+
+import unisono
+from tests.engine.embedded.cluster import PORT, SECONDS_MAX, members, places, until, view_of
+from unisono._base.errors import ConfigError, UsageError
+from unisono._base.values import Reason
+from unisono._engine.embedded import membership, names
+from unisono._engine.embedded.node import EmbeddedNode
+from unisono.replicated import Dict
+
+PROGRAM = """
+import asyncio, sys, unisono
+
+async def main(listen, key_file, *peers):
+    node = unisono.embedded("test", listen=listen, peers=peers, key_file=key_file)
+    async with node, node.group("orders") as group:
+        await group.send(b"here")
+        async for _ in group:
+            pass
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+FORKING = """
+import asyncio, os, sys, unisono
+
+def sockets():
+    with os.scandir("/proc/self/fd") as entries:
+        names = [os.readlink(entry.path) for entry in entries if os.path.lexists(entry.path)]
+    return {name for name in names if name.startswith("socket:")}
+
+async def main(listen):
+    before = sockets()
+    async with unisono.embedded("test", listen=listen) as node, node.group("orders") as group:
+        assert sockets() > before
+        child = os.fork()
+        if not child:
+            sys.exit(7 if sockets() <= before else 1)  # the usual end: `with` blocks are left
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
+        await group.commit(b"the parent goes on")
+
+asyncio.run(main(sys.argv[1]))
+"""
+
+
+async def test_messages_when_members_are_embedded_then_one_order_for_all(tmp_path: Path) -> None:
+    async with members(tmp_path) as nodes:
+        groups = [node.group("orders") for node in nodes]
+        for group in groups:
+            await group.join()
+        await asyncio.gather(
+            *(group.send(b"%d/%d" % (n, i)) for i in range(20) for n, group in enumerate(groups))
+        )
+        seen: list[list[bytes]] = []
+        for group in groups:
+            await view_of(group, 3)
+            seen.append([])
+            while len(seen[-1]) < 60:
+                event = await group.next(SECONDS_MAX)
+                assert isinstance(event, unisono.Message)
+                seen[-1].append(event.data)
+        assert seen[0] == seen[1] == seen[2]
+        assert [node.node_id for node in nodes] == [1, 2, 3]
+
+
+async def test_commit_when_a_majority_is_there_then_certain_and_else_unknown(
+    tmp_path: Path,
+) -> None:
+    peers = places(3)
+    a, b = (
+        unisono.embedded("test", listen=place, peers=peers, key_file=tmp_path / "key")
+        for place in peers[:2]
+    )
+    async with a, a.group("orders") as group:
+        with pytest.raises(unisono.CommitUnknown):
+            await group.commit(b"alone")
+        async with b:
+            await until(a, lambda status: status["quorate"])
+            await group.commit(b"two of three")
+
+
+async def test_member_when_it_stops_then_the_others_see_it_leave(tmp_path: Path) -> None:
+    async with members(tmp_path) as nodes:
+        first, last = nodes[0].group("orders"), nodes[2].group("orders")
+        async with first:
+            await last.join()
+            gone = last.me
+            await view_of(first, 2)
+            await nodes[2].__aexit__(None, None, None)
+            assert (await view_of(first, 1)).left == {gone: Reason.LEAVE}
+            await until(nodes[0], lambda status: status["members"] == [1, 2])
+        with pytest.raises(UsageError, match="not in the group"):
+            await last.send(b"too late")
+
+
+async def test_program_when_killed_then_the_others_see_a_failure(tmp_path: Path) -> None:
+    peers = places(2)
+    node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
+    async with node, node.group("orders") as group:
+        program = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", PROGRAM, peers[1], tmp_path / "key", *peers
+        )
+        try:
+            view = await view_of(group, 2)
+        finally:
+            program.kill()
+            await program.wait()
+        (gone,) = (member for member in view.members if member.node_id == 2)
+        assert (await view_of(group, 1)).left == {gone: Reason.NODEDOWN}
+
+
+@pytest.mark.parametrize(
+    ("name", "is_same_key", "reason"),
+    [
+        ("test", False, "has another key: copy the key file"),
+        ("other", True, "has the same key, but another name or other peers"),
+    ],
+)
+async def test_peer_when_key_or_name_differ_then_refused_with_the_reason(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_same_key: bool, reason: str
+) -> None:
+    peers = places(2)
+    here = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
+    file = tmp_path / ("key" if is_same_key else "key2")
+    there = unisono.embedded(name, listen=peers[1], peers=peers, key_file=file)
+    async with here, there, asyncio.timeout(SECONDS_MAX):
+        while f"test: Refused: {peers[1]} {reason}" not in caplog.text:
+            await asyncio.sleep(0.005)
+        assert (await here.status())["members"] == [1]
+
+
+async def test_port_when_taken_then_says_so_and_leaves_nothing(tmp_path: Path) -> None:
+    (place,) = places(1)
+    async with unisono.embedded("test", listen=place):
+        with pytest.raises(ConfigError, match=f"cannot bind to {place}"):
+            await unisono.embedded("test", listen=place).__aenter__()
+
+
+async def test_node_when_closed_and_opened_again_then_a_member_again() -> None:
+    (place,) = places(1)
+    node = unisono.embedded("test", listen=place)
+    for _ in range(2):
+        await node.open()
+        assert (await node.status())["members"] == [1]
+        node.close()
+        with pytest.raises(UsageError, match="not open"):
+            _ = node.node_id
+    await node.__aexit__(None, None, None)
+
+
+async def test_metrics_when_asked_for_then_those_of_the_own_member() -> None:
+    async with unisono.embedded("test", listen=places(1)[0]) as node:
+        assert "\nunisono_quorate 1.0\n" in await node.metrics()
+
+
+async def test_member_when_it_has_failed_then_its_objects_say_so_instead_of_waiting() -> None:
+    async with unisono.embedded("test", listen=places(1)[0], reconnect=True) as node:
+        carts = await node.replicated("carts", Dict)
+        member = cast(EmbeddedNode, node)._member
+        assert member is not None
+        await member.stop()
+        with pytest.raises((unisono.ConnectionLost, unisono.CommitUnknown)):
+            async with asyncio.timeout(SECONDS_MAX):
+                await carts.set("ann", 1)
+
+
+async def test_listen_when_not_among_the_peers_then_says_what_to_write(tmp_path: Path) -> None:
+    first, second = places(2)
+    node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
+    with pytest.raises(UsageError, match=f"listen: {second} is none of the peers, {first}"):
+        await node.__aenter__()
+
+
+async def test_names_when_they_are_peers_then_looked_up(tmp_path: Path) -> None:
+    port = int(places(1)[0].rpartition(":")[2]) + 1
+    node = unisono.embedded("test", peers=[f"localhost:{port}"], key_file=tmp_path / "key")
+    async with node:
+        assert (await node.status())["quorate"]
+
+
+async def test_peer_when_its_name_moves_then_found_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here, there, elsewhere = (place.rpartition(":")[0] for place in places(3))
+    found = {"one.test": here, "two.test": there}
+    monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
+    monkeypatch.setattr(membership, "SOON_SECONDS", 0.01)
+    peers = [f"{name}:{PORT}" for name in found]
+    one, two = (
+        unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")
+        for peer in peers
+    )
+    async with one:
+        for found["two.test"] in (there, elsewhere):
+            async with two:
+                await until(one, lambda status: status["members"] == [1, 2])
+            await until(one, lambda status: status["members"] == [1])
+
+
+async def test_members_when_they_come_and_go_then_found_by_one_address(tmp_path: Path) -> None:
+    seed, *others, late = places(4)
+    nodes = [
+        unisono.embedded("test", listen=place, peers=[seed], size=3, key_file=tmp_path / "key")
+        for place in (seed, *others, late)
+    ]
+    first, second, third, fourth = nodes
+    async with second:
+        async with first, third:
+            for node in (first, second, third):
+                await until(node, lambda status: len(status["members"]) == 3)
+            assert len((await third.status())["nodes"]) == 3
+        assert not (await second.status())["quorate"]
+        async with first, fourth:
+            await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])
+
+
+async def test_child_when_forked_then_has_no_socket_of_the_member() -> None:
+    """The descriptors would keep the port taken, and the others from noticing the parent's end."""
+    program = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", FORKING, *places(1), stderr=asyncio.subprocess.PIPE
+    )
+    _, errors = await program.communicate()
+    assert program.returncode == 0, errors.decode()
+
+
+async def test_log_when_a_member_starts_and_ends_then_no_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "unisono")
+    async with members(tmp_path) as nodes:
+        named = (await nodes[0].status())["daemon"]["nodelist"].values()
+    assert [each.message for each in caplog.records if each.levelno >= logging.WARNING] == []
+    assert f"test: Members: {', '.join(name for (name,) in named)}" in caplog.messages
+    assert "test: There is a majority" in caplog.messages

@@ -1,0 +1,61 @@
+"""The key that programs make: one of them, however many start at once."""
+
+import os
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from pathlib import Path
+from threading import Barrier
+
+import pytest
+
+from tests.support.cases import in_one_test
+from unisono._base.errors import ConfigError
+from unisono._engine.embedded.key_file import KEY_BYTES, make_key_file
+from unisono._linux import key_file
+
+STARTERS = 8
+
+
+def test_key_when_many_start_at_once_then_one_makes_it_for_its_owner_alone(tmp_path: Path) -> None:
+    path, barrier = tmp_path / "shop.key", Barrier(STARTERS)
+
+    def start(_number: int) -> tuple[bool, bytes]:
+        barrier.wait()
+        return make_key_file(path), path.read_bytes()
+
+    with ThreadPoolExecutor(STARTERS) as pool:
+        found = list(pool.map(start, range(STARTERS)))
+    assert sum(is_maker for is_maker, _ in found) == 1
+    assert len({key for _, key in found}) == 1
+    assert len(found[0][1]) == KEY_BYTES
+    assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0
+    assert [each.name for each in tmp_path.iterdir()] == ["shop.key"]
+
+
+def test_key_when_it_cannot_be_written_then_says_why(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"cannot make the key file .*absent/key: No such"):
+        make_key_file(tmp_path / "absent" / "key")
+    with pytest.raises(ConfigError, match=r"cannot make the key file .*: File name too long"):
+        make_key_file(tmp_path / ("x" * 300))
+
+
+@in_one_test(
+    ("mode", "owner", "user", "is_good"),
+    [
+        (0o400, 1000, 1000, True),
+        (0o440, 0, 1000, True),
+        (0o440, 0, 0, False),
+        (0o440, 1000, 1000, False),
+        (0o460, 0, 1000, False),
+        (0o444, 0, 1000, False),
+    ],
+)
+def test_key_when_a_group_reads_it_then_is_taken_from_root_alone(
+    mode: int, owner: int, user: int, is_good: bool
+) -> None:
+    found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, owner, 0, 256, 0, 0, 0))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "geteuid", lambda: user)
+        with nullcontext() if is_good else pytest.raises(ConfigError, match="open to others"):
+            key_file._check(found, Path("shop.key"))

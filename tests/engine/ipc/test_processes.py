@@ -1,0 +1,163 @@
+"""The processes of clients: with one end its connections, though a child has them as well."""
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import anyio
+import pytest
+
+from unisono._base.ipc_interface import ClientConnected, ClientGone, ClientRequest, Service
+from unisono._base.wire.ipc import cpg
+from unisono._client.qb_client import connect
+from unisono._engine.ipc.clients import Clients
+from unisono._engine.ipc.qb import QbServer
+from unisono._engine.ipc.stream import StreamServer
+from unisono._linux.qb.endpoint import instance_endpoint
+
+SECONDS_MAX = 60
+KINDS = ["stream", "shm", "socket"]
+STREAM_FRAME = bytes([8, 0, 0, 0, 4, 0, 0, 0])
+FORKING = """
+import os, signal, socket, sys, time
+from pathlib import Path
+from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._client.qb_client import connect
+from unisono._base.wire.ipc import cpg
+def stream():
+    client = socket.socket(socket.AF_UNIX)
+    client.connect(sys.argv[1] + "/stream")
+    return client
+def speak(client):
+    if sys.argv[2] == "stream":
+        client.sendall(bytes([8, 0, 0, 0, 4, 0, 0, 0]))
+    else:
+        client.try_send([cpg.encode_local_get()])
+def die(*_):
+    speak(clients[0])
+    os.kill(os.getpid(), signal.SIGKILL)
+path = Path(sys.argv[1])
+clients = [
+    stream() if sys.argv[2] == "stream" else connect(instance_endpoint(path, sys.argv[2]))
+    for _ in range(2)
+]
+for client in clients:
+    speak(client)
+signal.signal(signal.SIGTERM, die)
+if os.fork():
+    while True:
+        time.sleep(0.01)
+print("forked", flush=True)
+sys.stdin.read()
+print("ends", flush=True)
+"""
+
+
+class Silent:
+    """A handler that answers nothing."""
+
+    def __init__(self) -> None:
+        self.connected = 0
+        self.gone = 0
+        self.requests = 0
+
+    def submitted(self) -> None:
+        pass
+
+    def admit(self, *_: object) -> int:
+        return 0
+
+    def submit(self, request: ClientConnected | ClientRequest | ClientGone) -> None:
+        match request:
+            case ClientConnected():
+                self.connected += 1
+            case ClientGone():
+                self.gone += 1
+            case ClientRequest():
+                self.requests += 1
+
+
+class Daemon:
+    """A server of each kind, with the processes that they share."""
+
+    def __init__(self, directory: Path) -> None:
+        self.handler, clients = Silent(), Clients()
+        self.processes = clients.processes
+        endpoints = [instance_endpoint(directory, kind) for kind in KINDS]
+        self.servers = (
+            StreamServer(Service.STREAM, endpoints[0], self.handler, clients=clients),
+            QbServer(Service.CPG, endpoints[1], "shm", self.handler, clients=clients),
+            QbServer(Service.CFG, endpoints[2], "socket", self.handler, clients=clients),
+        )
+        for server in self.servers:
+            server.start()
+
+    async def until(self, what: str, count: int) -> None:
+        """Until so many clients have connected, or are gone."""
+        with anyio.fail_after(SECONDS_MAX):
+            while getattr(self.handler, what) != count:
+                await anyio.sleep(0.001)
+
+
+@pytest.fixture
+async def daemon(tmp_path: Path) -> AsyncIterator[Daemon]:
+    daemon = Daemon(tmp_path)
+    yield daemon
+    for server in daemon.servers:
+        server.close()
+    assert daemon.processes.descriptors == 0
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_process_when_killed_then_its_last_words_and_gone_though_its_child_lives(
+    daemon: Daemon, tmp_path: Path, kind: str
+) -> None:
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", FORKING, str(tmp_path), kind, stdin=pipe, stdout=pipe
+    )
+    assert process.stdin is not None
+    assert process.stdout is not None
+    await daemon.until("connected", 2)
+    assert await process.stdout.readline() == b"forked\n"
+    assert (daemon.handler.gone, daemon.processes.descriptors) == (0, 1)
+    if kind != "socket":  # whose requests do not travel with what tells of the end
+        for server in daemon.servers:
+            server.pause()
+    process.terminate()
+    with anyio.fail_after(SECONDS_MAX):
+        while daemon.processes.descriptors:
+            await anyio.sleep(0.001)
+    for server in daemon.servers:
+        server.resume()
+    await daemon.until("gone", 2)
+    assert daemon.handler.requests >= (2 if kind == "socket" else 3)
+    process.stdin.close()
+    assert await process.stdout.read() == b"ends\n", "the child was to outlive it"
+    await process.wait()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_client_when_it_ends_while_others_have_to_be_waited_for_then_gone(
+    daemon: Daemon, tmp_path: Path, kind: str
+) -> None:
+    """Nobody reads a client that is held; its last words are served all the same."""
+    endpoint = instance_endpoint(tmp_path, kind)
+    if kind == "stream":
+        stream = await asyncio.to_thread(endpoint.connect, SECONDS_MAX)
+        stream.sendall(STREAM_FRAME)
+    else:
+        client = await asyncio.to_thread(connect, endpoint)
+    await daemon.until("connected", 1)
+    [connection] = [each for server in daemon.servers for each in server.connections]
+    await daemon.until("requests", int(kind == "stream"))
+    connection.hold(True)
+    if kind == "stream":
+        stream.sendall(STREAM_FRAME)
+        stream.close()
+    else:
+        client.try_send([cpg.encode_local_get()])
+        client.close()
+    await daemon.until("gone", 1)
+    assert daemon.handler.requests == {"stream": 2, "shm": 1, "socket": 0}[kind]

@@ -1,0 +1,288 @@
+"""The server of stream clients: frames up whole, frames down gathered, back-pressure both ways."""
+
+import os
+import socket
+import struct
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import anyio
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.ids import ClientId
+from unisono._base.ipc_interface import (
+    ClientBehind,
+    ClientConnected,
+    ClientGone,
+    ClientRequest,
+    Credentials,
+    Service,
+)
+from unisono._base.limits import CLIENT_OUTPUT_BYTES_MAX, STREAM_FRAME_BYTES_MAX
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Buffer, Log
+from unisono._base.wire import stream_protocol
+from unisono._engine.ipc.stream import FrameDecoder, StreamServer
+from unisono._linux.qb.endpoint import instance_endpoint
+
+SECONDS_MAX = 30
+
+
+def frame(body: bytes, kind: int = 4) -> bytes:
+    return struct.pack("<IBBH", 8 + len(body), kind, 0, 0) + body
+
+
+class Echo:
+    """A handler that sends every frame back as an event and keeps what it was told."""
+
+    def __init__(self) -> None:
+        self.server: StreamServer
+        self.told: list[ClientConnected | ClientGone] = []
+        self.frames: list[bytes] = []
+        self.log_events: list[LogEvent] = []
+        self.refusal = 0
+        self.echo = True
+        self.pause_after = 0
+
+    def on_log(self, marked: Log) -> None:
+        self.log_events.append(marked.event)
+
+    def submitted(self) -> None:
+        pass
+
+    def admit(self, service: Service, credentials: Credentials) -> int:
+        assert service is Service.STREAM
+        assert (credentials.pid, credentials.uid) == (os.getpid(), os.geteuid())
+        return self.refusal
+
+    def notify(self, client: ClientId, pieces: list[Buffer]) -> None:
+        """Outside of any request."""
+        self.server.clients.notify(client, pieces)
+        self.server.clients.flush()
+
+    def submit(self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind) -> None:
+        if isinstance(request, ClientBehind):
+            return
+        if not isinstance(request, ClientRequest):
+            self.told.append(request)
+            return
+        self.frames.append(bytes(request.message))
+        if self.echo:
+            head, body = request.message[:8], request.message[8:]
+            self.server.clients.notify(request.client, [head, b"", body])
+        if len(self.frames) == self.pause_after:
+            self.server.pause()
+
+
+@pytest.fixture
+async def echo(tmp_path: Path) -> AsyncIterator[Echo]:
+    handler = Echo()
+    endpoint = instance_endpoint(tmp_path, "unisono.sock")
+    handler.server = StreamServer(
+        Service.STREAM, endpoint, handler, log_events=handler.on_log, handshake_seconds_max=0.3
+    )
+    handler.server.start()
+    yield handler
+    handler.server.close()
+
+
+async def dial(echo: Echo) -> anyio.abc.SocketStream:
+    assert echo.server.endpoint.path is not None
+    return await anyio.connect_unix(echo.server.endpoint.path)
+
+
+async def read_exactly(stream: anyio.abc.SocketStream, count: int) -> bytes:
+    data = b""
+    with anyio.fail_after(SECONDS_MAX):
+        while len(data) < count:
+            data += await stream.receive(count - len(data))
+    return data
+
+
+async def until(condition: object) -> None:
+    """Turn the loop until the condition (a callable) holds."""
+    assert callable(condition)
+    with anyio.fail_after(SECONDS_MAX):
+        while not condition():
+            await anyio.sleep(0.001)
+
+
+async def test_frames_when_sent_then_come_back_whole_and_in_order(echo: Echo) -> None:
+    frames = [frame(os.urandom(size)) for size in (0, 1, 50_000, 7, 1 << 20, 300_000, 0, 12)]
+    async with await dial(echo) as stream, anyio.create_task_group() as tasks:
+        tasks.start_soon(stream.send, b"".join(frames))
+        assert await read_exactly(stream, sum(map(len, frames))) == b"".join(frames)
+    await until(lambda: len(echo.told) == 2)
+    assert echo.frames == frames
+    assert isinstance(echo.told[0], ClientConnected)
+    assert echo.told[1] == ClientGone(echo.told[0].client)
+
+
+async def test_frames_when_they_come_byte_by_byte_then_whole(echo: Echo) -> None:
+    frames = frame(b"first", 1) + frame(b"second")
+    async with await dial(echo) as stream:
+        for byte in frames:
+            await stream.send(bytes([byte]))
+        assert await read_exactly(stream, len(frames)) == frames
+
+
+@pytest.mark.parametrize("length", [0, 7, STREAM_FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
+@pytest.mark.parametrize("greeted", [False, True])
+async def test_frame_when_its_length_lies_then_that_client_ends(
+    echo: Echo, length: int, greeted: bool
+) -> None:
+    async with await dial(echo) as good, await dial(echo) as bad:
+        await good.send(frame(b"x", 1))
+        await read_exactly(good, 9)
+        if greeted:
+            await bad.send(frame(b"", 1))
+            await read_exactly(bad, 8)
+        await bad.send(struct.pack("<IBBH", length, 4, 0, 0))
+        with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
+            await read_exactly(bad, 1)
+        await good.send(frame(b"y"))
+        await read_exactly(good, 9)
+
+
+async def test_peer_when_silent_then_ended_and_never_announced(echo: Echo) -> None:
+    async with await dial(echo) as stream:
+        await stream.send(b"\x08\0\0")
+        with pytest.raises(anyio.EndOfStream):
+            await read_exactly(stream, 1)
+    assert echo.told == []
+
+
+@pytest.mark.parametrize(
+    ("refusal", "error"),
+    [(11, CsError.TRY_AGAIN), (13, CsError.ACCESS), (38, CsError.NOT_SUPPORTED)],
+)
+async def test_peer_when_refused_then_told_why(echo: Echo, refusal: int, error: CsError) -> None:
+    echo.refusal = refusal
+    async with await dial(echo) as stream:
+        await stream.send(stream_protocol.encode_hello())
+        answer = stream_protocol.decode_to_client(memoryview(await read_exactly(stream, 16)))
+        assert answer == stream_protocol.Reply(stream_protocol.Kind.HELLO, error)
+        with pytest.raises(anyio.EndOfStream):
+            await read_exactly(stream, 1)
+    assert echo.told == []
+    assert echo.log_events == [LogEvent.CLIENT_REFUSED]
+
+
+async def test_server_when_paused_then_nothing_goes_up_and_resume_goes_on(echo: Echo) -> None:
+    echo.pause_after = 3
+    frames = [frame(bytes([n])) for n in range(8)]
+    async with await dial(echo) as stream:
+        await stream.send(b"".join(frames))
+        assert await read_exactly(stream, 27) == b"".join(frames[:3])
+        await stream.send(frame(b"later"))
+        await anyio.sleep(0.02)
+        assert len(echo.frames) == 3
+        echo.server.resume()
+        assert await read_exactly(stream, 9 * 5 + 13) == b"".join([*frames[3:], frame(b"later")])
+
+
+async def test_client_when_it_does_not_read_then_its_output_waits_and_is_bounded(
+    echo: Echo,
+) -> None:
+    echo.echo = False
+    async with await dial(echo) as stream:
+        await stream.send(frame(b"hello", 1))
+        await until(lambda: echo.told)
+        client = echo.told[0].client
+        chunk = bytes(1 << 20)
+        echo.notify(client, [chunk])
+        (connection,) = echo.server.connections
+        await until(lambda: 0 < connection.output_bytes < len(chunk))
+        assert await read_exactly(stream, len(chunk)) == chunk
+        await until(lambda: connection.output_bytes == 0)
+        for _ in range(CLIENT_OUTPUT_BYTES_MAX // len(chunk) + 1):
+            echo.notify(client, [chunk])
+        await until(lambda: len(echo.told) == 2)
+        assert LogEvent.CLIENT_TOO_SLOW in echo.log_events
+
+
+async def test_small_messages_when_nobody_reads_then_they_keep_no_datagrams(echo: Echo) -> None:
+    echo.echo = False
+    async with await dial(echo) as stream:
+        await stream.send(frame(b"hello", 1))
+        await until(lambda: echo.told)
+        client = echo.told[0].client
+        chunk = bytes(1 << 20)
+        echo.notify(client, [chunk])
+        (connection,) = echo.server.connections
+        await until(lambda: connection.is_behind)
+        datagram = bytearray(b"small, and much else")
+        echo.notify(client, [memoryview(datagram)[:5]])
+        datagram.clear()  # BufferError as long as anybody has a view of it
+        whole = await read_exactly(stream, len(chunk) + 5)
+        assert whole[len(chunk) :] == b"small"
+        await until(lambda: not connection.is_behind)
+
+
+async def test_disconnect_when_a_reply_waits_then_it_is_sent_first(echo: Echo) -> None:
+    async with await dial(echo) as stream:
+        await stream.send(frame(b"", 1))
+        await read_exactly(stream, 8)
+        client = echo.told[0].client
+        echo.notify(client, [b"goodbye"])
+        echo.server.clients.disconnect(client, "said so")
+        assert len(echo.told) == 1
+        assert await read_exactly(stream, 7) == b"goodbye"
+        with pytest.raises(anyio.EndOfStream):
+            await read_exactly(stream, 1)
+    assert echo.told[1] == ClientGone(client)
+
+
+async def test_frames_when_many_small_pieces_wait_then_all_are_sent(echo: Echo) -> None:
+    async with await dial(echo) as stream:
+        await stream.send(frame(b"", 1))
+        await read_exactly(stream, 8)
+        client = echo.told[0].client
+        pieces = [bytes([n % 256]) * (n % 5) for n in range(5_000)]
+        echo.notify(client, pieces)
+        whole = b"".join(pieces)
+        assert await read_exactly(stream, len(whole)) == whole
+
+
+async def test_descriptors_when_passed_by_a_client_then_they_are_dropped(echo: Echo) -> None:
+    before = set(os.listdir("/proc/self/fd"))
+    left, right = socket.socketpair()
+    left.close()
+    async with await dial(echo) as stream:
+        await stream.send(frame(b"", 1))
+        await read_exactly(stream, 8)
+        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)
+        socket.send_fds(raw, [frame(b"take this")], [right.fileno()])
+        await read_exactly(stream, 17)
+        right.close()
+        # Both ends of the connection, and what watches the client's process.
+        assert len(set(os.listdir("/proc/self/fd")) - before) <= 3
+
+
+@given(st.lists(st.binary(max_size=40), max_size=10), st.data())
+def test_cutter_when_the_stream_is_cut_anywhere_then_same_frames(
+    bodies: list[bytes], data: st.DataObject
+) -> None:
+    stream = b"".join(map(frame, bodies))
+    decoder, found, at = FrameDecoder(), [], 0
+    while at < len(stream):
+        step = data.draw(st.integers(1, 30))
+        decoder.feed(stream[at : at + step])
+        at += step
+        while (one := decoder.next()) is not None:
+            found.append(bytes(one))
+    assert found == [frame(body) for body in bodies]
+
+
+@given(st.binary(max_size=200))
+def test_cutter_when_fed_noise_then_wire_error_only(noise: bytes) -> None:
+    decoder = FrameDecoder()
+    decoder.feed(noise)
+    try:
+        while decoder.next() is not None:
+            continue
+    except WireError:
+        return

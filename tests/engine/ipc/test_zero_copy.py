@@ -1,0 +1,98 @@
+"""Zero-copy buffers: whose files the daemon takes, and what becomes of them."""
+
+import os
+import secrets
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.limits import ZERO_COPY_BUFFERS_MAX
+from unisono._base.wire.ipc import cpg
+from unisono._base.wire.ipc.qb import decode_status
+from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.directory import SHARED_MEMORY
+from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
+
+UID = os.geteuid()
+SIZE = 100 + cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
+
+
+@pytest.fixture
+def file() -> Iterator[Path]:
+    """A file as libcpg makes it."""
+    path = Path(SHARED_MEMORY) / f"corosync_zerocopy-{secrets.token_hex(3)}"
+    path.write_bytes(bytes(SIZE))
+    yield path
+    with suppress(FileNotFoundError):
+        path.unlink()
+
+
+def allocate(buffers: ZeroCopyBuffers, path: Path, size: int = SIZE) -> int:
+    request = cpg.encode_zc_alloc(size, str(path).encode())
+    return decode_status(memoryview(buffers.allocate(memoryview(request))))
+
+
+def execute(buffers: ZeroCopyBuffers, token: int) -> bytes:
+    whole = buffers.read(memoryview(cpg.encode_zc_execute(token)))
+    return bytes(cpg.decode_zc_send(memoryview(whole))[1])
+
+
+def test_buffer_when_taken_then_its_file_is_gone_and_its_message_is_read_anew(file: Path) -> None:
+    budget = Budget()
+    free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
+    with file.open("r+b") as client:
+        assert allocate(buffers, file) == CsError.OK
+        assert not file.exists()
+        client.seek(cpg.ZC_TOKEN_AT)
+        token = int.from_bytes(client.read(8), "little")
+        for text in (b"first", b"and the second"):
+            client.seek(cpg.ZC_MESSAGE_AT)
+            client.write(cpg.encode_mcast(text))
+            client.flush()
+            assert execute(buffers, token) == text
+        client.truncate(cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES + 3)
+        with pytest.raises(WireError, match="3 of 14 bytes"):
+            execute(buffers, token)
+    request = memoryview(cpg.encode_zc_free(token))
+    assert decode_status(memoryview(buffers.free(request))) == CsError.OK
+    assert decode_status(memoryview(buffers.free(request))) == CsError.NOT_EXIST
+    with pytest.raises(WireError, match="unknown"):
+        execute(buffers, token)
+    assert budget.free == free
+
+
+def test_buffers_when_their_client_goes_then_nothing_is_held(file: Path) -> None:
+    budget = Budget()
+    free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
+    before = len(os.listdir("/proc/self/fd"))
+    for _ in range(ZERO_COPY_BUFFERS_MAX):
+        file.write_bytes(bytes(SIZE))
+        assert allocate(buffers, file) == CsError.OK
+    file.write_bytes(bytes(SIZE))
+    assert allocate(buffers, file) == CsError.NO_RESOURCES
+    assert not file.exists()
+    buffers.close()
+    assert (len(os.listdir("/proc/self/fd")), budget.free) == (before, free)
+
+
+def test_file_when_it_is_not_one_of_the_client_then_untouched(file: Path, tmp_path: Path) -> None:
+    assert allocate(ZeroCopyBuffers(UID + 1, Budget()), file) == CsError.ACCESS
+    assert file.exists()
+    buffers = ZeroCopyBuffers(UID, Budget())
+    elsewhere = tmp_path / "corosync_zerocopy-abcdef"
+    elsewhere.write_bytes(bytes(SIZE))
+    assert allocate(buffers, elsewhere) == CsError.INVALID_PARAM
+    assert allocate(buffers, Path(f"{SHARED_MEMORY}/other")) == CsError.INVALID_PARAM
+    file.unlink()
+    file.symlink_to(elsewhere)
+    assert allocate(buffers, file) == CsError.INVALID_PARAM
+    assert elsewhere.read_bytes() == bytes(SIZE)
+
+
+def test_file_when_its_size_is_another_then_refused_and_removed(file: Path) -> None:
+    """libcpg does not look at a refusal, and would leave the file behind."""
+    assert allocate(ZeroCopyBuffers(UID, Budget()), file, SIZE + 1) == CsError.INVALID_PARAM
+    assert not file.exists()

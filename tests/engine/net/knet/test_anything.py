@@ -1,0 +1,57 @@
+"""Whatever a node of the cluster sends, another one goes on, and holds a bounded amount of it."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.engine.net.knet.wires import CLEAR, Wires
+from unisono._base.ids import NodeId
+from unisono._base.limits import SECURE_PARTIAL_BYTES_MAX
+from unisono._engine.net.knet.wire.packets import Data, MtuProbe, MtuReply, Ping, encode_packet
+
+HOST = st.sampled_from([NodeId(1), NodeId(1), NodeId(1), NodeId(3)])
+SEQ = st.one_of(st.integers(0, 65_535), st.integers(0, 5))
+CLOCK = st.one_of(st.binary(min_size=16, max_size=16), st.just(bytes(16)))
+LINK, SIZE, BYTE = st.integers(0, 2), st.integers(0, 65_535), st.integers(0, 255)
+PIECES = st.integers(2, 254).flatmap(lambda count: st.tuples(st.just(count), st.integers(1, count)))
+PACKETS = st.one_of(
+    st.builds(
+        lambda host, seq, how, pieces, data: Data(host, seq, how, True, *pieces, data),
+        HOST,
+        SEQ,
+        st.sampled_from([0, 0, 0, 1, 2, 7]),
+        st.one_of(st.just((1, 0)), PIECES),
+        st.binary(min_size=1, max_size=60),
+    ),
+    st.builds(Ping, HOST, LINK, CLOCK, SEQ, st.booleans(), st.booleans(), BYTE),
+    st.builds(MtuProbe, HOST, LINK, SIZE, st.integers(0, 50), BYTE),
+    st.builds(MtuReply, HOST, LINK, SIZE, BYTE),
+)
+READS = st.lists(st.one_of(PACKETS.map(encode_packet), st.binary(max_size=40)), max_size=8)
+
+
+@given(st.lists(st.tuples(READS, st.integers(0, 1), st.integers(0, 900)), max_size=6))
+def test_machine_when_it_gets_anything_then_goes_on_and_hears_the_next_true_message(
+    steps: list[tuple[list[bytes], int, int]],
+) -> None:
+    wires = Wires(2, links=2, crypto=CLEAR)
+    wires.form()
+    for packets, link, wait_ms in steps:
+        wires.hand(2, packets, 1, link)
+        wires.run(wait_ms)
+    wires.run(5_000)  # the pings of two seconds put everything right
+    wires.frames[2].clear()
+    wires.send(1, b"true")
+    wires.run(5)
+    assert wires.frames[2] == [(1, b"true")]
+
+
+def test_pieces_when_their_messages_are_never_whole_then_a_bounded_number_is_kept() -> None:
+    wires = Wires(2, crypto=CLEAR)
+    wires.form()
+    for seq in range(1, 8_000):
+        piece = Data(NodeId(1), seq, 0, True, 254, 1, bytes(1_400))
+        wires.hand(2, [encode_packet(piece)], 1)
+    held = wires.machines[2]._hosts[NodeId(1)]._assembly
+    assert len(held) <= 64 and held._bytes <= SECURE_PARTIAL_BYTES_MAX
+    wires.run(2_000)
+    assert not held and held._bytes == 0

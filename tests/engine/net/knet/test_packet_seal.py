@@ -1,0 +1,136 @@
+"""Packet seal: what we seal, others open; what was changed does not open."""
+
+from itertools import product
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.engine.net.knet.knet_vectors import seal_as_others
+from tests.support.cases import in_one_test
+from unisono._base.datagram_batch import DatagramBatch
+from unisono._base.errors import UsageError, WireError
+from unisono._engine.net.knet.packet_seal import CIPHERS, HASHES, PacketCrypto, Seal, make_seal
+
+KEY = bytes(range(256))
+KINDS = [
+    PacketCrypto(cipher, name, KEY)
+    for cipher in CIPHERS
+    for name in HASHES
+    if name != "none" or cipher == "none"
+]
+PROTECTED = [crypto for crypto in KINDS if not crypto.is_clear]
+
+
+def name_of(crypto: PacketCrypto) -> str:
+    return f"{crypto.cipher}/{crypto.hash}"
+
+
+def made(crypto: PacketCrypto) -> Seal:
+    """With entropy of its own."""
+    return make_seal(crypto, Random(1).randbytes)
+
+
+@in_one_test("crypto", KINDS)
+def test_seal_when_any_settings_then_others_make_the_same_packet(
+    crypto: PacketCrypto,
+) -> None:
+    seal = made(crypto)
+    for size in (1, 15, 16, 17, 1_400):
+        packet = bytes(size)
+        for _ in range(3):
+            sealed = seal.seal(packet)
+            assert seal_as_others(crypto, packet, sealed[:16]) == sealed
+            assert seal.open(sealed) == packet
+
+
+@in_one_test("crypto, payload", product(KINDS, [508, 1_200, 1_459, 1_472, 8_972]))
+def test_plain_bytes_max_when_sealed_then_fits_and_one_more_does_not(
+    crypto: PacketCrypto, payload: int
+) -> None:
+    seal = made(crypto)
+    most = seal.plain_bytes_max(payload)
+    assert len(seal.seal(bytes(most))) <= payload < len(seal.seal(bytes(most + 1)))
+
+
+@in_one_test("crypto, last", product(KINDS, [1, 900, 1_000]))
+def test_run_when_sealed_then_each_packet_is_one_and_all_open_at_once(
+    crypto: PacketCrypto, last: int
+) -> None:
+    seal = made(crypto)
+    packets = [bytes((number,)) * 1_000 for number in range(5)] + [b"~" * last]
+    run = seal.seal_run(packets)
+    assert seal.open_run(run) == packets
+    assert [seal.open(packet) for packet in run] == packets
+    assert len(set(run.cut())) == 6
+
+
+@in_one_test("crypto", PROTECTED)
+def test_open_when_a_bit_flips_or_it_is_cut_then_wire_error_and_the_next_one_opens(
+    crypto: PacketCrypto,
+) -> None:
+    seal = made(crypto)
+    sealed = seal.seal(b"text" * 10)
+    for place in range(len(sealed)):
+        damaged = bytearray(sealed)
+        damaged[place] ^= 1 << place % 8
+        for wrong in (bytes(damaged), sealed[:place]):
+            with pytest.raises(WireError):
+                seal.open(wrong)
+    assert seal.open(sealed) == b"text" * 10
+
+
+@in_one_test("crypto", PROTECTED)
+def test_run_when_one_packet_is_damaged_or_of_another_size_then_none_and_the_rest_opens(
+    crypto: PacketCrypto,
+) -> None:
+    seal = made(crypto)
+    packets = [bytes((number,)) * 100 for number in range(3)]
+    run = seal.seal_run(packets)
+    damaged = bytearray(run.data)
+    damaged[run.step + 3] ^= 1
+    assert seal.open_run(DatagramBatch(bytes(damaged), run.step)) is None
+    assert seal.open_run(DatagramBatch(run.data[:-1], run.step)) is None
+    assert seal.open_run(DatagramBatch(run.data, run.step - 1)) is None
+    assert seal.open_run(run) == packets
+
+
+def test_open_when_the_padding_is_none_then_wire_error() -> None:
+    crypto = PacketCrypto("aes128", "sha1", KEY)
+    seal = made(crypto)
+    good = seal_as_others(crypto, bytes(31), bytes(16))
+    body = good[:16] + good[16:32] + good[16:32]  # its last block decrypts to noise
+    forged = seal_as_others(PacketCrypto("none", "sha1", KEY), body, b"")
+    with pytest.raises(WireError, match="padding"):
+        seal.open(forged)
+    assert seal.open_run(DatagramBatch(forged + good, len(forged))) is None
+    assert seal.open(good) == bytes(31)
+
+
+@given(st.binary(max_size=200))
+def test_open_when_anything_at_all_then_wire_error(packet: bytes) -> None:
+    for crypto in PROTECTED:
+        with pytest.raises(WireError):
+            made(crypto).open(packet)
+
+
+@pytest.mark.parametrize(
+    ("cipher", "name", "key", "says"),
+    [
+        ("aes256", "none", KEY, "needs a hash"),
+        ("aes512", "sha1", KEY, "cipher aes512"),
+        ("aes256", "crc", KEY, "hash crc"),
+        ("aes256", "sha256", KEY[:127], "128 to 4096 bytes, not 127"),
+        ("none", "sha256", KEY * 17, "not 4352"),
+    ],
+)
+def test_crypto_when_libknet_would_refuse_it_then_usage_error(
+    cipher: str, name: str, key: bytes, says: str
+) -> None:
+    with pytest.raises(UsageError, match=says):
+        PacketCrypto(cipher, name, key)
+
+
+def test_crypto_when_shown_then_without_its_key() -> None:
+    assert "key" not in repr(PacketCrypto("none", "sha1", KEY))

@@ -1,0 +1,221 @@
+"""Every captured knet packet decodes to its recorded fields and encodes to the same bytes."""
+
+import sys
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.engine.net.knet.knet_vectors import CAPTURES, crypto_of, records, seal_as_others
+from tests.support.cases import in_one_test, one_in
+from unisono._base.errors import UsageError, WireError
+from unisono._base.ids import NodeId
+from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
+from unisono._base.wire.compression import MODELS, compress, decompress, missing_package
+from unisono._engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
+from unisono._engine.net.knet.wire.packets import (
+    Data,
+    MtuProbe,
+    MtuReply,
+    Packet,
+    Ping,
+    decode_clock,
+    decode_packet,
+    encode_clock,
+    encode_packet,
+)
+from unisono._engine.net.knet.wire.pieces import count_run, encode_message
+
+ONE = NodeId(1)
+CLOCK = encode_clock(3_000_000_007)
+EXAMPLES: list[Packet] = [
+    Data(ONE, 7, 1, True, 1, 0, b"text"),
+    Data(ONE, 65_535, 0, False, 254, 254, b"text", 1),
+    Ping(ONE, 7, CLOCK, 0),
+    Ping(NodeId(65_535), 0, CLOCK, 9, is_timed=False, is_answer=True, newest=1),
+    MtuProbe(ONE, 1, 1_500, 3),
+    MtuReply(ONE, 1, 1_500),
+]
+
+
+def fields_of(packet: Packet) -> dict[str, Any]:
+    """The decoded packet in the vectors' own names."""
+    head = {"ver": 1, "node": packet.host, "max_ver": packet.newest, "pad": 0}
+    match packet:
+        case Data():
+            return head | {
+                "type": "data", "seq": packet.seq, "compress": packet.compression, "pad1": 0,
+                "bcast": packet.is_broadcast, "frag_num": packet.pieces, "frag_seq": packet.piece,
+                "channel": 0, "data_len": len(packet.data),
+            }  # fmt: skip
+        case Ping():
+            seconds, rest = divmod(decode_clock(packet.clock), 1_000_000_000)
+            kind = "pong" if packet.is_answer else "ping"
+            return head | {
+                "type": kind, "link": packet.link, "sec": seconds, "nsec": rest,
+                "seq": packet.seq, "timed": packet.is_timed,
+            }  # fmt: skip
+        case MtuProbe():
+            named = {"type": "pmtud", "link": packet.link, "size": packet.size}
+            return head | named | {"fill_zeros": packet.fill}
+        case MtuReply():
+            return head | {"type": "pmtud_reply", "link": packet.link, "size": packet.size}
+
+
+@pytest.mark.parametrize("name", CAPTURES)
+def test_packet_when_captured_then_opens_means_what_was_recorded_and_encodes_again(
+    name: str,
+) -> None:
+    seals: dict[PacketCrypto, Seal] = {}
+    for record in records(name):
+        wire, crypto = bytes.fromhex(record["hex"]), crypto_of(record)
+        seal = seals.setdefault(crypto, make_seal(crypto, bytes))
+        plain = seal.open(wire)
+        packet = decode_packet(plain)
+        recorded = record["fields"]
+        if recorded["type"] == "pmtud_reply":
+            assert not recorded.pop("fill_zeros", 0)
+        assert fields_of(packet) == recorded
+        if "data" in record:
+            assert isinstance(packet, Data) and packet.data == bytes.fromhex(record["data"])
+        assert encode_packet(packet) == plain
+        assert seal_as_others(crypto, plain, wire[:16]) == wire
+
+
+@in_one_test("packet", EXAMPLES)
+def test_packet_when_cut_at_any_byte_then_wire_error_or_a_packet_with_less_in_it(
+    packet: Packet,
+) -> None:
+    whole = encode_packet(packet)
+    assert decode_packet(whole) == packet
+    for size in range(len(whole)):
+        shorter = None
+        with suppress(WireError):
+            shorter = decode_packet(whole[:size])
+        if shorter is not None:
+            assert isinstance(packet, Data | MtuProbe) and encode_packet(shorter) == whole[:size]
+
+
+@given(st.sampled_from(EXAMPLES), st.integers(0, 200), st.integers(1, 255))
+def test_packet_when_a_byte_is_changed_then_wire_error_or_a_packet_within_its_ranges(
+    packet: Packet, place: int, change: int
+) -> None:
+    damaged = bytearray(encode_packet(packet))
+    damaged[place % len(damaged)] ^= change
+    with suppress(WireError):
+        again = decode_packet(bytes(damaged))
+        assert decode_packet(encode_packet(again)) == again
+
+
+@given(st.binary(max_size=64))
+def test_packet_when_anything_at_all_then_wire_error_or_a_packet(packet: bytes) -> None:
+    for start in (b"", b"\x01", b"\x01\x00", b"\x01\x81", b"\x01\x83\x00\x01\x00\x00"):
+        with suppress(WireError):
+            decode_packet(start + packet)
+
+
+@in_one_test(
+    "packet",
+    [
+        Data(NodeId(65_536), 1, 0, True, 1, 0, b"x"),
+        Data(ONE, 65_536, 0, True, 1, 0, b"x"),
+        Data(ONE, 1, 8, True, 1, 0, b"x"),
+        Data(ONE, 1, 0, True, 1, 1, b"x"),
+        Data(ONE, 1, 0, True, 2, 0, b"x"),
+        Data(ONE, 1, 0, True, 2, 3, b"x"),
+        Data(ONE, 1, 0, True, 255, 1, b"x"),
+        Data(ONE, 1, 0, True, 1, 0, b""),
+        Ping(ONE, 8, CLOCK, 0),
+        Ping(ONE, 0, CLOCK[:-1], 0),
+        MtuProbe(ONE, 8, 1_500),
+        MtuReply(ONE, 0, 65_536),
+    ],
+)
+def test_encode_when_out_of_range_then_usage_error(packet: Packet) -> None:
+    with pytest.raises(UsageError, match="no packet of knet"):
+        encode_packet(packet)
+
+
+# -- messages in pieces ----------------------------------------------------------------------------
+
+
+def decode_first(packets: list[bytes], at: int = 0) -> Data:
+    first = decode_packet(packets[at])
+    assert isinstance(first, Data)
+    return first
+
+
+@pytest.mark.parametrize("size", [1, 1_397, 1_398, 10_000, KNET_MESSAGE_BYTES_MAX])
+def test_message_when_cut_then_pieces_of_one_size_in_a_row(size: int) -> None:
+    message = bytes(number % 251 for number in range(size))
+    packets = encode_message(ONE, 5, 0, True, message, 1_397)
+    found = [decode_first(packets, at) for at in range(len(packets))]
+    assert b"".join(bytes(piece.data) for piece in found) == message
+    assert {len(piece.data) for piece in found[:-1]} <= {1_397}
+    if len(packets) == 1:
+        assert found[0].piece == 0
+    else:
+        assert [piece.piece for piece in found] == list(range(1, len(packets) + 1))
+        for at in range(len(packets)):
+            assert count_run([*packets, *packets], at, found[at]) == len(packets) - at
+
+
+def test_run_when_another_message_follows_or_a_piece_is_missing_then_ends_there() -> None:
+    first = encode_message(ONE, 5, 0, True, bytes(100), 10)
+    second = encode_message(ONE, 6, 0, True, bytes(100), 10)
+    assert count_run(first[:4] + second, 0, decode_first(first)) == 4
+    assert count_run(first[:4] + first[5:], 1, decode_first(first, 1)) == 3
+    assert count_run(first[9:], 0, decode_first(first, 9)) == 1
+
+
+@pytest.mark.parametrize(("size", "data_max"), [(65_537, 1_397), (2_550, 10), (5, 0)])
+def test_message_when_too_large_for_its_pieces_then_usage_error(size: int, data_max: int) -> None:
+    with pytest.raises(UsageError, match="in pieces"):
+        encode_message(ONE, 5, 0, True, bytes(size), data_max)
+
+
+# -- compression -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("level", one_in(3, [1, 0, 6]))
+@pytest.mark.parametrize("model", MODELS)
+def test_compression_when_there_and_back_then_the_same_and_bounded(model: str, level: int) -> None:
+    message = b"again and " * 500
+    number, text = compress(model, level, message)
+    assert number and len(text) < 200
+    assert decompress(number, text) == message
+    assert not missing_package(model)
+    for damaged in (text[:-9], text[:3], b"", text[:20] + b"~~~~" + text[24:]):
+        with pytest.raises(WireError, match=f"compressed by {model}"):
+            decompress(number, damaged)
+    longest = bytes(KNET_MESSAGE_BYTES_MAX)
+    assert decompress(number, compress(model, level, longest)[1]) == longest
+    for size in (KNET_MESSAGE_BYTES_MAX + 1, 10_000_000):
+        with pytest.raises(WireError, match=f"compressed by {model}"):
+            decompress(number, compress(model, level, bytes(size))[1])
+
+
+def test_compression_when_it_would_grow_then_left_as_it_is() -> None:
+    assert compress("zlib", 6, b"short") == (0, b"short")
+
+
+def test_compression_when_the_model_is_unknown_then_the_error_names_those_that_are_not() -> None:
+    for number in (0, 4):
+        with pytest.raises(WireError, match="known: zlib, lz4"):
+            decompress(number, b"text")
+    with pytest.raises(UsageError, match="allowed: zlib, lz4"):
+        compress("lzo2", 0, b"text")
+
+
+def test_compression_when_a_package_is_not_installed_then_the_error_names_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setitem(sys.modules, "lz4", None)  # as if it were not there
+    monkeypatch.delitem(sys.modules, "lz4.block", raising=False)
+    assert missing_package("lz4") == "lz4"
+    with pytest.raises(WireError, match="install lz4"):
+        decompress(2, b"text")
+    with pytest.raises(UsageError, match="needs package lz4"):
+        compress("lz4", 0, b"text")

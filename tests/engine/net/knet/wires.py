@@ -1,0 +1,67 @@
+"""Some nodes' knet machines on wires."""
+
+from random import Random
+from typing import Any
+
+from tests.engine.net.links.wires import LinkedWires
+from unisono._base.config.settings import LinkSettings
+from unisono._base.ids import MS, NodeId
+from unisono._engine.net.knet.context import KnetContext
+from unisono._engine.net.knet.events import CryptoDiffers
+from unisono._engine.net.knet.machine import KnetTransport
+from unisono._engine.net.knet.packet_seal import PacketCrypto
+from unisono._engine.net.links.link_config import Compression, LinkConfig
+
+KEY = bytes(range(256))
+SEALED = PacketCrypto("aes256", "sha256", KEY)
+CLEAR = PacketCrypto()
+
+
+def link_settings(count: int) -> tuple[LinkSettings, ...]:
+    """Links 0 .. count-1 as Corosync derives their times from a token time-out of 3 s."""
+    return tuple(
+        LinkSettings(number, 5405 + number, 1, 750 * MS, 1_500 * MS, 2) for number in range(count)
+    )
+
+
+class Wires(LinkedWires[KnetTransport]):
+    """Formed when every link is up everywhere, and its payload is known."""
+
+    own_effects = (CryptoDiffers,)
+
+    def __init__(
+        self,
+        count: int,
+        *,
+        links: int = 1,
+        mode: str = "passive",
+        crypto: PacketCrypto = SEALED,
+        compression: str = "none",
+    ) -> None:
+        self.crypto = dict.fromkeys(range(1, count + 1), crypto)
+        self.compression = Compression(compression, level=6)
+        super().__init__(count, link_settings(links), mode)
+
+    def plan(self, number: int, **changes: Any) -> LinkConfig:
+        return super().plan(number, compression=self.compression, **changes)
+
+    def make(self, number: int, random: Random) -> KnetTransport:
+        context = KnetContext(NodeId(number), self.crypto[number], random.randbytes)
+        return KnetTransport(self.plan(number), context, self.now)
+
+    def is_formed(self) -> bool:
+        return all(
+            entry["connected"] and entry["mtu"] > 1_300
+            for number, machine in self.machines.items()
+            for (node, _), entry in machine.link_statistics().items()
+            if node in self.machines and number != node
+        )
+
+    def statistics(self, number: int, node: int, link: int = 0) -> dict[str, int]:
+        """What machine `number` counted about that link."""
+        return self.machines[number].link_statistics()[NodeId(node), link]
+
+    def dropped(self, number: int) -> dict[str, int]:
+        """Packets that machine `number` dropped, by reason."""
+        counted: Any = self.machines[number].status(self.now)["dropped"]
+        return {reason: count for reason, count in counted.items() if count}

@@ -1,0 +1,43 @@
+"""Who is where on a link: by address, or by address and port where members share one."""
+
+from unisono._base.ids import NodeId
+from unisono._engine.net.sockets.peer_addresses import PeerAddresses, Place
+
+LINK_PORT = 5405
+ONE, TWO, THREE = map(NodeId, (1, 2, 3))
+
+
+def test_node_when_it_has_the_links_port_then_known_by_its_address_alone() -> None:
+    peers = PeerAddresses("10.0.0.9", LINK_PORT, {ONE: Place("10.0.0.1"), TWO: Place("")})
+    assert peers.target(ONE) == ("10.0.0.1", LINK_PORT)
+    assert peers.target(TWO) is peers.target(THREE) is None
+    assert peers.identify(("10.0.0.1", 40_000)) == ONE
+    assert peers.identify(("10.0.0.2", LINK_PORT)) is None
+
+
+def test_nodes_when_they_share_an_address_then_known_by_their_ports() -> None:
+    places = {ONE: Place("10.0.0.1", 7001), TWO: Place("10.0.0.1", 7002)}
+    peers = PeerAddresses("10.0.0.1", 7003, places)
+    assert [peers.target(node) for node in places] == [("10.0.0.1", 7001), ("10.0.0.1", 7002)]
+    assert peers.identify(("10.0.0.1", 7002)) == TWO
+    assert peers.identify(("10.0.0.1", 7003)) is None, "a stranger beside them"
+    assert peers.count_at("10.0.0.1") == 2
+    assert peers.forget(TWO)
+    assert not peers.forget(TWO)
+    assert peers.count_at("10.0.0.1") == 1
+
+
+def test_node_when_it_moves_then_keeps_its_port_unless_another_is_told() -> None:
+    peers = PeerAddresses("fd00::9", LINK_PORT, {ONE: Place("fd00::1", 7001)})
+    peers.move(ONE, "fd00::2")
+    assert peers.target(ONE) == ("fd00::2", 7001, 0, 0)
+    peers.move(ONE, "fd00::2", 7002)
+    peers.move(TWO, "10.0.0.1")
+    assert peers.target(ONE) == ("fd00::2", 7002, 0, 0)
+    assert peers.target(TWO) is None, "of another family"
+
+
+def test_node_when_the_interface_to_it_is_gone_then_nowhere() -> None:
+    peers = PeerAddresses("fe80::9%gone0", LINK_PORT, {ONE: Place("fe80::1%gone0")})
+    assert peers.target(ONE) is None
+    assert peers.identify(("fe80::1", LINK_PORT)) == ONE

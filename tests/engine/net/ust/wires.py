@@ -1,0 +1,72 @@
+"""Some nodes' secure machines on wires."""
+
+from random import Random
+
+from tests.engine.net.links.wires import LinkedWires
+from unisono._base.config.settings import LinkSettings
+from unisono._base.crypto.keys import ClusterKeys, derive
+from unisono._base.crypto.noise import StaticKeys
+from unisono._base.ids import MS, NodeId
+from unisono._engine.net.ust.context import Context, Keyring
+from unisono._engine.net.ust.events import KeyReceived, LeftOut, SessionEstablished
+from unisono._engine.net.ust.machine import SecureTransport
+from unisono._engine.net.ust.sender_keys import CIPHERS
+
+KEYS = derive(bytes(range(256)), "demo")
+
+
+def link_settings(count: int, ping_ms: int = 100) -> tuple[LinkSettings, ...]:
+    """Links 0 .. count-1 as a configuration with defaults has them."""
+    return tuple(
+        LinkSettings(
+            number=number,
+            port=5405 + number,
+            priority=1,
+            ping_interval_ns=ping_ms * MS,
+            ping_timeout_ns=4 * ping_ms * MS,
+            idle_interval_ns=4 * ping_ms * MS,
+            pong_count=2,
+        )
+        for number in range(count)
+    )
+
+
+class Wires(LinkedWires[SecureTransport]):
+    """Formed when everybody can send frames to everybody."""
+
+    own_effects = (LeftOut, SessionEstablished, KeyReceived)
+
+    def __init__(
+        self,
+        count: int,
+        *,
+        links: int = 1,
+        mode: str = "passive",
+        limit: int = 1_472,
+        keys: dict[int, ClusterKeys] | None = None,
+        static_keys: dict[int, dict[NodeId, StaticKeys]] | None = None,
+        wall_ms: dict[int, int] | None = None,
+        ping_ms: int = 100,
+    ) -> None:
+        self.keys = keys or {}
+        self.static_keys = static_keys or {}
+        self.wall_ms = wall_ms or {}
+        self.contexts: dict[int, Context] = {}
+        super().__init__(count, link_settings(links, ping_ms), mode, limit)
+
+    def make(self, number: int, random: Random) -> SecureTransport:
+        keyring = Keyring(self.keys.get(number, KEYS))
+        context = self.contexts[number] = Context(
+            NodeId(number), "demo", keyring, CIPHERS["aes256"], random.randbytes,
+            random.randbytes(16), static_keys=self.static_keys.get(number, {}),
+            wall_ms=lambda: self.wall_ms.get(number, 0),
+        )  # fmt: skip
+        return SecureTransport(self.plan(number), context, self.now)
+
+    def is_formed(self) -> bool:
+        return all(
+            channel.has_key(machine._keys.current.generation) and channel.links.any_up
+            for machine in self.machines.values()
+            for node, channel in machine._channels.items()
+            if node in self.machines
+        )

@@ -1,0 +1,70 @@
+"""A local client that speaks as libvotequorum does."""
+
+from tests.engine.services.bus import Bus, Client
+from unisono._base.errors import CsError
+from unisono._base.ids import NodeId
+from unisono._base.ipc_interface import Service
+from unisono._base.wire.ipc import votequorum as ipc
+from unisono._base.wire.ipc.qb import decode_status, message_id
+
+Told = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
+
+
+class VotequorumClient(Client):
+    """One connection; what it was told is in `told`, expected votes as (context, votes)."""
+
+    service = Service.VOTEQUORUM
+
+    def __init__(self, bus: Bus, node_id: int, service: Service = Service.VOTEQUORUM) -> None:
+        self.service = service
+        super().__init__(bus, bus.nodes[NodeId(node_id)])
+        self.bus = bus
+        self.told: list[Told] = []
+
+    def on_event(self, message: bytes) -> None:
+        view = memoryview(message)
+        match message_id(view):
+            case ipc.Response.QUORUM:
+                self.told.append(ipc.decode_quorum(view))
+            case ipc.Response.EXPECTEDVOTES:
+                self.told.append(ipc.decode_expectedvotes(view))
+            case ipc.Response.NODELIST:
+                self.told.append(ipc.decode_nodelist(view))
+            case unknown:
+                raise AssertionError(unknown)
+
+    def order(self, request: bytes) -> CsError:
+        """Ask, wait until it has gone round the ring, and give the answer."""
+        known = len(self.replies)
+        self.ask(request)
+        self.bus.settle()
+        [answer] = self.replies[known:]
+        return CsError(decode_status(memoryview(answer)))
+
+    def info(self, node: int = 0) -> ipc.Info:
+        reply = self.ask(ipc.encode_getinfo(node))
+        assert reply is not None
+        error, info = ipc.decode_getinfo_reply(memoryview(reply))
+        assert error == CsError.OK
+        assert info is not None
+        return info
+
+
+class DeviceProgram(VotequorumClient):
+    """As corosync-qdevice: registers, and votes on every ring that it hears of."""
+
+    name = b"device"
+
+    def __init__(self, bus: Bus, node_id: int, *, casts_vote: bool = True) -> None:
+        super().__init__(bus, node_id)
+        self.casts_vote = casts_vote
+        assert self.order(ipc.encode_device_name(ipc.Request.QDEVICE_REGISTER, self.name)) == 1
+        self.poll()
+        bus.settle()
+
+    def poll(self) -> CsError:
+        ring = self.node.ring
+        assert ring is not None
+        reply = self.ask(ipc.encode_poll(ipc.Poll(self.name, self.casts_vote, ring)))
+        assert reply is not None
+        return CsError(decode_status(memoryview(reply)))

@@ -1,0 +1,369 @@
+"""The configuration map when clients write and track it, as Corosync's clients see it."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.base.wire.test_ipc import load
+from tests.engine.services.bus import Bus, Node, cluster, settings
+from tests.engine.services.test_orders import Asking, value
+from tests.support.cases import in_one_test
+from unisono._base.config.changes import Changes
+from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
+from unisono._base.config.settings import Texts
+from unisono._base.errors import CsError
+from unisono._base.ids import NodeId, Pid
+from unisono._base.ipc_interface import Credentials, DumpAsked, DumpReport, KeysChanged, Service
+from unisono._base.limits import (
+    CMAP_BYTES_PER_USER_MAX,
+    CMAP_KEYS_PER_USER_MAX,
+    CMAP_TRACKERS_PER_CLIENT_MAX,
+    CMAP_TRACKERS_PER_USER_MAX,
+)
+from unisono._base.wire.ipc import cmap
+from unisono._base.wire.ipc.cmap import Change, Track, ValueType
+from unisono._base.wire.ipc.qb import decode_status
+from unisono._engine.services import Role, is_allowed
+
+EVERYTHING = Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX
+GUEST = 4711
+
+
+class MapClient(Asking):
+    """A client of the map that keeps what it is told."""
+
+    def __init__(self, bus: Bus, node_id: int = 1, uid: int = 0) -> None:
+        self.uid = uid
+        self.changes: list[tuple[int, Change]] = []
+        super().__init__(bus, node_id, Service.CMAP)
+
+    def on_event(self, message: bytes) -> None:
+        self.changes.append(cmap.decode_notify(memoryview(message)))
+
+    def put(self, key: bytes, kind: ValueType, new: float | str) -> int:
+        stored = cmap.encode_value(kind, new)
+        if kind is ValueType.STRING:
+            stored = stored[:-1]
+        return decode_status(self.get(cmap.encode_set(key, kind, stored)))
+
+    def delete(self, key: bytes) -> int:
+        return decode_status(self.get(cmap.encode_delete(key)))
+
+    def track(self, key: bytes, flags: int = EVERYTHING, token: int = 1) -> tuple[int, int]:
+        return cmap.decode_track_reply(self.get(cmap.encode_track_add(key, flags, token)))
+
+
+def told(client: MapClient) -> list[str]:
+    """What changed, as corosync-cmapctl -T prints it."""
+    signs = {Track.ADD: "create", Track.MODIFY: "modify", Track.DELETE: "delete"}
+    lines = []
+    for _, change in client.changes:
+        kind, stored = change.new if change.new[0] else change.old
+        now = cmap.decode_value(kind, stored)
+        lines.append(f"{signs[change.event]}> {change.key.decode()} = {now}")
+    client.changes.clear()
+    return lines
+
+
+def exchanges() -> Iterator[tuple[str, bytes, list[Any]]]:
+    """The recorded session: each request with what the daemon said until the next one."""
+    name, request, answers = "", b"", []
+    for case in load("cmap.json"):
+        if case.channel == "request":
+            if request:
+                yield name, request, answers
+            name, request, answers = case.name, case.data, []
+        else:
+            answers.append(case)
+    yield name, request, answers
+
+
+def test_recorded_session_when_replayed_then_same_answers_and_events() -> None:
+    client = MapClient(cluster(1))
+    handles: dict[int, int] = {}
+    compared = 0
+    for name, request, answers in exchanges():
+        view = memoryview(request)
+        if name == "cmap_track_del.request":
+            (handle,) = handles.values()
+            request = cmap.encode_track_delete(handle)
+        if not name.startswith(("cmap_track", "cmap_set", "cmap_adjust", "cmap_delete")):
+            continue
+        reply = client.get(request)
+        for case in answers:
+            if case.channel == "event":
+                assert client.changes.pop(0) == cmap.decode_notify(memoryview(case.data)), name
+            else:
+                assert decode_status(reply) == decode_status(memoryview(case.data)), name
+            compared += 1
+        if name == "cmap_track_add.request":
+            handles[len(view)] = cmap.decode_track_reply(reply)[1]
+        assert not client.changes
+    assert compared > 15
+
+
+def test_text_when_it_is_no_unicode_then_its_bytes_are_kept() -> None:
+    client = MapClient(cluster(1))
+    request = cmap.encode_set(b"site.name", ValueType.STRING, b"K\xf6ln")
+    assert decode_status(client.get(request)) == CsError.OK
+    reply = cmap.decode_get_reply(client.get(cmap.encode_get(b"site.name", 100)))
+    assert reply.value == b"K\xf6ln\0"
+
+
+def test_members_when_one_goes_and_comes_then_its_tracker_hears_three_changes() -> None:
+    bus = cluster(3)
+    client = MapClient(bus)
+    client.track(b"runtime.members.")
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert told(client) == ["modify> runtime.members.3.status = left"]
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert told(client) == [
+        "modify> runtime.members.3.join_count = 2",
+        "modify> runtime.members.3.status = joined",
+    ]
+
+
+def test_trackers_when_several_match_then_exact_ones_and_newer_ones_hear_first() -> None:
+    bus = cluster(1)
+    client = MapClient(bus)
+    for token, (key, flags) in enumerate(
+        [(b"a.", EVERYTHING), (b"", EVERYTHING), (b"a.b", Track.ADD), (b"a.b", EVERYTHING)]
+    ):
+        assert client.track(key, flags, token)[0] == CsError.OK
+    newer = client.track(b"a.", EVERYTHING, 9)
+    client.put(b"a.b", ValueType.UINT8, 1)
+    assert [token for token, _ in client.changes] == [2, 3, 9, 0, 1]
+    client.changes.clear()
+    assert client.get(cmap.encode_track_delete(newer[1]))
+    client.put(b"a.b", ValueType.UINT8, 1)  # the same value is no change
+    client.put(b"a.b", ValueType.UINT8, 2)
+    assert [token for token, _ in client.changes] == [3, 0, 1]
+
+
+def test_provided_key_when_the_daemon_says_that_it_changed_then_its_tracker_hears() -> None:
+    bus = cluster(1)
+    node, client = bus.nodes[NodeId(1)], MapClient(bus)
+    values = [5]
+    node.engine.cmap.provide("my.", lambda: [("my.value", ValueType.UINT32, values[-1])])
+    client.track(b"my.")
+    values.append(6)
+    node.tell(KeysChanged("my."))
+    assert told(client) == ["modify> my.value = 6"]
+
+
+def test_tracker_when_its_client_goes_then_nobody_hears() -> None:
+    bus = cluster(1)
+    one, other = MapClient(bus), MapClient(bus)
+    one.track(b"")
+    handle = one.track(b"x.")[1]
+    assert decode_status(other.get(cmap.encode_track_delete(handle))) == CsError.BAD_HANDLE
+    assert one.track(b"x.")[0] == CsError.EXIST
+    one.die()
+    other.put(b"x.y", ValueType.UINT8, 1)
+    assert one.changes == []
+
+
+def test_trackers_when_too_many_then_no_resources() -> None:
+    client = MapClient(cluster(1))
+    errors = [client.track(b"", token=n)[0] for n in range(CMAP_TRACKERS_PER_CLIENT_MAX + 1)]
+    assert errors[-2:] == [CsError.OK, CsError.NO_RESOURCES]
+
+
+def test_trackers_when_a_user_has_too_many_in_all_clients_then_others_still_get_theirs() -> None:
+    bus = cluster(1)
+    clients = [guest_of(bus) for _ in range(CMAP_TRACKERS_PER_USER_MAX // 32)]
+    for client in clients:
+        assert {client.track(b"", token=n)[0] for n in range(32)} == {CsError.OK}
+    assert guest_of(bus).track(b"")[0] == CsError.NO_RESOURCES
+    assert MapClient(bus).track(b"")[0] == CsError.OK
+    clients[0].die()
+    assert guest_of(bus).track(b"")[0] == CsError.OK
+
+
+def test_iterations_when_a_user_has_too_many_keys_to_hear_of_then_no_resources_until_they_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    bus = cluster(1)
+    one, other, root = guest_of(bus), guest_of(bus), MapClient(bus)
+    for name in (b"my.a", b"my.b", b"my.c"):
+        root.put(name, ValueType.UINT8, 1)
+    monkeypatch.setattr("unisono._engine.services.cmap.service.CMAP_LISTED_KEYS_PER_USER_MAX", 5)
+
+    def begin(client: MapClient) -> tuple[int, int]:
+        return cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(b"my.")))
+
+    handle = begin(one)[1]
+    assert begin(other)[0] == CsError.NO_RESOURCES
+    assert begin(root)[0] == CsError.OK
+    one.get(cmap.encode_iter_next(handle))
+    assert begin(other)[0] == CsError.OK  # two and three
+    assert begin(one)[0] == CsError.NO_RESOURCES
+    one.get(cmap.encode_iter_finalize(handle))
+    assert begin(one)[0] == CsError.NO_RESOURCES
+    other.die()
+    assert begin(one)[0] == CsError.OK
+
+
+def guest_of(bus: Bus) -> MapClient:
+    """Somebody whom root admits first, as pacemakerd admits the group of its daemons."""
+    root = MapClient(bus)
+    assert root.put(b"uidgid.uid.%d" % GUEST, ValueType.UINT8, 1) == CsError.OK
+    return MapClient(bus, uid=GUEST)
+
+
+def admits(node: Node, uid: int, gid: int) -> bool:
+    who = Credentials(Pid(1), uid, gid)
+    return is_allowed(who, Service.CPG, Role.WRITE, node.engine.access, owner=0)
+
+
+def test_grant_when_written_then_the_next_connection_is_served_until_it_is_deleted() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    assert not admits(node, 1, 106)
+    assert root.put(b"uidgid.gid.106", ValueType.UINT8, 1) == CsError.OK
+    assert admits(node, 1, 106)
+    assert not admits(node, 106, 1)
+    assert root.delete(b"uidgid.gid.106") == CsError.OK
+    assert not admits(node, 1, 106)
+    assert root.delete(b"uidgid.gid.106") == CsError.NOT_EXIST
+
+
+@pytest.mark.parametrize(
+    "key", ["uidgid.uid.1", "totem.token", "quorum.x", "runtime.blackbox.dump_state", "stats.x"]
+)
+def test_key_when_it_has_power_then_only_administrators_write_it(key: str) -> None:
+    guest = guest_of(cluster(1))
+    assert guest.put(key.encode(), ValueType.STRING, "1") == CsError.ACCESS
+    assert guest.put(b"my.key", ValueType.STRING, "1") == CsError.OK
+
+
+@in_one_test(
+    "key",
+    [
+        b"nodelist.node.0.nodeid",
+        b"totem.version",
+        b"uidgid.config.x",
+        b"resources.watchdog_device",
+        b"resources.system.memory_used.max",
+        b"resources.system.load_15min.state",
+    ],
+)
+def test_key_when_read_only_then_nobody_writes_or_deletes_it(key: bytes) -> None:
+    root = MapClient(cluster(1))
+    assert root.put(key, ValueType.UINT32, 5) == CsError.ACCESS
+    assert root.delete(key) in {CsError.ACCESS, CsError.NOT_EXIST}
+
+
+def test_user_when_he_writes_without_end_then_no_space_and_others_write_on() -> None:
+    bus = cluster(1)
+    guest = guest_of(bus)
+    errors = {guest.put(b"my.%d" % n, ValueType.UINT8, 1) for n in range(CMAP_KEYS_PER_USER_MAX)}
+    assert errors == {CsError.OK}
+    assert guest.put(b"my.more", ValueType.UINT8, 1) == CsError.NO_SPACE
+    assert guest.put(b"my.1", ValueType.UINT8, 2) == CsError.OK
+    assert guest.delete(b"my.1") == CsError.OK
+    assert guest.put(b"my.more", ValueType.UINT8, 1) == CsError.OK
+    assert MapClient(bus).put(b"my.root", ValueType.UINT8, 1) == CsError.OK
+    for n in range(2, 2 + CMAP_BYTES_PER_USER_MAX // 16_000):
+        if (error := guest.put(b"my.%d" % n, ValueType.STRING, "x" * 16_000)) != CsError.OK:
+            break
+    assert error == CsError.NO_SPACE
+    assert guest.put(b"my.long", ValueType.STRING, "x" * 20_000) == CsError.INVALID_PARAM
+
+
+def answer(node: Node, changes: Changes | None, *problems: str) -> None:
+    node.tell(ConfigurationRead(node.readings.pop(0), changes, problems))
+
+
+def test_directive_when_written_then_checked_like_the_file_before_the_answer() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    token = cmap.encode_set(b"totem.token", ValueType.UINT32, (2000).to_bytes(4, "little"))
+    assert root.ask(token) is None
+    assert node.written == [{"totem.token": "2000"}]
+    answer(node, Changes(settings(1, 1, version=9)))
+    assert decode_status(memoryview(root.replies[-1])) == CsError.OK
+    assert node.engine.settings.config_version == 9
+    # The next one comes on top of it; a refused one leaves nothing.
+    debug = cmap.encode_set(b"logging.debug", ValueType.STRING, b"maybe")
+    assert root.ask(debug) is None
+    assert node.written[-1] == {"totem.token": "2000", "logging.debug": "maybe"}
+    answer(node, None, "logging.debug cannot be 'maybe'")
+    assert decode_status(memoryview(root.replies[-1])) == CsError.INVALID_PARAM
+    assert root.ask(cmap.encode_delete(b"totem.cluster_name")) is not None
+    assert root.put(b"totem.token", ValueType.STRING, "2000") == CsError.INVALID_PARAM
+
+
+def test_directive_when_the_file_was_edited_meanwhile_then_only_a_reload_takes_the_rest() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    debug = cmap.encode_set(b"logging.debug", ValueType.STRING, b"on")
+    before, after = Texts("before", ()), Texts("after", ())
+    node.engine._context.settings = replace(settings(1, 1), texts=before)
+    assert root.ask(debug) is None
+    node.tell(ReloadAsked())
+    bus.settle()
+    assert node.texts == [before, None]  # which means the files as they are now
+    written, late = node.readings.pop(0), replace(settings(1, 1, version=9), texts=before)
+    answer(node, Changes(replace(settings(1, 1, version=8), texts=after)))
+    bus.settle()
+    node.tell(ConfigurationRead(written, Changes(late)))
+    assert node.engine.settings.config_version == 8
+    assert node.texts[2:] == [after]
+    answer(node, Changes(replace(settings(1, 1, version=8), texts=after)))
+    assert decode_status(memoryview(root.replies[-1])) == CsError.OK
+
+
+def test_reload_when_a_directive_was_written_after_the_reading_then_its_end_is_a_change() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    node.tell(ReloadAsked())
+    bus.settle()
+    assert root.ask(cmap.encode_set(b"totem.config_version", ValueType.UINT64, bytes(8))) is None
+    node.tell(ConfigurationRead(node.readings.pop(), Changes(settings(1, 1, version=9))))
+    answer(node, Changes(settings(1, 1)))
+    bus.settle()
+    (change,) = node.changed[-1].applied
+    assert change == ("totem.config_version", "9", "7")
+
+
+def test_gather_when_an_administrator_forces_it_then_the_ring_is_told_and_the_key_says_no() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    assert guest_of(bus).put(b"runtime.force_gather", ValueType.STRING, "yes") == CsError.ACCESS
+    assert not node.is_forced_to_gather
+    assert root.put(b"runtime.force_gather", ValueType.STRING, "yes") == CsError.OK
+    assert node.is_forced_to_gather
+    assert node.engine.status()["members"] == [1]
+    reply = root.get(cmap.encode_get(b"runtime.force_gather", 3))
+    assert cmap.decode_get_reply(reply).value == b"no\0"
+
+
+def test_dump_when_asked_for_then_answered_once_it_is_made() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    order = cmap.encode_set(b"runtime.blackbox.dump_flight_data", ValueType.STRING, b"1")
+    assert root.ask(order) is None
+    (asked,) = [each for each in node.effects if isinstance(each, DumpAsked)]
+    node.tell(DumpReport(asked.client, asked.request, CsError.OK, b"/state/fdata"))
+    assert decode_status(memoryview(root.replies[-1])) == CsError.OK
+    assert value(root, b"runtime.blackbox.dump_flight_data") == (11, "no")
+
+
+def test_map_when_the_file_is_read_again_then_it_goes_before_what_was_written() -> None:
+    bus = cluster(1)
+    node, root = bus.nodes[NodeId(1)], MapClient(bus)
+    assert root.put(b"quorum.provider", ValueType.STRING, "none") == CsError.OK
+    assert value(root, b"quorum.provider") == (11, "none")
+    assert root.delete(b"quorum.provider") == CsError.OK
+    assert root.put(b"my.key", ValueType.INT32, -1) == CsError.OK
+    node.tell(ReloadAsked())
+    bus.settle()
+    answer(node, Changes(settings(1, 1)))
+    bus.settle()
+    assert value(root, b"quorum.provider") == (11, "corosync_votequorum")
+    assert value(root, b"my.key") == (5, -1)

@@ -1,0 +1,108 @@
+"""Authkeys in the services: passed on in the ring's order, from those who may ask."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from tests.engine.services.bus import Bus, Node, StreamClient, cluster, settings
+from unisono._base.config.settings import UST, SecureSettings
+from unisono._base.errors import CsError
+from unisono._base.ids import NodeId, RingId, RingSeq, Seq
+from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
+from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
+from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.service.extension import encode_keyring
+from unisono._base.wire.service.header import GROUP_EXTENSION
+from unisono._engine.services import ServiceManager
+
+RING = RingId(NodeId(1), RingSeq(4))
+QUESTION = stream.encode_keyring(7, stream.Verb.INSTALL, b"k" * 200, force=True, timeout_ms=9)
+
+
+def secure_node() -> Node:
+    """A node on the secure transport."""
+    plain = settings(1)
+    transport = replace(plain.transport, kind=UST, secure=SecureSettings(links=()))
+    return Node(1, ServiceManager(replace(plain, transport=transport), owner=1000))
+
+
+def about_keys(node: Node) -> list[object]:
+    kinds = KeyringAsked | KeyringDelivered | KeyringView
+    return [effect for effect in node.effects if isinstance(effect, kinds)]
+
+
+def user(node: Node, uid: int) -> StreamClient:
+    """A program of that user."""
+
+    class User(StreamClient):
+        pass
+
+    User.uid = uid
+    return User(Bus([node]), node)
+
+
+def message(body: bytes, group: bytes = GROUP_EXTENSION) -> Delivered:
+    return Delivered(NodeId(2), group, memoryview(encode_keyring(body)), RING, Seq(1))
+
+
+def test_messages_when_the_ring_changes_between_them_then_passed_on_in_that_order() -> None:
+    node = secure_node()
+    members = NodeId(1), NodeId(2)
+    node.take(message(b"before"))
+    for kind in ConfigurationKind:
+        node.take(ConfigurationChanged(kind, RING, members, (), ()))
+    node.take(message(b"after"))
+    assert about_keys(node) == [
+        KeyringDelivered(NodeId(2), b"before"),
+        KeyringView(members),
+        KeyringDelivered(NodeId(2), b"after"),
+    ]
+
+
+def test_question_when_asked_then_passed_on_without_its_key_in_the_log() -> None:
+    node = secure_node()
+    client = user(node, 1000)
+    assert client.ask(QUESTION) is None
+    (asked,) = about_keys(node)
+    verb = stream.Verb.INSTALL
+    assert asked == KeyringAsked(client.id, 7, verb, True, 9, b"k" * 200)
+    assert "kkkk" not in repr(asked)
+
+
+def test_question_when_the_transport_has_no_keys_then_not_supported() -> None:
+    bus = cluster(1)
+    client = bus.stream_client(1)
+    reply = client.ask(QUESTION)
+    assert reply is not None
+    answer = stream.decode_to_client(memoryview(reply))
+    assert isinstance(answer, stream.Answer)
+    assert answer.error == CsError.NOT_SUPPORTED
+
+
+def test_question_when_asked_before_the_greeting_then_the_client_is_dropped() -> None:
+    class Rude(StreamClient):
+        def greet(self) -> None: ...
+
+    node = secure_node()
+    client = Rude(Bus([node]), node)
+    assert client.ask(QUESTION) is None
+    assert client.is_dropped
+    assert about_keys(node) == []
+
+
+@pytest.mark.parametrize("verb", [*stream.Verb, 99])
+@pytest.mark.parametrize("uid", [0, 1000, 1001])
+def test_keys_when_changed_then_by_root_or_the_owner_alone(uid: int, verb: int) -> None:
+    node = secure_node()
+    reply = user(node, uid).ask(stream.encode_keyring(7, verb, b""))
+    if uid != 1001 or verb == stream.Verb.SHOW:
+        assert reply is None
+        assert len(about_keys(node)) == 1
+    else:
+        assert about_keys(node) == []
+        assert reply is not None
+        answer = stream.decode_to_client(memoryview(reply))
+        assert isinstance(answer, stream.Answer)
+        assert answer.error == CsError.ACCESS
+        assert "root" in json.loads(bytes(answer.body))["text"]

@@ -1,0 +1,121 @@
+"""Other keys for knet while the cluster runs: each node takes its steps at its own messages."""
+
+from dataclasses import replace
+from pathlib import Path
+
+from tests.cli.simulated_daemon import read_keys
+from tests.engine.services.bus import Bus, Node, cluster
+from unisono._base.config.changes import compare
+from unisono._base.config.reload_interface import (
+    ConfigurationRead,
+    CryptoStep,
+    CryptoStepDue,
+    ReloadAsked,
+)
+from unisono._base.config.settings import (
+    KNET,
+    KnetSettings,
+    LinkSettings,
+    Settings,
+    TransportSettings,
+)
+from unisono._base.errors import CsError
+from unisono._base.ids import MS
+from unisono._base.log_events import LogEvent
+from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.ipc.cmap import encode_value
+
+VECTORS = Path(__file__).parents[2] / "vectors"
+
+
+def over_knet(settings: Settings, secret: bytes = b"former") -> Settings:
+    knet = KnetSettings(cipher="aes256", hash="sha256", secret=secret)
+    return replace(settings, transport=TransportSettings(KNET, "10.77.0.1", knet=knet))
+
+
+def knet_cluster(size: int = 2, stock: tuple[int, ...] = ()) -> Bus:
+    bus = cluster(size, stock=stock)
+    for node in bus.nodes.values():
+        node.engine._context.settings = over_knet(node.engine.settings)
+    return bus
+
+
+def read(node: Node, after: Settings) -> None:
+    changes = compare(node.engine.settings, after)
+    node.tell(ConfigurationRead(node.readings.pop(0), changes))
+
+
+def steps(node: Node) -> list[CryptoStep]:
+    return [effect.step for effect in node.effects if isinstance(effect, CryptoStepDue)]
+
+
+def test_keys_when_all_files_have_others_then_every_node_switches_and_then_forgets() -> None:
+    bus = knet_cluster()
+    first = next(iter(bus.nodes.values()))
+    first.tell(ReloadAsked())
+    bus.settle()
+    for node in bus.nodes.values():
+        read(node, over_knet(node.engine.settings, b"next"))
+    bus.settle()
+    for node in bus.nodes.values():
+        assert steps(node) == [CryptoStep.SWITCH, CryptoStep.FINISH]
+        assert len(node.changed) == 1
+
+
+def test_keys_when_one_file_still_has_the_former_then_no_node_changes_and_all_say_which() -> None:
+    bus = knet_cluster(3)
+    client = bus.stream_client(1)
+    client.ask(stream.encode_query(5, stream.What.RELOAD))
+    bus.settle()
+    for node, secret in zip(bus.nodes.values(), (b"next", b"former", b"next"), strict=True):
+        read(node, over_knet(node.engine.settings, secret))
+    bus.settle()
+    for node in bus.nodes.values():
+        assert (steps(node), node.changed) == ([], [])
+        (refused,) = node.logged(LogEvent.CONFIGURATION_REFUSED)
+        assert refused.text.endswith("the same on all nodes; different: 2")
+    answer = stream.decode_to_client(memoryview(client.replies[-1]))
+    assert isinstance(answer, stream.Answer)
+    assert answer.error == CsError.INVALID_PARAM
+    assert b"different: 2; nothing was changed on any node" in bytes(answer.body)
+
+
+def test_keys_when_a_corosync_member_is_there_then_each_node_goes_by_its_own_file() -> None:
+    bus = knet_cluster(stock=(1,))
+    first, second = bus.nodes.values()
+    second.tell(ReloadAsked())
+    bus.settle()
+    read(second, over_knet(second.engine.settings, b"next"))
+    bus.settle()
+    assert steps(second) == [CryptoStep.SWITCH, CryptoStep.FINISH]
+    assert steps(first) == []  # its file is not read yet
+
+
+def test_keys_when_something_else_changes_then_there_are_no_steps() -> None:
+    bus = knet_cluster()
+    first = next(iter(bus.nodes.values()))
+    first.tell(ReloadAsked())
+    bus.settle()
+    for node in bus.nodes.values():
+        running = node.engine.settings
+        ring = replace(running.ring, token_timeout_ns=700 * MS)
+        read(node, replace(running, ring=ring))
+    bus.settle()
+    assert all(steps(node) == [] and len(node.changed) == 1 for node in bus.nodes.values())
+
+
+def test_map_when_the_transport_is_knet_then_it_shows_the_constants_that_corosync_shows() -> None:
+    corosync = read_keys((VECTORS / "tools" / "cmapctl-all.txt").read_text())
+    link = LinkSettings(0, 5405, ping_interval_ns=412 * MS, ping_timeout_ns=825 * MS)
+    engine = next(iter(knet_cluster().nodes.values())).engine
+    transport = TransportSettings(KNET, "10.77.0.1", knet=KnetSettings(links=(link,)))
+    engine._context.settings = replace(engine.settings, transport=transport)
+    shown = {
+        name: (int(kind), encode_value(kind, value))
+        for name, kind, value in engine.cmap._providers["runtime.config.totem."]()
+    }
+    names = {
+        name for name in corosync if name.startswith("runtime.config.totem.") and "knet" in name
+    }
+    assert len(names) == 7
+    assert {name: shown[name] for name in names} == {name: corosync[name] for name in names}

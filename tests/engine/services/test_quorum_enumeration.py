@@ -1,0 +1,230 @@
+"""Every combination of options, in every partition, against votequorum(5) as a table of its own.
+
+First each cluster is cut once, and what is left of it once more. Then whole state spaces: whatever
+rings form, break and lose nodes, the members of a ring agree, and two rings without a common node
+are not both quorate.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from itertools import combinations, product
+from random import Random
+
+import pytest
+
+from tests.engine.services.quorum_world import Ring, World, explore, partitions, settings
+from tests.support.cases import one_in
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.ids import NodeId
+
+LIST = (NodeId(2), NodeId(3), NodeId(1))
+BREAKERS: tuple[str | tuple[NodeId, ...], ...] = ("", "lowest", "highest", LIST)
+SHORT_NODES = range(1, 5)
+FIVE, SIX, SEVEN = (pytest.param(nodes, marks=pytest.mark.slow) for nodes in (5, 6, 7))
+STATES_MAX = 10_000
+WALKS = 30
+WALK_STEPS = 60
+
+
+def options(nodes: int) -> Iterator[QuorumSettings]:
+    """All that the configuration accepts for a cluster of that many nodes with a vote each."""
+    switches = product((False, True), repeat=4)
+    for (waits, shrinks, downscale, pair), breaker in product(switches, BREAKERS):
+        if (breaker and nodes % 2 and not waits) or (pair and (breaker or nodes != 2)):
+            continue
+        yield QuorumSettings(
+            votequorum=True,
+            two_node=pair,
+            wait_for_all=waits,
+            last_man_standing=shrinks,
+            auto_tie_breaker=bool(breaker),
+            auto_tie_breaker_node=breaker or "lowest",
+            allow_downscale=downscale,
+            expected_votes_tracking=downscale,
+        )
+
+
+# -- the manual, as a table ------------------------------------------------------------------------
+
+
+def decides(chosen: QuorumSettings, before: Ring) -> NodeId:
+    """The tie breaker among those who were quorate together."""
+    if isinstance(chosen.auto_tie_breaker_node, tuple):
+        listed = [node for node in chosen.auto_tie_breaker_node if node in before]
+        return listed[0] if listed else NodeId(0)
+    return min(before) if chosen.auto_tie_breaker_node == "lowest" else max(before)
+
+
+def keeps_quorum(chosen: QuorumSettings, before: Ring, part: Ring, expected: int) -> bool:
+    """What votequorum(5) says of `part`, which was cut off from the others of `before`.
+
+    "Half" is the smaller half of an odd number, and enough only if the rest cannot have a majority.
+    """
+    if chosen.two_node or 2 * len(part) > expected:
+        return True
+    rest = len(before) - len(part)
+    is_half = len(part) == expected // 2 and 2 * rest <= expected
+    return chosen.auto_tie_breaker and is_half and decides(chosen, before) in part
+
+
+def subsets(nodes: Iterable[NodeId]) -> Iterator[Ring]:
+    everyone = sorted(nodes)
+    for size in range(1, len(everyone) + 1):
+        yield from map(frozenset, combinations(everyone, size))
+
+
+def check_cuts(nodes: int, chosen: QuorumSettings) -> None:
+    """Cut the cluster, wait, cut what is quorate again."""
+    world = World.started(settings([1] * nodes, chosen))
+    everyone = frozenset(world.states)
+    whole = world.parted([everyone])
+    assert whole.quorate == [everyone]
+    for part in subsets(everyone):
+        rest = everyone - part
+        alone = world.parted([part, *(frozenset((node,)) for node in rest)])
+        is_first = part == everyone or not chosen.wait_for_all
+        is_enough = 2 * len(part) > nodes or chosen.two_node
+        assert alone.says(min(part)) == (is_first and is_enough), (chosen, part)
+        cut = whole.parted([part, rest] if rest else [part])
+        stays = keeps_quorum(chosen, everyone, part, nodes)
+        assert [cut.says(node) for node in part] == [stays] * len(part), (chosen, part)
+        if stays:
+            shrinks = chosen.last_man_standing and not chosen.allow_downscale
+            check_second_cut(cut.expired(part), chosen, part, len(part) if shrinks else nodes)
+
+
+def check_second_cut(world: World, chosen: QuorumSettings, part: Ring, expected: int) -> None:
+    for smaller in subsets(part):
+        rest = part - smaller
+        cut = world.parted([smaller, rest] if rest else [smaller])
+        stays = keeps_quorum(chosen, part, smaller, expected)
+        assert cut.says(min(smaller)) == stays, (chosen, part, smaller)
+
+
+@pytest.mark.parametrize("nodes", SHORT_NODES)
+def test_cluster_when_cut_twice_then_the_manual_says_who_is_quorate(nodes: int) -> None:
+    for chosen in options(nodes):
+        check_cuts(nodes, chosen)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [5, 6, SEVEN])
+def test_large_cluster_when_cut_twice_then_the_manual_says_who_is_quorate(nodes: int) -> None:
+    for chosen in options(nodes):
+        check_cuts(nodes, chosen)
+
+
+# -- whatever happens ------------------------------------------------------------------------------
+
+
+def is_exclusive(chosen: QuorumSettings) -> bool:
+    """Whether the manual promises one quorate partition at most, without fencing.
+
+    One of two nodes goes on by design. Where fewer votes than a majority of all can be enough,
+    wait_for_all keeps the others from a majority of their own.
+    """
+    can_shrink = chosen.last_man_standing or chosen.allow_downscale
+    return not chosen.two_node and (chosen.wait_for_all or not can_shrink)
+
+
+def events(world: World) -> Iterator[World]:
+    """All that can happen next: any rings, whole or broken off, a restart, the end of a window."""
+    for rings in partitions(world.states):
+        yield world.parted(rings)
+        yield world.parted(rings, judged=False)
+    for node in world.states:
+        yield world.restarted(node)
+        yield world.expired([node])
+
+
+def check_world(world: World, chosen: QuorumSettings) -> None:
+    judged = [ring for ring in world.rings if not world.states[min(ring)].is_changing]
+    for ring in judged:
+        found = {(world.says(node), world.states[node].expected_votes) for node in ring}
+        assert len({quorate for quorate, _ in found}) == 1, (chosen, world.key())
+    if is_exclusive(chosen):
+        assert sum(world.says(min(ring)) for ring in judged) <= 1, (chosen, world.key())
+
+
+def check_every_state(nodes: int, chosen: QuorumSettings) -> int:
+    """Every state that can be reached at all; how many there are."""
+    start, seen = World.started(settings([1] * nodes, chosen)), 0
+    for world in explore(start, events, STATES_MAX):
+        check_world(world, chosen)
+        seen += 1
+    assert seen < STATES_MAX, "there are more states than this test looks at"
+    return seen
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_small_cluster_when_anything_happens_then_one_partition_is_quorate_at_most(
+    nodes: int,
+) -> None:
+    for chosen in options(nodes):
+        check_every_state(nodes, chosen)
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_three_nodes_when_anything_happens_then_one_partition_is_quorate_at_most(
+    waits: bool,
+) -> None:
+    chosen = QuorumSettings(votequorum=True, wait_for_all=waits, last_man_standing=waits)
+    assert check_every_state(3, chosen) > 50
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "breaker",
+    [*BREAKERS[:2], *(pytest.param(each, marks=pytest.mark.slow) for each in BREAKERS[2:])],
+    ids=["none", "lowest", "highest", "list"],
+)
+def test_three_nodes_when_options_are_any_then_one_partition_is_quorate_at_most(
+    breaker: str | tuple[NodeId, ...],
+) -> None:
+    for chosen in options(3):
+        if chosen.auto_tie_breaker == bool(breaker):
+            check_every_state(3, replace(chosen, auto_tie_breaker_node=breaker or "lowest"))
+
+
+def walk(seed: int, chosen: QuorumSettings, votes: list[int]) -> None:
+    random = Random(seed)
+    world = World.started(settings(votes, chosen))
+    nodes = sorted(world.states)
+    for _ in range(WALK_STEPS):
+        match random.randrange(6):
+            case 0:
+                world = world.restarted(random.choice(nodes))
+            case 1:
+                world = world.expired([node for node in nodes if random.random() < 0.8])
+            case kind:
+                sides = random.choice((1, 2, 2, 3, 4))
+                place = {node: random.randrange(sides) for node in nodes}
+                rings = [frozenset(n for n in nodes if place[n] == side) for side in range(sides)]
+                world = world.parted([ring for ring in rings if ring], judged=kind > 2)
+        check_world(world, chosen)
+    together = world.parted([frozenset(nodes)])
+    assert all(map(together.says, nodes)), (seed, chosen)
+
+
+@pytest.mark.parametrize("nodes", one_in(4, [4, 5, 6, 7]))
+def test_cluster_when_much_happens_then_one_partition_is_quorate_at_most(nodes: int) -> None:
+    every = list(options(nodes))
+    for seed in range(WALKS):
+        walk(seed, Random(seed).choice(every), [1] * nodes)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [4, FIVE, SIX, SEVEN])
+def test_cluster_when_very_much_happens_then_one_partition_is_quorate_at_most(nodes: int) -> None:
+    for number, chosen in enumerate(options(nodes)):
+        for seed in range(WALKS):
+            walk(WALKS * number + seed, chosen, [1] * nodes)
+
+
+def test_uneven_votes_when_much_happens_then_one_partition_is_quorate_at_most() -> None:
+    for seed in range(2 * WALKS):
+        random = Random(seed)
+        votes = [random.choice((0, 1, 1, 2, 3, 200, 300)) for _ in range(random.randint(2, 5))]
+        votes[0] = votes[0] or 1
+        even = [each for each in options(4 + sum(votes) % 2) if not each.two_node]
+        walk(seed, random.choice(even), votes)

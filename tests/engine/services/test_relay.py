@@ -1,0 +1,76 @@
+"""A message that is alone: ordered and delivered in one step, as if it had gone the long way."""
+
+from typing import Any
+
+import pytest
+
+from tests.engine.services.bus import NOW, Bus, Node, StreamClient, cluster
+from unisono._base.ids import NodeId, Seq
+from unisono._base.ring_interface import Delivered, Guarantee, SendAll
+from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.batch import encode_batch
+
+
+def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
+    """Two clients in one group on node 1, whose ring orders at once what is alone."""
+    bus = cluster(2)
+    node = bus.nodes[NodeId(1)]
+    one, other = bus.stream_client(1), bus.stream_client(1)
+    for client in (one, other):
+        client.join(b"g")
+    bus.settle()
+
+    def send_alone(group: bytes, payload: Any, _now: Any) -> list[Any]:
+        assert node.ring is not None
+        delivered = Delivered(node.id, group, memoryview(payload), node.ring, Seq(99))
+        return [delivered, SendAll([bytes(payload)])]
+
+    node.send_alone = send_alone  # type: ignore[method-assign,assignment]  # the bus has none
+    return bus, node, one, other
+
+
+def relay(node: Node, client: StreamClient, *data: bytes, safe: bool = False) -> bool:
+    frame = stream.encode_send(encode_batch(data), safe=safe)
+    is_taken = node.core.relay(client.id, memoryview(frame), NOW)
+    node.carry_out()
+    return is_taken
+
+
+def test_message_when_relayed_then_all_local_members_get_what_the_long_way_gives() -> None:
+    bus, node, one, other = ready()
+    assert relay(node, one, b"text")
+    short = one.messages, other.messages
+    assert [len(messages) for messages in short] == [1, 1]
+    one.events.clear()
+    other.events.clear()
+    one.send(b"text")
+    bus.settle()
+    assert short == (one.messages, other.messages)
+    relayed, sent = [each for each in node.effects if isinstance(each, SendAll)]
+    assert relayed == sent
+
+
+@pytest.mark.parametrize(("data", "safe"), [((b"a", b"b"), False), ((), False), ((b"a",), True)])
+def test_request_when_it_is_not_one_agreed_message_then_not_relayed(
+    data: tuple[bytes, ...], safe: bool
+) -> None:
+    _, node, one, _ = ready()
+    assert not relay(node, one, *data, safe=safe)
+    assert one.messages == []
+
+
+def test_message_when_another_is_on_its_way_then_not_relayed() -> None:
+    bus, node, one, other = ready()
+    one.send(b"first", guarantee=Guarantee.SAFE)
+    assert not relay(node, one, b"second")
+    assert relay(node, other, b"of somebody else")
+    bus.settle()
+    assert relay(node, one, b"second")
+
+
+def test_message_when_its_sender_is_in_no_group_or_a_libcpg_client_is_then_not_relayed() -> None:
+    bus, node, one, _ = ready()
+    assert not relay(node, bus.stream_client(1), b"text")
+    bus.libcpg(1).join(b"g")
+    bus.settle()
+    assert not relay(node, one, b"text")

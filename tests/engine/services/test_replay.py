@@ -1,0 +1,231 @@
+"""Recorded rings of three real daemons, replayed into an engine in the place of one of them.
+
+The engine hears everything in the recorded total order, the words of the daemon that it replaces
+included. What it would say itself must be what that daemon really said.
+"""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.engine.services.bus import Node, RingEvent, settings
+from tests.engine.services.recorded import RingLife, Said, rings
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.ids import NodeId, Seq
+from unisono._base.ipc_interface import ShutDown
+from unisono._base.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+)
+from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._base.wire.service.votequorum import NODEINFO, NodeFlag
+from unisono._engine.services import ServiceManager
+from unisono._engine.services.votequorum import Votequorum
+
+EXPECTED_VOTES = 3
+RUNS = ["udpu3", "udp3", "services_cfg"]
+Groups = dict[str, set[tuple[int, int]]]
+
+
+def own_words(life: RingLife, node_id: int) -> list[Said]:
+    """What the daemon said for the synchronisation of this ring, from its service list on."""
+    words = [said for said in life.messages if said.origin == node_id]
+    first = next(
+        number
+        for number, said in enumerate(words)
+        if said.decoded.get("sync") == "service_build"
+        and said.decoded["ring_id"] == {"rep": life.ring.rep, "seq": life.ring.seq}
+    )
+    last = max(number for number, said in enumerate(words) if said.decoded.get("sync") == "barrier")
+    return words[first : last + 1]
+
+
+def has_started(life: RingLife, node_id: int) -> bool:
+    """Whether the daemon said its first words in this ring: its votes before its services."""
+    words = [said for said in life.messages if said.origin == node_id]
+    start = words.index(own_words(life, node_id)[0])
+    return any(
+        said.decoded.get("name") == "nodeinfo" and said.decoded["flags"] & NodeFlag.FIRST
+        for said in words[:start]
+    )
+
+
+def daemon(life: RingLife, node_id: int) -> Node:
+    """A node with the settings that the daemon had in this ring."""
+    words = own_words(life, node_id)
+    versions = [
+        said.decoded["items"][0].get("value", 0)
+        for said in words
+        if said.decoded.get("service") == "CMAP"
+    ]
+    quorum = QuorumSettings(
+        votequorum=5 in words[0].decoded["service_list"],
+        expected_votes=EXPECTED_VOTES,
+    )
+    manager = ServiceManager(settings(node_id, 3, version=versions[0], quorum=quorum))
+    node = Node(node_id, manager, is_stock=True)
+    node.ring = life.ring
+    return node
+
+
+def configurations(life: RingLife, node_id: NodeId) -> Iterator[ConfigurationChanged]:
+    previous = life.previous[node_id]
+    stayed = tuple(
+        one
+        for one in life.members
+        if one == node_id or (previous is not None and life.previous[one] == previous)
+    )
+    yield ConfigurationChanged(ConfigurationKind.TRANSITIONAL, life.ring, stayed, (), ())
+    yield ConfigurationChanged(ConfigurationKind.REGULAR, life.ring, life.members, (), ())
+
+
+def masked(message: bytes) -> bytes:
+    """Without the padding of the header, and without the quorate flag where fewer are expected.
+
+    A daemon that lost the majority still claims to be quorate until its phase is over. So do we,
+    but not when an administrator has lowered the expected votes: others might be quorate by then.
+    A downlist repeats what an earlier one said beyond its count.
+    """
+    spoken = bytearray(message)
+    spoken[4:8] = spoken[12:16] = bytes(4)
+    if spoken[:4] == NODEINFO.to_bytes(4, "little") and spoken[24] < EXPECTED_VOTES:
+        spoken[28] &= ~NodeFlag.QUORATE
+    if len(spoken) == 1568:
+        spoken[32 + 4 * spoken[24] :] = b""
+    return bytes(spoken)
+
+
+def groups_of(engine: ServiceManager) -> Groups:
+    status = engine.status()["groups"]
+    assert isinstance(status, dict)
+    return {name: {(one["node"], one["pid"]) for one in found} for name, found in status.items()}
+
+
+class Replay:
+    """One run with one daemon replaced."""
+
+    def __init__(self, run: str, node_id: int) -> None:
+        self.run = run
+        self.node_id = NodeId(node_id)
+        self.node: Node | None = None
+        self.lives = 0
+        self.rings = 0
+        self.compared = 0
+        self.stopped: list[ShutDown] = []
+
+    def play(self) -> None:
+        for life in rings(self.run):
+            if self.node_id in life.members:
+                self.ring(life)
+                self.rings += 1
+
+    def ring(self, life: RingLife) -> None:
+        starts = has_started(life, self.node_id)
+        # A run may begin with daemons that were in rings before: their old members are not known.
+        is_known = starts or self.node is not None
+        if self.node is None or starts:
+            self.node = daemon(life, self.node_id)
+            self.lives += 1
+        node, engine = self.node, self.node.engine
+        node.ring = life.ring
+        spoken: list[bytes] = []
+        for change in configurations(life, self.node_id):
+            spoken += self.take(node, change)
+        barriers = sum(said.decoded.get("sync") == "barrier" for said in life.messages)
+        expected: Groups = {}
+        for said in life.messages:
+            event = Delivered(
+                said.origin, said.group, memoryview(said.payload), life.ring, Seq(said.seq)
+            )
+            spoken += self.take(node, event)
+            barriers -= said.decoded.get("sync") == "barrier"
+            assert engine.accepting == (barriers == 0)
+            self.count(expected, said)
+            if barriers == 0:
+                assert groups_of(engine) == {name: who for name, who in expected.items() if who}
+        if is_known:
+            self.compare(life, spoken)
+        assert engine.status()["all_unisono"] is False
+        votequorum = engine._context.find(Votequorum)
+        if votequorum.has_phase:
+            voters = {
+                one.origin for one in life.messages if one.decoded.get("service") == "VOTEQUORUM"
+            }
+            assert votequorum.state.total_votes == len(voters)
+
+    def compare(self, life: RingLife, spoken: list[bytes]) -> None:
+        recorded = [masked(said.payload) for said in own_words(life, self.node_id)]
+        # The votes at the start are a word of their own, before the first service list.
+        assert spoken[len(spoken) - len(recorded) :] == recorded
+        self.compared += 1
+
+    @staticmethod
+    def count(expected: Groups, said: Said) -> None:
+        """Groups by the recorded fields alone: the joinlists of this ring, joins and leaves."""
+        match said.decoded.get("name"):
+            case "joinlist":
+                for entry in said.decoded["entries"]:
+                    expected.setdefault(entry["group"], set()).add((said.origin, entry["pid"]))
+            case "procjoin":
+                group = expected.setdefault(said.decoded["group"], set())
+                group.add((said.origin, said.decoded["pid"]))
+            case "procleave":
+                expected[said.decoded["group"]].discard((said.origin, said.decoded["pid"]))
+
+    def take(self, node: Node, event: RingEvent) -> list[bytes]:
+        """What the node says to an event."""
+        node.take(event)
+        if node.shut_down is not None:
+            self.stopped.append(node.shut_down)
+            node.shut_down = None
+        said = [masked(bytes(one.payload)) for one in (*node.urgent, *node.queue)]
+        node.urgent.clear()
+        node.queue.clear()
+        return said
+
+
+@pytest.mark.parametrize("node_id", [1, 2, 3])
+@pytest.mark.parametrize("run", RUNS)
+def test_recorded_run_when_replayed_then_the_engine_says_what_the_daemon_said(
+    run: str, node_id: int
+) -> None:
+    replay = Replay(run, node_id)
+    replay.play()
+    assert replay.rings >= 4
+    assert replay.rings - replay.compared == (run == "services_cfg")
+    # Killed, left or stopped nodes began anew.
+    assert (replay.lives > 1) == (node_id != 1 and (run != "services_cfg" or node_id == 3))
+
+
+def test_recorded_orders_when_replayed_then_each_node_ends_as_it_should() -> None:
+    stopped = {}
+    for node_id in (1, 2, 3):
+        replay = Replay("services_cfg", node_id)
+        replay.play()
+        stopped[node_id] = [(one.clean, one.status) for one in replay.stopped]
+    # Node 3 had version 6 against 7, then 9, which the running ones bear, and was killed at
+    # last; node 2 was shut down.
+    assert stopped[3] == [(True, 255), (False, 255)]
+    assert stopped[2] == [(True, 0)]
+    assert stopped[1] == []
+
+
+def test_recorded_messages_when_replayed_then_a_member_would_get_each_of_them() -> None:
+    """All messages of the burst pass the check of their sender's node."""
+    first = next(rings("udpu3"))
+    node = daemon(first, 3)
+    for change in configurations(first, NodeId(3)):
+        node.take(change)
+    burst = 0
+    for said in first.messages:
+        burst += said.group == GROUP_SERVICES and "msglen" in said.decoded
+        view = memoryview(said.payload)
+        node.take(Delivered(said.origin, said.group, view, first.ring, Seq(said.seq)))
+    status = node.engine.status()
+    assert status["messages"] == {"cpg": burst, "batches": 0}
+    assert burst == 103
+    log_events = status["log_events"]
+    assert isinstance(log_events, dict)
+    assert "SENDER_UNKNOWN" not in log_events
+    assert "SERVICE_MESSAGE_MALFORMED" not in log_events

@@ -1,0 +1,138 @@
+"""A new service is one class and one line in a list: here is one, a lock that ends by itself."""
+
+from struct import Struct
+
+from tests.engine.services.bus import Bus, Client, Node, settings
+from unisono._base.errors import CsError
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.ring_interface import Delivered
+from unisono._base.wire.ipc.qb import decode_status, encode_request, encode_status
+from unisono._base.wire.service.header import make_id
+from unisono._engine.services import ServiceManager
+from unisono._engine.services.access import Role
+from unisono._engine.services.manager import SERVICES
+from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
+
+HELD_NS = 5 * SECOND
+HELD = Struct("<i4xi4xI")
+"""Header, then the node that holds the lock."""
+
+
+class Lock(Service):
+    """Whoever takes it first has it, on whatever node, until his time is over."""
+
+    id = 200
+    has_phase = True
+
+    def __init__(self, context: ServiceContext) -> None:
+        super().__init__(context)
+        self.holder = 0
+        self.until: Nanos | None = None
+        self.requests = {
+            1: Handler(self.on_take, Role.WRITE),
+            2: Handler(self.on_ask),
+            3: Handler(self.on_break, Role.ADMIN, response=3),
+        }
+        self.messages = {make_id(self.id, 0): self.on_held}
+
+    def on_take(self, _client: Connection, _message: memoryview) -> bytes:
+        self.tell(self.context.node_id)
+        return encode_status(1, CsError.OK)
+
+    def on_ask(self, _client: Connection, _message: memoryview) -> bytes:
+        return encode_status(2, self.holder)
+
+    def on_break(self, _client: Connection, _message: memoryview) -> bytes:
+        self.tell(0)
+        return encode_status(3, CsError.OK)
+
+    def tell(self, holder: int) -> None:
+        self.context.multicast(HELD.pack(make_id(self.id, 0), HELD.size, holder))
+
+    def on_held(self, event: Delivered) -> None:
+        _, _, holder = HELD.unpack(event.payload)
+        if not holder or not self.holder:
+            self.holder = holder
+            self.until = Nanos(self.context.now + HELD_NS) if holder else None
+
+    def sync_process(self) -> None:
+        if self.holder:
+            self.tell(self.holder)
+
+    def deadline(self) -> Nanos | None:
+        return self.until
+
+    def expire(self, now: Nanos) -> None:
+        self.holder, self.until = 0, None
+
+
+class LockClient(Client):
+    service = Lock.id  # type: ignore[assignment]  # the enum has the services of the product
+
+    def request(self, ident: int) -> int:
+        reply = self.ask(encode_request(ident))
+        assert reply is not None
+        return decode_status(memoryview(reply))
+
+
+def ring(nodes: int) -> Bus:
+    services = (*SERVICES, Lock)
+    bus = Bus(
+        Node(one, ServiceManager(settings(one, nodes), services=services))
+        for one in range(1, nodes + 1)
+    )
+    bus.form(bus.nodes)
+    bus.settle()
+    return bus
+
+
+def clients(bus: Bus) -> list[LockClient]:
+    return [LockClient(bus, node) for node in bus.nodes.values()]
+
+
+def test_message_when_two_nodes_ask_then_all_know_the_first() -> None:
+    bus = ring(3)
+    everybody = clients(bus)
+    assert [everybody[one].request(1) for one in (1, 2)] == [CsError.OK, CsError.OK]
+    bus.settle()
+    holders = {client.request(2) for client in everybody}
+    assert len(holders) == 1
+    assert holders < {2, 3}
+
+
+def test_time_when_it_is_over_then_the_service_is_woken() -> None:
+    bus = ring(1)
+    (client,) = clients(bus)
+    engine = client.node.engine
+    assert engine.deadline() is None
+    client.request(1)
+    bus.settle()
+    assert engine.deadline() == HELD_NS
+    engine.expire(Nanos(HELD_NS - 1))
+    assert client.request(2) == 1
+    engine.expire(Nanos(HELD_NS))
+    assert client.request(2) == 0
+    assert engine.deadline() is None
+
+
+def test_synchronisation_when_a_node_joins_then_it_knows_the_state() -> None:
+    bus = ring(3)
+    bus.form([1, 2], [3])
+    bus.settle()
+    first, _, third = clients(bus)
+    first.request(1)
+    bus.settle()
+    assert third.request(2) == 0
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert third.request(2) == 1
+
+
+def test_request_when_only_administrators_may_then_others_are_refused() -> None:
+    class User(LockClient):
+        uid = 1000
+
+    bus = ring(1)
+    node = bus.nodes[NodeId(1)]
+    assert LockClient(bus, node).request(3) == CsError.OK
+    assert User(bus, node).request(3) == CsError.ACCESS

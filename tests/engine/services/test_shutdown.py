@@ -1,0 +1,128 @@
+"""Stopping a daemon through CFG: local programs may say no, and the vote always ends."""
+
+import pytest
+
+from tests.engine.services.bus import Bus, cluster
+from tests.engine.services.test_cmap import MapClient
+from tests.engine.services.test_orders import Asking
+from unisono._base.errors import CsError
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.ipc_interface import Service, ShutDown
+from unisono._base.wire.ipc import cfg
+from unisono._base.wire.ipc.cfg import ShutdownFlag
+from unisono._base.wire.ipc.cmap import ValueType
+from unisono._base.wire.ipc.qb import decode_status
+
+
+class Voter(Asking):
+    """A client of CFG that is asked before the daemon stops."""
+
+    def __init__(self, bus: Bus, *, tracks: bool = True, uid: int = 0) -> None:
+        self.uid = uid
+        self.asked: list[tuple[int, int]] = []
+        super().__init__(bus, 1, Service.CFG)
+        if tracks:
+            assert decode_status(self.get(cfg.encode_trackstart())) == CsError.OK
+
+    def on_event(self, message: bytes) -> None:
+        self.asked.append(cfg.decode_testshutdown(memoryview(message)))
+
+    def vote(self, answer: int) -> int:
+        return decode_status(self.get(cfg.encode_reply_to_shutdown(answer)))
+
+    @property
+    def outcome(self) -> int:
+        return decode_status(memoryview(self.replies[-1]))
+
+
+def stopped(bus: Bus) -> ShutDown | None:
+    bus.settle()
+    assert all(node.shut_down is None for number, node in bus.nodes.items() if number != 1)
+    return bus.nodes[NodeId(1)].shut_down
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_shutdown_when_nobody_tracks_then_the_node_leaves_cleanly(nodes: int) -> None:
+    bus = cluster(nodes)
+    assert decode_status(Voter(bus).get(cfg.encode_tryshutdown(0))) == CsError.OK
+    shut_down = stopped(bus)
+    assert shut_down is not None
+    assert shut_down.clean
+    assert shut_down.status == 0
+
+
+@pytest.mark.parametrize(
+    ("flag", "answers", "outcome"),
+    [
+        (ShutdownFlag.REQUEST, (1, 1), CsError.OK),
+        (ShutdownFlag.REQUEST, (1, 0), CsError.BUSY),
+        (ShutdownFlag.REGARDLESS, (0, 0), CsError.OK),
+    ],
+)
+def test_shutdown_when_voted_on_then_the_asker_hears_and_one_no_is_enough(
+    flag: int, answers: tuple[int, ...], outcome: int
+) -> None:
+    bus = cluster(1)
+    asker, voters = Voter(bus), [Voter(bus) for _ in answers]
+    assert asker.ask(cfg.encode_tryshutdown(flag)) is None
+    assert decode_status(Voter(bus).get(cfg.encode_tryshutdown(flag))) == CsError.EXIST
+    for voter, answer in zip(voters, answers, strict=True):
+        assert voter.asked == [(CsError.OK, flag)]
+        assert voter.vote(answer) == CsError.OK
+    assert asker.asked == []
+    assert asker.outcome == outcome
+    assert (stopped(bus) is not None) is (outcome == CsError.OK)
+    assert voters[0].vote(1) == CsError.ACCESS
+
+
+def test_shutdown_when_it_is_immediate_then_nobody_is_asked() -> None:
+    bus = cluster(1)
+    voter = Voter(bus)
+    answer = Voter(bus, tracks=False).get(cfg.encode_tryshutdown(ShutdownFlag.IMMEDIATE))
+    assert decode_status(answer) == CsError.OK
+    assert voter.asked == []
+    assert stopped(bus) is not None
+
+
+def test_vote_when_a_voter_goes_then_it_does_not_mind() -> None:
+    bus = cluster(1)
+    voter, asker = Voter(bus), Voter(bus)
+    asker.ask(cfg.encode_tryshutdown(0))
+    voter.die()
+    assert asker.outcome == CsError.OK
+    assert stopped(bus) is not None
+
+
+def test_vote_when_the_asker_goes_then_it_is_void() -> None:
+    bus = cluster(1)
+    voter, asker = Voter(bus), Voter(bus)
+    asker.ask(cfg.encode_tryshutdown(0))
+    asker.die()
+    assert voter.vote(1) == CsError.ACCESS
+    assert stopped(bus) is None
+
+
+@pytest.mark.parametrize(("timeout_ms", "due"), [(None, 5 * SECOND), (250, 250 * MS)])
+def test_vote_when_nobody_answers_then_it_ends_in_time_with_no(
+    timeout_ms: int | None, due: int
+) -> None:
+    bus = cluster(1)
+    node = bus.nodes[NodeId(1)]
+    if timeout_ms is not None:
+        MapClient(bus).put(b"cfg.shutdown_timeout", ValueType.UINT32, timeout_ms)
+    voter, asker = Voter(bus), Voter(bus)
+    asker.ask(cfg.encode_tryshutdown(0))
+    assert node.core.deadline() == due
+    node.core.expire(Nanos(due))
+    node.carry_out()
+    assert voter.asked[-1] == (CsError.TIMEOUT, 0)
+    assert asker.outcome == CsError.BUSY
+    assert stopped(bus) is None
+
+
+def test_shutdown_when_a_user_without_the_role_asks_then_refused() -> None:
+    bus = cluster(1)
+    MapClient(bus).put(b"uidgid.uid.5", ValueType.UINT8, 1)
+    voter = Voter(bus, uid=5)
+    assert decode_status(voter.get(cfg.encode_tryshutdown(0))) == CsError.ACCESS
+    assert stopped(bus) is None

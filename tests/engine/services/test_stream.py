@@ -1,0 +1,369 @@
+"""Stream clients: frames, blocks on an all-Unisono ring, conversion on every other."""
+
+import json
+from collections.abc import Callable
+
+import pytest
+
+from tests.engine.services.bus import Bus, LibcpgClient, Message, StreamClient, View, cluster
+from tests.support.cases import in_one_test
+from unisono._base.errors import CsError
+from unisono._base.ids import NodeId, Pid
+from unisono._base.limits import (
+    BATCH_BYTES_MAX,
+    CPG_ATOMIC_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    STREAM_FRAME_BYTES_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Guarantee, Multicast
+from unisono._base.wire import stream_protocol as stream
+from unisono._base.wire.batch import encode_batch
+from unisono._base.wire.service import extension
+from unisono._base.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
+from unisono._engine.services.cpg import Cpg
+from unisono._engine.services.stream import Stream
+
+SendBatch = Callable[..., None]
+
+
+def pair(bus: Bus) -> tuple[StreamClient, LibcpgClient, StreamClient]:
+    """A stream and a libcpg client on node 1, a stream client on node 2, all in one group."""
+    clients = bus.stream_client(1), bus.libcpg(1), bus.stream_client(2)
+    for client in clients:
+        assert client.join(b"g") == CsError.OK
+    bus.settle()
+    for client in clients:
+        client.events.clear()
+    bus.sent.clear()
+    return clients
+
+
+def groups_used(bus: Bus) -> set[bytes]:
+    return {message.group for _, _, message in bus.sent}
+
+
+def test_hello_when_sent_then_welcome_tells_who_and_where() -> None:
+    bus = cluster(2)
+    client = bus.stream_client(2, pid=99)
+    ring = bus.nodes[NodeId(2)].ring
+    assert ring is not None
+    assert client.welcome == stream.Welcome(stream.VERSION, NodeId(2), client.pid, ring)
+
+
+@in_one_test(
+    "frame",
+    [
+        stream.encode_hello(2),
+        stream.encode_hello()[:-1],
+        b"",
+        stream.encode_reply(stream.Kind.JOIN),
+        stream.frame_header(99, 0),
+        stream.frame_header(stream.Kind.JOIN, 129) + bytes(129),
+        stream.frame_header(stream.Kind.LEAVE, 0, 1),
+    ],
+)
+def test_frame_when_broken_then_the_client_is_dropped(frame: bytes) -> None:
+    client = cluster(1).stream_client(1)
+    assert client.ask(frame) is None
+    assert client.is_dropped
+
+
+def test_frame_when_hello_did_not_come_first_then_the_client_is_dropped() -> None:
+    class Hasty(StreamClient):
+        def greet(self) -> None:
+            self.ask(stream.encode_join(b"g"))
+
+    bus = cluster(1)
+    client = Hasty(bus, bus.nodes[NodeId(1)])
+    assert client.is_dropped
+
+
+def test_join_when_rings_are_wanted_then_view_then_ring_and_again_after_a_change() -> None:
+    bus = cluster(2)
+    client, deaf = bus.stream_client(1), bus.stream_client(1)
+    assert client.join(b"g", rings=True) == CsError.OK
+    bus.settle()
+    deaf.join(b"h")
+    bus.settle()
+    view, ring = client.events
+    assert view == View((client.key,), (), ((*client.key, 1),))
+    assert client.rings == [ring]
+    bus.form([1])
+    bus.settle()
+    assert [one.members for one in client.rings] == [(1, 2), (1,)]
+    assert deaf.rings == []
+    assert client.leave() == CsError.OK
+    bus.settle()
+    bus.form([1, 2])
+    bus.settle()
+    assert len(client.rings) == 2
+
+
+def test_leave_when_delivered_then_the_view_shows_it_and_join_works_again() -> None:
+    bus = cluster(1)
+    client = bus.stream_client(1)
+    assert client.leave() == CsError.NOT_EXIST
+    client.join(b"g")
+    bus.settle()
+    client.events.clear()
+    assert client.leave() == CsError.OK
+    bus.settle()
+    assert client.events == [View((), ((*client.key, 2),), ())]
+    assert client.join(b"other") == CsError.OK
+
+
+@pytest.mark.parametrize("guarantee", list(Guarantee))
+def test_batch_when_ring_is_all_unisono_then_it_travels_whole(guarantee: Guarantee) -> None:
+    bus = cluster(2)
+    ours, libcpg, remote = pair(bus)
+    data = [b"one", b"", b"three" * 100]
+    ours.send(*data, guarantee=guarantee)
+    bus.settle()
+    ((_, _, message),) = bus.sent
+    assert (message.group, message.guarantee) == (GROUP_EXTENSION, guarantee)
+    assert bytes(message.payload).endswith(encode_batch(data))
+    expected = [Message(1, ours.pid, one) for one in data]
+    assert ours.events == libcpg.events == remote.events == expected
+    assert [bytes(batch.batch) for batch in remote.batches] == [encode_batch(data)]
+
+
+def test_batch_when_a_member_is_stock_then_it_becomes_cpg_messages_for_all() -> None:
+    bus = cluster(3, stock=[3])
+    ours, libcpg, remote = pair(bus)
+    corosync = bus.libcpg(3)
+    corosync.join(b"g")
+    bus.settle()
+    for client in (ours, libcpg, remote, corosync):
+        client.events.clear()
+    bus.sent.clear()
+    ours.send(b"one", b"", b"three", guarantee=Guarantee.SAFE)
+    corosync.send(b"back")
+    bus.settle()
+    assert groups_used(bus) == {GROUP_SERVICES}
+    assert [one.guarantee for _, who, one in bus.sent if who == 1] == [Guarantee.SAFE] * 3
+    own = [one for one in ours.messages if one.pid == ours.pid]
+    assert own == [Message(1, ours.pid, one) for one in (b"one", b"", b"three")]
+    assert Message(3, corosync.pid, b"back") in ours.messages
+    assert ours.events == libcpg.events == remote.events == corosync.events
+
+
+@pytest.mark.parametrize("stock", [[], [2]])
+@pytest.mark.parametrize(
+    "size", [CPG_ATOMIC_BYTES_MAX, CPG_ATOMIC_BYTES_MAX + 1, MESSAGE_BYTES_MAX]
+)
+def test_message_when_larger_than_cpgs_limit_then_all_kinds_get_it(
+    size: int, stock: list[int]
+) -> None:
+    bus = cluster(2, stock=stock)
+    ours, libcpg = bus.stream_client(1), bus.libcpg(1)
+    remote = bus.libcpg(2)
+    for client in (ours, libcpg, remote):
+        client.join(b"g")
+    bus.settle()
+    data = bytes(range(256)) * (size // 256) + bytes(size % 256)
+    ours.send(b"before", data, b"after")
+    bus.settle()
+    for client in (ours, libcpg, remote):
+        assert [one.data for one in client.messages] == [b"before", data, b"after"]
+    assert bool(remote.fragments) == (size > CPG_ATOMIC_BYTES_MAX)
+
+
+@pytest.mark.parametrize("batch", [b"", b"\x05\0\0\0", b"\xff\xff\xff\xff" + bytes(50)])
+def test_batch_when_it_has_no_space_for_its_ends_then_the_client_is_dropped(batch: bytes) -> None:
+    ours, _, _ = pair(cluster(2))
+    assert ours.ask(stream.encode_send(batch)) is None
+    assert ours.is_dropped
+
+
+def test_batch_when_it_has_more_messages_than_its_size_allows_then_the_client_is_dropped() -> None:
+    ours, _, _ = pair(cluster(2))
+    ours.ask(stream.encode_send(encode_batch([b""] * (BATCH_BYTES_MAX // 4 - 1))))
+    assert not ours.is_dropped
+    ours.ask(stream.encode_send(encode_batch([b""] * (BATCH_BYTES_MAX // 4))))
+    assert ours.is_dropped
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_batch_when_it_would_not_fit_the_frame_for_receivers_then_the_client_is_dropped(
+    count: int,
+) -> None:
+    """A SEND is shorter than the BATCH in which the same messages come."""
+    ours, _, remote = pair(cluster(2))
+    space = STREAM_FRAME_BYTES_MAX - len(stream.encode_send(encode_batch([b""] * count)))
+    assert ours.ask(stream.encode_send(encode_batch([bytes(space), *[b""] * (count - 1)]))) is None
+    assert ours.is_dropped
+    assert not remote.is_dropped
+
+
+def test_batch_when_a_node_sends_one_that_fits_no_frame_then_it_is_marked() -> None:
+    bus = cluster(2)
+    _, _, remote = pair(bus)
+    batch = extension.encode_batch(b"g", remote.pid, bytes(STREAM_FRAME_BYTES_MAX))
+    remote.node.queue.append(Multicast(GROUP_EXTENSION, batch))
+    bus.settle()
+    for node in bus.nodes.values():
+        assert node.logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
+
+
+def test_batch_when_its_ends_are_wrong_then_daemons_mark_it_and_go_on() -> None:
+    bus = cluster(2)
+    ours, libcpg, remote = pair(bus)
+    for client in (ours, remote):
+        client.decodes_batches = False
+    ours.ask(stream.encode_send(b"\x02\0\0\0\x09\0\0\0\x01\0\0\0x"))
+    ours.send(b"good")
+    bus.settle()
+    assert libcpg.messages == [Message(1, ours.pid, b"good")]
+    assert libcpg.node.logged(LogEvent.SERVICE_MESSAGE_MALFORMED)
+
+
+def test_batch_when_empty_then_nothing_is_sent() -> None:
+    bus = cluster(1)
+    client = bus.stream_client(1)
+    client.join(b"g")
+    bus.settle()
+    bus.sent.clear()
+    client.send()
+    assert bus.settle() == 0
+
+
+def test_batch_when_not_joined_then_it_is_dropped() -> None:
+    bus = cluster(1)
+    client = bus.stream_client(1)
+    bus.sent.clear()
+    client.send(b"x")
+    assert bus.settle() == 0
+
+
+# -- a ring that stops being all Unisono while batches are queued ----------------------------------
+
+
+def test_batches_when_queued_and_a_stock_node_joins_then_it_gets_them_in_the_same_order() -> None:
+    bus = cluster(3, stock=[3])
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert [one.all_unisono for one in bus.nodes[NodeId(1)].finished] == [False, True]
+    ours, libcpg, remote = pair(bus)
+    corosync = bus.libcpg(3)
+    corosync.join(b"g")
+    bus.settle()
+    ours.send(b"a", b"b", guarantee=Guarantee.SAFE)
+    ours.send(b"c")
+    remote.send(b"d")
+    bus.form([1, 2, 3])
+    engine = bus.nodes[NodeId(1)].engine
+    while bus.step():
+        # Nobody may speak before what was queued is on its way again.
+        if engine.accepting and not any(one.data == b"e" for one in ours.messages):
+            assert not ours.node.engine._context.find(Stream).in_flight
+    assert engine.accepting
+    ours.send(b"e")
+    bus.settle()
+    for client in (ours, libcpg, remote, corosync):
+        own = [one.data for one in client.messages if one.pid == ours.pid]
+        assert own == [b"a", b"b", b"c", b"e"]
+        assert client.messages == ours.messages
+    assert len(bus.nodes[NodeId(1)].logged(LogEvent.BATCH_RESENT)) == 2
+    assert len(bus.nodes[NodeId(2)].logged(LogEvent.BATCH_STALE)) == 3
+    safe = [
+        one.guarantee
+        for ring, who, one in bus.sent
+        if who == 1 and one.group == GROUP_SERVICES and one.payload[184:] in (b"a", b"b", b"c")
+    ]
+    assert safe == [Guarantee.SAFE, Guarantee.SAFE, Guarantee.AGREED]
+
+
+@pytest.mark.parametrize("end", ["leave", "die"])
+def test_leave_when_batches_are_queued_then_it_does_not_overtake_them(end: str) -> None:
+    bus = cluster(3, stock=[3])
+    bus.form([1, 2], [3])
+    bus.settle()
+    ours, libcpg, _ = pair(bus)
+    corosync = bus.libcpg(3)
+    corosync.join(b"g")
+    bus.settle()
+    ours.send(b"last words")
+    if end == "leave":
+        assert ours.leave() == CsError.OK
+    else:
+        ours.die()
+        again = bus.stream_client(1, pid=ours.pid)
+        assert again.join(b"g") == CsError.TRY_AGAIN
+    bus.form([1, 2, 3])
+    bus.settle()
+    for client in (libcpg, corosync):
+        where = client.events.index(Message(1, ours.pid, b"last words"))
+        left = [
+            number
+            for number, event in enumerate(client.events)
+            if isinstance(event, View) and ours.key in [one[:2] for one in event.left]
+        ]
+        assert left == [max(where, *left)]
+    assert all(ours.key not in client.members for client in (libcpg, corosync))
+
+
+def test_batches_when_the_change_keeps_the_ring_all_unisono_then_they_stay_batches() -> None:
+    bus = cluster(2)
+    ours, libcpg, remote = pair(bus)
+    ours.send(b"queued")
+    bus.form([1, 2])
+    bus.settle()
+    assert libcpg.messages == remote.messages == [Message(1, ours.pid, b"queued")]
+    assert not bus.nodes[NodeId(1)].logged(LogEvent.BATCH_RESENT)
+
+
+def test_batches_when_delivered_in_the_transitional_configuration_then_they_count() -> None:
+    bus = cluster(2)
+    ours, libcpg, _ = pair(bus)
+    ours.send(b"in between")
+    bus.form([1], tail=1)
+    assert libcpg.messages == [Message(1, ours.pid, b"in between")]
+
+
+# -- questions -------------------------------------------------------------------------------------
+
+
+def test_query_when_status_is_asked_then_json() -> None:
+    bus = cluster(2)
+    ours, _, _ = pair(bus)
+    answer = ours.answer(stream.encode_query(7, stream.What.STATUS))
+    assert isinstance(answer, stream.Answer)
+    assert (answer.request, answer.error) == (7, CsError.OK)
+    status = json.loads(bytes(answer.body))
+    assert status["members"] == [1, 2]
+    assert len(status["groups"]["g"]) == 3
+    assert status["all_unisono"] is True
+
+
+def test_query_when_there_are_very_many_groups_then_the_status_has_as_many_as_fit() -> None:
+    ours, _, _ = pair(cluster(2))
+    groups = ours.node.engine._context.find(Cpg).groups
+    for number in range(2_000):
+        groups.add(b"\xff" * 124 + b"%4d" % number, NodeId(2), Pid(1))
+    answer = ours.answer(stream.encode_query(7, stream.What.STATUS))
+    assert isinstance(answer, stream.Answer)
+    status = json.loads(bytes(answer.body))
+    assert len(status["groups"]) + status["groups_left_out"] == 2_001
+    assert len(status["groups"]) > 500
+
+
+def test_query_when_members_are_asked_then_a_view_of_members_alone() -> None:
+    bus = cluster(2)
+    ours, libcpg, remote = pair(bus)
+    answer = ours.answer(stream.encode_query(8, stream.What.MEMBERS, b"g"))
+    assert isinstance(answer, stream.Answer)
+    view = stream.decode_view_body(answer.body)
+    assert [(one.node_id, one.pid) for one in view.members] == [
+        ours.key,
+        libcpg.key,
+        remote.key,
+    ]
+    assert view.joined == view.left == []
+
+
+def test_query_when_unknown_then_not_supported() -> None:
+    ours, _, _ = pair(cluster(2))
+    answer = ours.answer(stream.encode_query(9, 77))
+    assert isinstance(answer, stream.Answer)
+    assert (answer.request, answer.error) == (9, CsError.NOT_SUPPORTED)

@@ -1,0 +1,500 @@
+"""Clients of VOTEQUORUM: what libvotequorum asks, is told, and may change."""
+
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+from tests.base.wire.test_ipc import VECTORS, load
+from tests.engine.services.bus import Bus, Node, cluster, settings
+from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
+from tests.support.cases import in_one_test
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.errors import CsError
+from unisono._base.ids import MS, SECOND, NodeId, Pid, RingId, RingSeq
+from unisono._base.ipc_interface import ClientConnected, ClientRequest, Credentials, Service
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Leave
+from unisono._base.wire.ipc import votequorum as ipc
+from unisono._base.wire.ipc.cmap import ValueType, encode_set
+from unisono._base.wire.ipc.qb import decode_status, message_id
+from unisono._base.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT
+from unisono._base.wire.ipc.votequorum import InfoFlag, NodeState, Request
+from unisono._engine.services import ServiceManager
+from unisono._engine.services.votequorum import Votequorum
+
+DEVICE = QuorumSettings(
+    votequorum=True, expected_votes=3, device_model="net", device_votes=1, wait_for_all=False
+)
+PATIENT = QuorumSettings(votequorum=True, expected_votes=3, wait_for_all=True)
+SHRINKS = QuorumSettings(
+    votequorum=True,
+    expected_votes=3,
+    wait_for_all=True,
+    last_man_standing=True,
+    last_man_standing_window_ns=10 * SECOND,
+)
+DOWNSCALE = QuorumSettings(
+    votequorum=True, expected_votes=2, allow_downscale=True, expected_votes_tracking=True
+)
+REGISTER, UNREGISTER = Request.QDEVICE_REGISTER, Request.QDEVICE_UNREGISTER
+
+
+def votes(bus: Bus, node: int = 1) -> tuple[int, int, int]:
+    """Expected, total, quorum."""
+    found = bus.nodes[NodeId(node)].engine.status()["votes"]
+    assert isinstance(found, dict)
+    return found["expected"], found["total"], found["quorum"]
+
+
+def quorate(bus: Bus) -> list[bool]:
+    return [node.engine.quorate for node in bus.nodes.values()]
+
+
+def service(bus: Bus, node: int = 1) -> Votequorum:
+    return bus.nodes[NodeId(node)].engine._context.find(Votequorum)
+
+
+# -- as recorded -----------------------------------------------------------------------------------
+
+
+class Recorder(VotequorumClient):
+    """Keeps the bytes of all that it hears."""
+
+    def __init__(self, bus: Bus, node_id: int) -> None:
+        self.heard: list[bytes] = []
+        super().__init__(bus, node_id)
+
+    def on_event(self, message: bytes) -> None:
+        self.heard.append(message)
+
+    def on_reply(self, message: bytes) -> None:
+        self.heard.append(message)
+
+
+def exchanges() -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]]:
+    """Each recorded request with the events and the reply that followed: bytes, defined bytes."""
+    request, answers = b"", []
+    for case in load("votequorum.json"):
+        if case.channel == "request":
+            if request:
+                yield request, answers
+            request, answers = case.data, []
+        else:
+            answers.append((case.data, case.known))
+    yield request, answers
+
+
+def test_requests_when_recorded_then_answered_with_the_same_bytes() -> None:
+    """One node with its first ring, 1.5, as in the recording."""
+    assert json.loads((VECTORS / "votequorum.json").read_text())["transport"] == "shm"
+    bus = Bus([Node(1, ServiceManager(settings(1, 1)))])
+    bus._seq = 1
+    bus.form([1])
+    bus.settle()
+    client = Recorder(bus, 1)
+    for request, answers in exchanges():
+        client.heard.clear()
+        client.ask(request)
+        bus.settle()
+        client.heard.sort()  # replies and events come by different ways
+        for answer, (recorded, known) in zip(client.heard, sorted(answers), strict=True):
+            expected = bytes(a & b for a, b in zip(recorded, known, strict=True))
+            assert bytes(a & b for a, b in zip(answer, known, strict=True)) == expected
+
+
+# -- what is told ----------------------------------------------------------------------------------
+
+
+def test_getinfo_when_a_node_is_gone_then_it_is_dead_and_does_not_count() -> None:
+    bus = cluster(3)
+    client = VotequorumClient(bus, 1)
+    bus.form([1, 2])
+    bus.settle()
+    info = client.info(3)
+    assert (info.state, info.votes, info.total_votes, info.quorum) == (NodeState.DEAD, 1, 2, 2)
+    assert client.info(0) == client.info(1)
+    reply = client.ask(ipc.encode_getinfo(9))
+    assert reply is not None
+    assert ipc.decode_getinfo_reply(memoryview(reply)) == (CsError.NOT_EXIST, None)
+
+
+@pytest.mark.parametrize(
+    ("quorum", "flags"),
+    [
+        (QuorumSettings(votequorum=True), InfoFlag.QUORATE),
+        (PATIENT, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL),
+        (SHRINKS, InfoFlag.QUORATE | InfoFlag.WAIT_FOR_ALL | InfoFlag.LAST_MAN_STANDING),
+        (DOWNSCALE, InfoFlag.QUORATE | InfoFlag.ALLOW_DOWNSCALE),
+        (
+            QuorumSettings(votequorum=True, auto_tie_breaker=True),
+            InfoFlag.QUORATE | InfoFlag.AUTO_TIE_BREAKER,
+        ),
+    ],
+)
+def test_getinfo_when_options_are_on_then_flags_say_so(quorum: QuorumSettings, flags: int) -> None:
+    assert VotequorumClient(cluster(3, quorum=quorum), 1).info().flags == flags
+
+
+def test_tracker_when_nodes_go_then_told_of_the_ring_then_of_the_verdict() -> None:
+    bus = cluster(3)
+    client = VotequorumClient(bus, 1)
+    assert client.order(ipc.encode_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
+    assert client.told == []
+    bus.form([1], [2, 3])
+    bus.settle()
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    member, dead = NodeState.MEMBER, NodeState.DEAD
+    assert client.told == [
+        ipc.NodelistEvent(7, ring, [NodeId(1)]),
+        ipc.QuorumEvent(7, False, [(NodeId(1), member), (NodeId(2), dead), (NodeId(3), dead)]),
+    ]
+    assert client.order(ipc.encode_trackstop()) == CsError.OK
+    assert client.order(ipc.encode_trackstop()) == CsError.NOT_EXIST
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert len(client.told) == 2
+
+
+def test_trackstart_when_it_exists_then_the_current_state_is_told_all_the_same() -> None:
+    client = VotequorumClient(cluster(2), 1)
+    assert client.order(ipc.encode_trackstart(1, TRACK_CURRENT)) == CsError.OK
+    assert client.order(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.OK
+    assert client.order(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.EXIST
+    assert len(client.told) == 6
+
+
+# -- what is changed -------------------------------------------------------------------------------
+
+
+@in_one_test(
+    ("expected", "error"),
+    [
+        (0, CsError.INVALID_PARAM),
+        (2, CsError.INVALID_PARAM),
+        (3, CsError.OK),
+        (5, CsError.OK),
+        (6, CsError.INVALID_PARAM),
+        (0xFFFF_FFFF, CsError.INVALID_PARAM),
+    ],
+)
+def test_setexpected_when_three_are_there_then_they_must_stay_quorate(
+    expected: int, error: CsError
+) -> None:
+    bus = cluster(3)
+    clients = [VotequorumClient(bus, one) for one in (1, 2, 3)]
+    for client in clients:
+        client.order(ipc.encode_trackstart(client.id, TRACK_CHANGES_ONLY))
+    assert clients[0].order(ipc.encode_setexpected(expected)) == error
+    assert quorate(bus) == [True] * 3
+    for client in clients:
+        assert client.told == ([(client.id, 5)] if expected == 5 else [])
+        assert client.info().expected_votes == (5 if expected == 5 else 3)
+
+
+def test_setexpected_when_it_is_answered_then_it_holds() -> None:
+    """Corosync answers before anybody has heard of it."""
+    bus = cluster(3)
+    client = VotequorumClient(bus, 2)
+    assert client.ask(ipc.encode_setexpected(4)) is None
+    assert votes(bus) == (3, 3, 2)
+    bus.settle()
+    assert decode_status(memoryview(client.replies[-1])) == CsError.OK
+    assert votes(bus) == (4, 3, 3)
+
+
+@pytest.mark.parametrize(
+    ("number", "node", "error", "after"),
+    [
+        (3, 1, CsError.OK, (5, 5, 3)),
+        (0, 0, CsError.NAME_NOT_FOUND, (3, 3, 2)),
+        (1, 77, CsError.NAME_NOT_FOUND, (3, 3, 2)),
+        (0, 2, CsError.OK, (3, 2, 2)),
+        (0xFFFF_FFFF, 2, CsError.INVALID_PARAM, (3, 3, 2)),
+    ],
+)
+def test_setvotes_when_asked_then_counted_everywhere(
+    number: int, node: int, error: CsError, after: tuple[int, int, int]
+) -> None:
+    bus = cluster(3)
+    assert VotequorumClient(bus, 3).order(ipc.encode_setvotes(number, node)) == error
+    assert [votes(bus, one) for one in (1, 2, 3)] == [after] * 3
+
+
+def test_setvotes_when_the_rest_would_have_no_majority_then_refused() -> None:
+    bus = cluster(3)
+    client = VotequorumClient(bus, 1)
+    assert client.order(ipc.encode_setvotes(0, 2)) == CsError.OK
+    assert client.order(ipc.encode_setvotes(0, 3)) == CsError.INVALID_PARAM
+
+
+def test_client_when_it_is_no_administrator_then_it_may_only_ask() -> None:
+    bus = cluster(1)
+    client = VotequorumClient(bus, 1)
+    client.id = type(client.id)(99)
+    client.node.clients[client.id] = client
+    who = Credentials(Pid(5), 1000, 0)
+    client.node.tell(ClientConnected(client.id, Service.VOTEQUORUM, who))
+    assert client.order(ipc.encode_setexpected(1)) == CsError.ACCESS
+    assert client.order(ipc.encode_device_name(REGISTER, b"x")) == CsError.ACCESS
+    assert client.info().votes == 1
+
+
+def test_waiting_when_cancelled_then_a_majority_is_enough_everywhere() -> None:
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
+    bus.form([1, 2])
+    bus.settle()
+    assert quorate(bus) == [False, False]
+    client = VotequorumClient(bus, 1, Service.CMAP)
+    order = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
+    assert client.order(order) == CsError.OK
+    bus.settle()
+    assert quorate(bus) == [True, True]
+
+
+def test_waiting_when_cancelled_in_a_change_then_the_verdict_does_not_wait() -> None:
+    options = replace(PATIENT, expected_votes=4, device_model="net", device_votes=1)
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=options))) for one in (1, 2))
+    bus.form([1, 2])
+    bus.settle()
+    devices = [DeviceProgram(bus, 1), DeviceProgram(bus, 2)]
+    bus.form([1, 2])
+    bus.settle()
+    assert not any(node.engine.accepting for node in bus.nodes.values())
+    order = encode_set(b"quorum.cancel_wait_for_all", ValueType.UINT8, b"\1")
+    assert VotequorumClient(bus, 1, Service.CMAP).order(order) == CsError.OK
+    for device in devices:
+        device.poll()
+    bus.settle()
+    assert quorate(bus) == [True, True]
+
+
+def test_keys_when_votes_change_then_who_tracks_them_is_told() -> None:
+    bus = cluster(3, quorum=PATIENT)
+    told: list[str] = []
+    found = service(bus)
+    found.context.keys_changed = told.append
+    keys = {name.removeprefix("runtime.votequorum."): value for name, _, value in found.cmap_keys()}
+    assert keys == {
+        "this_node_id": 1,
+        "two_node": 0,
+        "ev_barrier": 3,
+        "atb_type": 0,
+        "lowest_node_id": 1,
+        "highest_node_id": 3,
+        "wait_for_all_status": 0,
+    }
+    bus.form([1], [2, 3])
+    bus.settle()
+    assert set(told) == {"runtime.votequorum."}
+    waits = [value for name, _, value in found.cmap_keys() if name.endswith("wait_for_all_status")]
+    assert waits == [1]
+
+
+# -- time and disk ---------------------------------------------------------------------------------
+
+
+def test_last_man_standing_when_the_window_is_over_then_fewer_votes_are_expected() -> None:
+    bus = cluster(3, quorum=SHRINKS)
+    client = VotequorumClient(bus, 1)
+    client.order(ipc.encode_trackstart(0, TRACK_CHANGES_ONLY))
+    bus.form([1, 2])
+    bus.settle()
+    bus.wait(9_999 * MS)
+    assert votes(bus) == (3, 2, 2)
+    bus.wait(1 * MS)
+    assert votes(bus) == votes(bus, 2) == (2, 2, 2)
+    assert client.told[-1] == (0, 2)
+    assert quorate(bus) == [True, True, True]
+    bus.form([1], [2])
+    bus.settle()
+    assert (quorate(bus)[:2], votes(bus)) == ([False, False], (3, 1, 2))
+
+
+def test_downscale_when_a_node_leaves_in_good_order_then_fewer_votes_are_expected() -> None:
+    bus = cluster(4, quorum=DOWNSCALE)
+    assert votes(bus) == (4, 4, 3)
+    leaver = bus.nodes[NodeId(4)]
+    leaver.tell(Leave())
+    assert not leaver.has_left
+    bus.settle()
+    assert leaver.has_left
+    assert votes(bus) == (3, 3, 2)
+    assert VotequorumClient(bus, 1).info(4).state == NodeState.LEAVING
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert votes(bus) == (3, 3, 2)
+    bus.form([1, 2], [3])  # which did not leave in good order
+    bus.settle()
+    assert votes(bus) == (3, 2, 2)
+
+
+def test_expected_votes_when_tracked_then_the_next_life_knows_the_most() -> None:
+    quorum = QuorumSettings(votequorum=True, expected_votes=2, expected_votes_tracking=True)
+    bus = cluster(4, quorum=quorum)
+    kept = bus.nodes[NodeId(1)].highest_expected
+    assert kept == 4
+    again = ServiceManager(settings(1, 4, quorum=quorum), highest_expected=kept)
+    bus.crash(1, again)
+    bus.form([1])
+    bus.settle()
+    assert votes(bus) == (4, 1, 3)
+    forgetful = ServiceManager(settings(1, 4, quorum=PATIENT), highest_expected=kept)
+    bus.crash(1, forgetful)
+    assert votes(bus)[0] == 3
+
+
+# -- the quorum device -----------------------------------------------------------------------------
+
+
+def pair() -> Bus:
+    return cluster(2, quorum=DEVICE)
+
+
+def test_device_when_it_votes_then_one_of_two_nodes_goes_on() -> None:
+    bus = pair()
+    devices = [DeviceProgram(bus, 1), DeviceProgram(bus, 2)]
+    assert votes(bus) == votes(bus, 2) == (3, 3, 2)
+    devices[1].casts_vote = False
+    bus.form([1], [2])
+    bus.settle()
+    assert not any(node.engine.accepting for node in bus.nodes.values()), "waits for the votes"
+    for device in devices:
+        assert device.poll() == CsError.OK
+    bus.settle()
+    assert quorate(bus) == [True, False]
+    info = devices[0].info()
+    assert info.flags & ~0xF == (
+        InfoFlag.QDEVICE_REGISTERED | InfoFlag.QDEVICE_ALIVE | InfoFlag.QDEVICE_CAST_VOTE
+    )
+    assert (info.device_votes, info.device_name) == (1, b"device")
+
+
+def test_device_when_it_stalls_then_its_vote_is_lost_and_nothing_else() -> None:
+    bus = pair()
+    device = DeviceProgram(bus, 1)
+    bus.wait(9 * SECOND)
+    assert votes(bus) == (3, 3, 2)
+    bus.wait(SECOND)
+    assert votes(bus) == (3, 2, 2)
+    assert bus.nodes[NodeId(1)].logged(LogEvent.QUORUM_DEVICE_SILENT)
+    assert quorate(bus) == [True, True]
+    assert device.poll() == CsError.OK
+    bus.settle()
+    assert votes(bus) == (3, 3, 2)
+
+
+def test_device_when_it_is_silent_in_a_change_then_the_change_ends_without_it() -> None:
+    bus = pair()
+    DeviceProgram(bus, 1)
+    bus.form([1], [2])
+    bus.settle()
+    assert [node.engine.accepting for node in bus.nodes.values()] == [False, True]
+    bus.wait(30 * SECOND)
+    assert [node.engine.accepting for node in bus.nodes.values()] == [True, True]
+    assert quorate(bus) == [False, False]
+
+
+def test_tracker_when_a_device_is_registered_then_it_is_node_0_without_a_state() -> None:
+    bus = pair()
+    device = DeviceProgram(bus, 1)
+    device.ask(ipc.encode_trackstart(7, TRACK_CURRENT))
+    event = device.told[-1]
+    assert isinstance(event, ipc.QuorumEvent)
+    assert event.nodes[-1] == (0, 0)
+
+
+def test_poll_when_it_names_another_ring_or_device_then_it_does_not_count() -> None:
+    bus = pair()
+    device = DeviceProgram(bus, 1, casts_vote=False)
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    stale = RingId(ring.rep, RingSeq(ring.seq - 4))
+    assert device.order(ipc.encode_poll(ipc.Poll(b"device", True, stale))) == CsError.MESSAGE_ERROR
+    assert device.order(ipc.encode_poll(ipc.Poll(b"other", True, ring))) == CsError.INVALID_PARAM
+    assert votes(bus) == (3, 2, 2)
+
+
+def test_poll_when_it_comes_very_often_then_others_hear_of_changes_only() -> None:
+    bus = pair()
+    device = DeviceProgram(bus, 1)
+    bus.sent.clear()
+    for _ in range(100):
+        device.poll()
+    assert bus.settle() == 0
+    for number in range(101):
+        device.casts_vote = bool(number % 2)
+        device.poll()
+    assert bus.settle() <= 2
+    assert votes(bus) == (3, 2, 2)
+
+
+def test_device_when_it_has_another_name_or_another_registers_then_refused() -> None:
+    bus = pair()
+    device = DeviceProgram(bus, 1)
+    other = VotequorumClient(bus, 2)
+    assert other.order(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
+    assert other.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
+    assert device.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
+    assert device.order(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
+    assert device.order(ipc.encode_update(b"new", b"x")) == CsError.INVALID_PARAM
+    assert device.order(ipc.encode_update(b"device", b"new")) == CsError.OK
+    assert other.info().device_name == b"new"
+    for client in (device, other):
+        assert client.order(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.OK
+        assert client.order(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.NOT_EXIST
+    assert {one.info().device_name for one in (device, other)} == {b""}
+
+
+def test_registration_when_its_client_dies_then_it_does_not_come_about() -> None:
+    bus = pair()
+    client, other = VotequorumClient(bus, 1), VotequorumClient(bus, 1)
+    assert client.ask(ipc.encode_device_name(REGISTER, b"device")) is None
+    reply = other.ask(ipc.encode_device_name(REGISTER, b"device"))
+    assert reply is not None
+    assert decode_status(memoryview(reply)) == CsError.TRY_AGAIN
+    client.die()
+    bus.settle()
+    assert other.info().flags == InfoFlag.QUORATE
+
+
+def test_master_wins_when_a_member_has_the_vote_then_all_its_companions_are_quorate() -> None:
+    quorum = QuorumSettings(
+        votequorum=True,
+        expected_votes=7,
+        device_model="net",
+        device_votes=3,
+        device_timeout_ns=SECOND,
+    )
+    bus = cluster(4, quorum=quorum)
+    first, second = DeviceProgram(bus, 1), DeviceProgram(bus, 2, casts_vote=False)
+    standings = [bus.nodes[NodeId(n)].engine.status()["quorum_device"] for n in (1, 2, 3)]
+    assert standings == ["votes", "abstains", "absent"]
+    for device in (first, second):
+        assert device.order(ipc.encode_master_wins(b"device", allow=True)) == CsError.OK
+    bus.form([1, 2], [3, 4])
+    for device in (first, second):
+        bus.settle()
+        device.poll()
+    bus.settle()
+    assert quorate(bus) == [True, True, False, False]
+    assert "master_wins" in str(bus.nodes[NodeId(2)].engine.status()["quorum_reason"])
+
+
+def test_device_when_an_option_excludes_it_then_refused() -> None:
+    client = VotequorumClient(cluster(3, quorum=SHRINKS), 1)
+    assert client.order(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
+    ring = RingId(NodeId(1), RingSeq(4))
+    assert client.order(ipc.encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
+    assert client.order(ipc.encode_master_wins(b"device", allow=True)) == CsError.ACCESS
+
+
+@in_one_test("request_id", list(Request))
+def test_request_when_it_is_cut_then_the_client_is_dropped(request_id: Request) -> None:
+    client = VotequorumClient(cluster(1), 1)
+    short = request_id.to_bytes(4, "little") + bytes(11)
+    client.node.tell(ClientRequest(client.id, memoryview(short)))
+    assert client.is_dropped
+    assert message_id(memoryview(short + b"\0")) == request_id

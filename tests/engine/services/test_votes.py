@@ -1,0 +1,489 @@
+"""Votes: majority, two nodes, waiting for all, what peers say, what clients of QUORUM are told."""
+
+from itertools import combinations
+
+import pytest
+
+from tests.engine.services.bus import Bus, Client, Node, cluster, settings
+from tests.engine.services.libvotequorum import VotequorumClient
+from unisono._base.config.settings import QuorumSettings
+from unisono._base.errors import CsError
+from unisono._base.ids import NO_RING, NodeId, Seq
+from unisono._base.ipc_interface import Service
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Delivered, Log, Multicast, RingLost
+from unisono._base.wire.ipc import quorum as ipc
+from unisono._base.wire.ipc.qb import decode_status, encode_request, message_id
+from unisono._base.wire.service import votequorum as wire
+from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._base.wire.service.votequorum import NodeFlag, NodeInfo
+from unisono._engine.services import ServiceManager
+from unisono._runtime.logs.log_messages import LOG_MESSAGES
+
+TWO_NODE = QuorumSettings(votequorum=True, expected_votes=2, two_node=True)
+PATIENT = QuorumSettings(votequorum=True, wait_for_all=True)
+NO_PROVIDER = QuorumSettings()
+LARGE = (pytest.param(nodes, marks=pytest.mark.long) for nodes in (6, 7))
+
+
+class QuorumClient(Client):
+    """As libquorum speaks."""
+
+    service = Service.QUORUM
+
+    def __init__(self, bus: Bus, node_id: int, model: int = 0, track: bool = True) -> None:
+        super().__init__(bus, bus.nodes[NodeId(node_id)])
+        self.told: list[ipc.Notification | ipc.V1Quorum | ipc.V1Nodelist] = []
+        if model:
+            self.ask(ipc.encode_model_gettype(model))
+        if track:
+            self.ask(ipc.encode_trackstart(ipc.TRACK_CHANGES_ONLY))
+
+    def on_event(self, message: bytes) -> None:
+        view = memoryview(message)
+        match message_id(view):
+            case ipc.Response.NOTIFICATION:
+                self.told.append(ipc.decode_notification(view))
+            case ipc.Response.V1_QUORUM:
+                self.told.append(ipc.decode_v1_quorum(view))
+            case ipc.Response.V1_NODELIST:
+                self.told.append(ipc.decode_v1_nodelist(view))
+            case unknown:
+                raise AssertionError(unknown)
+
+    def status(self, request: bytes) -> int:
+        reply = self.ask(request)
+        assert reply is not None
+        return decode_status(memoryview(reply))
+
+
+def quorate(bus: Bus) -> list[bool]:
+    return [node.engine.quorate for node in bus.nodes.values()]
+
+
+def say(bus: Bus, origin: int, payload: bytes) -> None:
+    bus.nodes[NodeId(origin)].queue.append(Multicast(GROUP_SERVICES, payload))
+    bus.settle()
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5, *LARGE])
+def test_partition_when_of_any_size_then_only_a_majority_is_quorate(nodes: int) -> None:
+    everyone = range(1, nodes + 1)
+    for size in range(1, nodes + 1):
+        for part in list(combinations(everyone, size))[:6]:
+            bus = cluster(nodes)
+            assert quorate(bus) == [True] * nodes
+            rest = [one for one in everyone if one not in part]
+            bus.form(part, rest) if rest else bus.form(part)
+            bus.settle()
+            expected = [(size if one in part else nodes - size) * 2 > nodes for one in everyone]
+            assert quorate(bus) == expected
+            bus.form(everyone)
+            bus.settle()
+            assert quorate(bus) == [True] * nodes
+
+
+def test_node_when_it_starts_alone_then_it_is_not_quorate() -> None:
+    bus = Bus([Node(1, ServiceManager(settings(1, 3)))])
+    bus.form([1])
+    bus.settle()
+    assert quorate(bus) == [False]
+
+
+def test_two_nodes_when_one_goes_then_the_other_stays_quorate() -> None:
+    bus = cluster(2, quorum=TWO_NODE)
+    bus.form([1], [2])
+    bus.settle()
+    assert quorate(bus) == [True, True]
+
+
+def test_patient_node_when_not_all_were_seen_then_it_waits_and_after_that_no_more() -> None:
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
+    bus.form([1, 2])
+    bus.settle()
+    assert quorate(bus) == [False, False, False]
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert quorate(bus) == [True] * 3
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert quorate(bus) == [True, True, False]
+
+
+def test_patient_node_when_it_restarts_into_a_quorate_partition_then_it_need_not_wait() -> None:
+    bus = cluster(3, quorum=PATIENT)
+    bus.form([1, 2], [3])
+    bus.settle()
+    bus.crash(2, ServiceManager(settings(2, 3, quorum=PATIENT)))
+    bus.form([1], [2])
+    bus.settle()
+    assert quorate(bus) == [False, False, False]
+    bus = cluster(4, quorum=PATIENT)
+    bus.crash(4, ServiceManager(settings(4, 4, quorum=PATIENT)))
+    bus.form([1, 2, 3])
+    bus.settle()
+    bus.crash(1, ServiceManager(settings(1, 4, quorum=PATIENT)))
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert [bus.nodes[NodeId(one)].engine.quorate for one in (1, 2, 3)] == [True] * 3
+
+
+def test_nodeinfo_when_sent_then_flags_tell_the_first_sync_and_the_quorum() -> None:
+    bus = cluster(3)
+    told: list[tuple[int, int]] = []
+    for _, origin, message in bus.sent:
+        view = memoryview(bytes(message.payload))
+        if message.group == GROUP_SERVICES and view[:4] == wire.NODEINFO.to_bytes(4, "little"):
+            info = wire.decode_nodeinfo(view)
+            if info.node_id:
+                assert info.node_id == origin
+                told.append((origin, info.flags))
+    first, both = int(NodeFlag.FIRST), int(NodeFlag.FIRST | NodeFlag.QUORATE)
+    # As real daemons do: at the start, and again in the phase, quorate by the others' first word.
+    assert told == [(1, first), (2, first), (3, first), (1, both), (2, both), (3, both)]
+    bus.sent.clear()
+    bus.form([1, 2])
+    bus.settle()
+    own = [
+        wire.decode_nodeinfo(memoryview(bytes(message.payload))).flags
+        for _, who, message in bus.sent
+        if who == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
+    ]
+    assert own == [int(NodeFlag.QUORATE), 0]
+
+
+@pytest.mark.parametrize(
+    ("quorum", "claims"),
+    [
+        (QuorumSettings(votequorum=True), True),
+        (QuorumSettings(votequorum=True, wait_for_all=True, last_man_standing=True), False),
+        (QuorumSettings(votequorum=True, wait_for_all=True, auto_tie_breaker=True), False),
+        (QuorumSettings(votequorum=True, wait_for_all=True, allow_downscale=True), False),
+    ],
+)
+def test_nodeinfo_when_a_minority_is_left_then_it_was_quorate_only_if_others_cannot_be(
+    quorum: QuorumSettings, claims: bool
+) -> None:
+    """Where less than a majority of all can be enough, others may go on without this node."""
+    bus = cluster(3, quorum=quorum)
+    bus.sent.clear()
+    bus.form([1], [2, 3])
+    bus.settle()
+    flags = [
+        wire.decode_nodeinfo(memoryview(bytes(message.payload))).flags & NodeFlag.QUORATE
+        for _, who, message in bus.sent
+        if who == 1 and bytes(message.payload[:4]) == wire.NODEINFO.to_bytes(4, "little")
+    ]
+    assert flags == [int(claims), 0]
+
+
+def test_nodeinfo_when_it_names_another_node_then_it_is_ignored() -> None:
+    bus = cluster(3)
+    say(bus, 2, wire.encode_nodeinfo(NodeInfo(NodeId(3), 100, 300, 1)))
+    votes = bus.nodes[NodeId(1)].engine.status()["votes"]
+    assert votes == {"expected": 3, "total": 3, "quorum": 2}
+    assert bus.nodes[NodeId(1)].logged(LogEvent.SERVICE_ORDER_IGNORED)
+
+
+def test_reconfigure_when_expected_votes_change_then_quorum_moves_at_all() -> None:
+    bus = cluster(3)
+    clients = [QuorumClient(bus, one) for one in (1, 2, 3)]
+    change = wire.Reconfigure(NodeId(1), 7, wire.Parameter.EXPECTED_VOTES)
+    say(bus, 1, wire.encode_reconfigure(change))
+    assert quorate(bus) == [False] * 3
+    say(bus, 2, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 2, 1)))
+    assert quorate(bus) == [True] * 3
+    for client in clients:
+        verdicts = [one.quorate for one in client.told if isinstance(one, ipc.Notification)]
+        assert verdicts == [False, True]
+    # A smaller cluster is what a newcomer must believe as well.
+    bus.crash(3, ServiceManager(settings(3, 3)))
+    bus.form([1], [2], [3])
+    bus.settle()
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert quorate(bus) == [True] * 3
+
+
+def test_reconfigure_when_votes_of_a_node_change_then_they_count() -> None:
+    bus = cluster(3)
+    say(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(2), 5, wire.Parameter.NODE_VOTES)))
+    votes = bus.nodes[NodeId(3)].engine.status()["votes"]
+    assert votes == {"expected": 7, "total": 7, "quorum": 4}
+
+
+def test_reconfigure_when_waiting_is_cancelled_then_majority_is_enough() -> None:
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2))
+    bus.form([1, 2])
+    bus.settle()
+    assert quorate(bus) == [False, False]
+    say(bus, 1, wire.encode_reconfigure(wire.Reconfigure(NodeId(1), 0, 3)))
+    assert quorate(bus) == [True, True]
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        wire.encode_reconfigure(wire.Reconfigure(NodeId(1), 0, 99)),
+        wire.encode_reconfigure(wire.Reconfigure(NodeId(99), 4, 2)),
+    ],
+)
+def test_order_when_it_cannot_be_obeyed_then_it_is_marked(payload: bytes) -> None:
+    bus = cluster(3)
+    say(bus, 1, payload)
+    assert bus.nodes[NodeId(2)].logged(LogEvent.SERVICE_ORDER_IGNORED)
+    assert quorate(bus) == [True] * 3
+
+
+# -- clients ---------------------------------------------------------------------------------------
+
+
+def test_client_when_it_tracks_then_each_change_is_told_in_its_model() -> None:
+    bus = cluster(3)
+    old, new = QuorumClient(bus, 1, 0), QuorumClient(bus, 1, 1)
+    bus.form([1], [2, 3])
+    bus.settle()
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    assert old.told == [ipc.Notification(False, ring.seq, [NodeId(1)])]
+    assert new.told == [
+        ipc.V1Nodelist(ring, [NodeId(1)], [], [NodeId(2), NodeId(3)]),
+        ipc.V1Quorum(False, ring, [NodeId(1)]),
+    ]
+    bus.form([1, 2, 3])
+    bus.settle()
+    nodes = [NodeId(1), NodeId(2), NodeId(3)]
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    assert old.told[1:] == [ipc.Notification(True, ring.seq, nodes)]
+    assert new.told[2:] == [
+        ipc.V1Nodelist(ring, nodes, nodes[1:], []),
+        ipc.V1Quorum(True, ring, nodes),
+    ]
+
+
+def test_client_when_a_node_restarts_within_one_change_then_it_has_left_and_joined() -> None:
+    """Also if the synchronisation that would have told it is aborted."""
+    bus = cluster(3)
+    client = QuorumClient(bus, 1, 1)
+    bus.crash(3, ServiceManager(settings(3, 3)))
+    bus.form([1, 2, 3])
+    bus.steps(2)
+    bus.form([1, 2, 3])
+    bus.settle()
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    nodes = [NodeId(1), NodeId(2), NodeId(3)]
+    assert client.told == [
+        ipc.V1Nodelist(ring, nodes, nodes[2:], nodes[2:]),
+        ipc.V1Quorum(True, ring, nodes),
+    ]
+
+
+@pytest.mark.parametrize("messages", [1, 5, 10])
+def test_client_when_a_lone_ring_breaks_before_it_agrees_then_the_quorum_was_never_lost(
+    messages: int,
+) -> None:
+    """Corosync can tell of a tenth of a second without quorum, though the majority has it."""
+    bus = cluster(3)
+    client = QuorumClient(bus, 1)
+    bus.form([1], [2, 3])
+    assert bus.steps(messages) == messages
+    assert len(bus.nodes[NodeId(1)].logged(LogEvent.SYNC_ABORTED)) == 0
+    bus.form([1, 2, 3])
+    assert len(bus.nodes[NodeId(1)].logged(LogEvent.SYNC_ABORTED)) == 1
+    bus.settle()
+    assert [told.quorate for told in client.told if isinstance(told, ipc.Notification)] == [True]
+
+
+@pytest.mark.parametrize("messages", [0, 3, 8])
+def test_trackstart_when_another_ring_forms_then_the_verdict_comes_with_the_ring_it_is_about(
+    messages: int,
+) -> None:
+    bus = cluster(3)
+    old = bus.nodes[NodeId(1)].ring
+    bus.form([1], [2, 3])
+    bus.steps(messages)
+    new = bus.nodes[NodeId(1)].ring
+    assert old is not None
+    assert new is not None
+    clients = QuorumClient(bus, 1, track=False), QuorumClient(bus, 1, model=1, track=False)
+    for client in clients:
+        assert client.status(ipc.encode_trackstart(ipc.TRACK_CURRENT)) == CsError.OK
+    everyone = [NodeId(1), NodeId(2), NodeId(3)]
+    assert clients[0].told == [ipc.Notification(True, old.seq, everyone)]
+    assert clients[1].told == [
+        ipc.V1Nodelist(new, [NodeId(1)], [], []),
+        ipc.V1Quorum(True, old, everyone),
+    ]
+
+
+@pytest.mark.parametrize("model", [0, 1])
+def test_trackstart_when_current_is_asked_then_events_come_even_if_it_exists(model: int) -> None:
+    bus = cluster(2)
+    client = QuorumClient(bus, 2, model, track=False)
+    assert client.status(ipc.encode_trackstart(3)) == CsError.OK
+    assert client.status(ipc.encode_trackstart(3)) == CsError.EXIST
+    assert len(client.told) == 2 * (1 + model)
+    assert client.status(ipc.encode_trackstop()) == CsError.OK
+    assert client.status(ipc.encode_trackstop()) == CsError.OK
+    bus.form([1], [2])
+    bus.settle()
+    assert len(client.told) == 2 * (1 + model)
+
+
+@pytest.mark.parametrize(("quorum", "kind"), [(NO_PROVIDER, ipc.TYPE_FREE), (None, ipc.TYPE_SET)])
+def test_type_when_asked_then_it_tells_whether_there_is_a_provider(
+    quorum: QuorumSettings | None, kind: int
+) -> None:
+    client = QuorumClient(cluster(1, quorum=quorum), 1)
+    reply = client.ask(ipc.encode_gettype())
+    assert reply is not None
+    assert ipc.decode_gettype_reply(memoryview(reply)) == (CsError.OK, kind)
+    reply = client.ask(ipc.encode_getquorate())
+    assert reply is not None
+    assert ipc.decode_getquorate_reply(memoryview(reply)) == (CsError.OK, True)
+    assert client.status(ipc.encode_model_gettype(9)) == CsError.INVALID_PARAM
+
+
+def test_client_when_there_is_no_provider_then_changes_are_told_as_quorate() -> None:
+    bus = cluster(2, quorum=NO_PROVIDER)
+    client = QuorumClient(bus, 1)
+    bus.form([1], [2])
+    bus.settle()
+    ring = bus.nodes[NodeId(1)].ring
+    assert ring is not None
+    assert client.told == [ipc.Notification(True, ring.seq, [NodeId(1)])]
+
+
+def test_client_when_gone_then_nobody_is_told() -> None:
+    bus = cluster(2)
+    client = QuorumClient(bus, 1)
+    client.die()
+    bus.form([1], [2])
+    bus.settle()
+    assert client.told == []
+
+
+def test_request_when_unknown_or_without_provider_then_refused() -> None:
+    bus = cluster(1)
+    client = QuorumClient(bus, 1)
+    assert client.status(encode_request(77)) == CsError.INVALID_PARAM
+    other = VotequorumClient(cluster(1, quorum=NO_PROVIDER), 1)
+    assert other.order(encode_request(0, bytes(8))) == CsError.NOT_SUPPORTED
+
+
+# -- what the log and the status say ---------------------------------------------------------------
+
+
+def test_two_node_when_there_are_three_then_nobody_is_quorate_alone() -> None:
+    """votequorum(5): with more than two nodes the option is disabled, after a cut as well."""
+    quorum = QuorumSettings(votequorum=True, expected_votes=3, two_node=True)
+    bus = cluster(3, quorum=quorum)
+    bus.form([1], [2], [3])
+    bus.settle()
+    assert quorate(bus) == [False] * 3
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert quorate(bus) == [True, True, False]
+    bus.crash(3, ServiceManager(settings(3, 3, quorum=quorum)))
+    bus.form([1, 2], [3])
+    bus.settle()
+    assert quorate(bus) == [True, True, False]
+
+
+def quorum_lines(bus: Bus, node: int) -> list[str]:
+    log_events = (LogEvent.QUORUM_CHANGED, LogEvent.QUORUM_WAITS, LogEvent.QUORUM_MISSING)
+    return [
+        LOG_MESSAGES[one.event].text.format(a=one.a, b=one.b, text=one.text)
+        for one in bus.nodes[NodeId(node)].effects
+        if isinstance(one, Log) and one.event in log_events
+    ]
+
+
+def test_log_when_quorum_is_won_and_lost_then_it_says_so_and_why_not() -> None:
+    bus = Bus(Node(one, ServiceManager(settings(one, 3))) for one in (1, 2, 3))
+    for members in ([1], [1, 2], [1, 2, 3], [1]):
+        bus.form(members)
+        bus.settle()
+    assert quorum_lines(bus, 1) == [
+        "No quorum: 1 of 3 votes present, 2 needed",
+        "This node is within the primary component and will provide service.",
+        "This node is within the non-primary component and will NOT provide any services.",
+        "No quorum: 1 of 3 votes present, 2 needed",
+    ]
+
+
+def test_log_when_it_waits_for_all_then_corosyncs_line_and_the_status_say_so() -> None:
+    bus = Bus(Node(one, ServiceManager(settings(one, 3, quorum=PATIENT))) for one in (1, 2, 3))
+    bus.form([1, 2])
+    bus.settle()
+    assert quorum_lines(bus, 1) == [
+        "Waiting for all cluster members. Current votes: 2 expected_votes: 3"
+    ]
+    status = bus.nodes[NodeId(1)].engine.status()
+    assert status["quorum_shortage"] == (
+        "waits until all nodes were seen once (wait_for_all); 2 of 3 votes present; "
+        "quorum.cancel_wait_for_all ends the waiting"
+    )
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert bus.nodes[NodeId(1)].engine.status()["quorum_shortage"] == ""
+
+
+def test_clients_when_the_ring_is_lost_for_long_then_told_until_the_services_agree_again() -> None:
+    bus = cluster(3)
+    node = bus.nodes[NodeId(1)]
+    client = QuorumClient(bus, 1)
+    for _ in range(2):
+        node.take(RingLost())
+    assert [told.quorate for told in client.told if isinstance(told, ipc.Notification)] == [False]
+    assert ipc.decode_getquorate_reply(
+        memoryview(client.ask(encode_request(ipc.Request.GETQUORATE)) or b"")
+    ) == (CsError.OK, False)
+    assert quorate(bus) == [False, True, True]
+    shortages = [str(each.engine.status()["quorum_shortage"]) for each in bus.nodes.values()]
+    assert [shortage[:16] for shortage in shortages] == ["the ring is lost", "", ""]
+    bus.form([1, 2, 3])
+    assert quorate(bus) == [False, True, True]
+    bus.settle()
+    assert quorate(bus) == [True, True, True]
+    changes = [event.a for event in node.logged(LogEvent.QUORUM_CHANGED)]
+    assert changes[-2:] == [0, 1]
+
+
+def test_members_of_groups_when_the_ring_is_lost_for_long_then_a_view_says_so_and_one_the_end() -> (
+    None
+):
+    bus = cluster(3)
+    bus.form([1, 2, 3])
+    bus.settle()
+    clients = bus.stream_client(1), bus.stream_client(2)
+    for client in clients:
+        client.join(b"g")
+        bus.settle()
+        client.verdicts.clear()
+    for _ in range(2):
+        bus.nodes[NodeId(1)].take(RingLost())
+    assert [client.verdicts for client in clients] == [[True, False], []]
+    bus.form([1, 2, 3])
+    bus.settle()
+    assert [client.verdicts for client in clients] == [[True, False, True], []]
+
+
+def test_node_when_nobody_counts_votes_then_a_lost_ring_changes_nothing() -> None:
+    bus = cluster(2, quorum=NO_PROVIDER)
+    bus.nodes[NodeId(1)].take(RingLost())
+    assert quorate(bus) == [True, True]
+
+
+def test_node_when_somebody_says_in_its_name_that_it_leaves_then_it_goes_on() -> None:
+    """A daemon with the same node id that ends, say."""
+    bus = cluster(1)
+    bus.form([1])
+    bus.settle()
+    node = bus.nodes[NodeId(1)]
+    info = NodeInfo(NodeId(1), 1, 1, NodeFlag.LEAVING)
+    payload = memoryview(wire.encode_nodeinfo(info))
+    node.take(Delivered(NodeId(1), GROUP_SERVICES, payload, NO_RING, Seq(9)))
+    assert quorate(bus) == [True]

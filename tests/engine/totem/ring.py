@@ -1,0 +1,135 @@
+"""A ring of machines without services."""
+
+from collections.abc import Callable
+from typing import Any
+
+from tests.support.harness import Harness
+from unisono._base.config.settings import RingSettings
+from unisono._base.ids import MS, NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    Discard,
+    Guarantee,
+    Left,
+    Log,
+    Multicast,
+    SendAll,
+    SendTo,
+    StoreRingSeq,
+    Submitted,
+    SyncFinished,
+)
+from unisono._engine.totem import Start, Totem
+from unisono._engine.totem.wire.srp import RingMessage, decode
+
+SETTINGS = RingSettings(
+    token_timeout_ns=1000 * MS,
+    token_retransmit_ns=238 * MS,
+    hold_ns=180 * MS,
+    consensus_ns=1200 * MS,
+)
+
+
+class Ring(Harness[Totem]):
+    """Machines 1..n; `lose(source, target, message)` decides what is dropped on the way."""
+
+    def __init__(
+        self, count: int, *, settings: RingSettings = SETTINGS, all_unisono: bool = False
+    ) -> None:
+        super().__init__()
+        self.all_unisono = all_unisono
+        self.stored: dict[int, int] = {}
+        self.deliveries: dict[int, list[tuple[int, bytes]]] = {}
+        self.views: dict[int, list[ConfigurationChanged]] = {}
+        self.events: dict[int, list[object]] = {}
+        self.effects: dict[int, list[object]] = {}
+        self.lose: Callable[[int, int, RingMessage], bool] = lambda *_: False
+        self.auto_sync = True
+        for number in range(1, count + 1):
+            self.start(number, settings=settings)
+
+    def start(self, number: int, *, settings: RingSettings = SETTINGS) -> None:
+        """Start machine `number` with what it stored before."""
+        self.stored[number] = self.stored.get(number, 0)
+        self.machines[number] = Totem(settings, NodeId(number), self.stored[number] + 1)
+        for records in (self.deliveries, self.views, self.events, self.effects, self.log_events):
+            records[number] = []
+        self.machines[number].submit(Start(), self.now)
+
+    def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
+        """Multicast `text` from machine `number`."""
+        guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
+        answer = self.machines[number].submit(Multicast(b"g", text, guarantee), self.now)
+        self.carry_out(number)
+        return answer
+
+    def drain(self, machine: Totem) -> list[object]:
+        return machine.drain(self.now)
+
+    def apply(self, number: int, effect: Any) -> None:
+        self.effects[number].append(effect)
+        match effect:
+            case SendTo(target, datagram):
+                self.transmit(number, target, bytes(datagram))
+            case SendAll(datagrams):
+                for other in sorted(self.machines):
+                    for datagram in datagrams if other != number else ():
+                        self.transmit(number, other, bytes(datagram))
+            case StoreRingSeq(seq):
+                self.stored[number] = seq
+            case Delivered():
+                message = (effect.origin, bytes(effect.payload))
+                self.deliveries[number].append(message)
+                self.events[number].append(message)
+            case ConfigurationChanged():
+                self.views[number].append(effect)
+                self.events[number].append(effect)
+                if effect.kind is ConfigurationKind.REGULAR and self.auto_sync:
+                    finished = SyncFinished(self.all_unisono, effect.ring)
+                    self.machines[number].submit(finished, self.now)
+            case Log():
+                self.log_events[number].append(effect)
+            case Left() | Discard():
+                self.events[number].append(effect)
+
+    def arrive(self, source: int, target: int, what: bytes) -> None:
+        if not self.lose(source, target, decode(what)):
+            self.hand(target, what)
+
+    def hand(self, number: int, datagram: bytes) -> None:
+        """Give machine `number` one datagram now."""
+        self.machines[number].receive(datagram, None, self.now)
+        self.carry_out(number)
+
+    def form(self) -> None:
+        """Run until all machines share one regular configuration and the first exchange is over."""
+        self.run_until(self.is_formed)
+
+    def is_formed(self) -> bool:
+        """Whether all machines that live are one ring."""
+        last = [self.views[number][-1:] for number in sorted(self.machines)]
+        return all(
+            views
+            and views[0].kind is ConfigurationKind.REGULAR
+            and views[0].members == tuple(sorted(self.machines))
+            and views[0].ring == last[0][0].ring
+            for views in last
+        )
+
+    def all_have(self, count: int) -> Callable[[], bool]:
+        """A condition: every machine delivered `count` messages."""
+        return lambda: all(len(self.deliveries[n]) >= count for n in self.machines)
+
+    def times_repeated(self, number: int) -> int:
+        """How often machine `number` has sent a token again."""
+        return len(self.logged(number, LogEvent.TOKEN_RETRANSMITTED))
+
+    def describe(self) -> str:
+        return "; ".join(
+            f"{n}: {m.state.value} ring {m.ring} views {len(self.views[n])} "
+            f"delivered {len(self.deliveries[n])}"
+            for n, m in sorted(self.machines.items())
+        )

@@ -1,0 +1,1263 @@
+"""The ring forms, orders, survives loss and death, and merges; each test names what it shows."""
+
+from dataclasses import replace
+from itertools import pairwise, product
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.engine.totem.ring import SETTINGS, Ring
+from tests.support.cases import examples, in_one_test
+from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
+from unisono._base.limits import (
+    MULTICAST_BYTES_MAX,
+    PACE_LEVELS,
+    RING_SEQ_STEP_MAX,
+    RING_SEQ_TRUSTED_MAX,
+    STORED_MESSAGES_MAX,
+)
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    FormAnew,
+    Leave,
+    Left,
+    Log,
+    Multicast,
+    NodeDown,
+    RingLost,
+    SendAll,
+    SendTo,
+    StoreRingSeq,
+    Submitted,
+    SyncFinished,
+    Throttle,
+)
+from unisono._engine.totem import TABLE, Input, Start, State, Totem
+from unisono._engine.totem.recovery import Recovery
+from unisono._engine.totem.ring import DELAYS_PER_TOKEN
+from unisono._engine.totem.token_visit import ASK_AFTER_NS, RECEIPTS_MEMBERS_MAX, RECEIPTS_WITHIN_NS
+from unisono._engine.totem.wire import srp
+from unisono._engine.totem.wire.srp import (
+    CommitEntry,
+    CommitToken,
+    HoldCancel,
+    Join,
+    Mcast,
+    Receipt,
+    RingMessage,
+    Token,
+    decode,
+)
+
+
+def is_token(message: RingMessage) -> bool:
+    """Whether it is a regular token."""
+    return isinstance(message, Token)
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 5, 8])
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_ring_when_all_start_then_one_configuration(count: int, all_unisono: bool) -> None:
+    ring = Ring(count, all_unisono=all_unisono)
+    ring.form()
+    assert ring.now < 400 * MS
+    assert {m.state for m in ring.machines.values()} == {State.OPERATIONAL}
+    assert ring.machines[1].members == tuple(range(1, count + 1))
+
+
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_order_when_all_send_then_the_same_everywhere(all_unisono: bool) -> None:
+    ring = Ring(3, all_unisono=all_unisono)
+    ring.form()
+    for number in range(60):
+        ring.send(number % 3 + 1, b"%d" % number + b"." * (number * 97 % 5000))
+    ring.run_until(ring.all_have(60))
+    assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]
+    for sender in (1, 2, 3):
+        own = [int(t.split(b".")[0]) for origin, t in ring.deliveries[1] if origin == sender]
+        assert own == sorted(own)
+
+
+@pytest.mark.parametrize("every", [3, 7])
+def test_order_when_messages_are_lost_then_nothing_is_missing(every: int) -> None:
+    ring = Ring(3)
+    ring.form()
+    seen = 0
+
+    def lose(_source: int, _target: int, message: RingMessage) -> bool:
+        nonlocal seen
+        if isinstance(message, Mcast):
+            seen += 1
+            return seen % every == 0
+        return False
+
+    ring.lose = lose
+    for number in range(40):
+        ring.send(number % 3 + 1, b"%d" % number + bytes(3000))
+    ring.run_until(ring.all_have(40))
+    assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]
+    assert sum(m.counters["retransmitted"] for m in ring.machines.values()) > 0
+
+
+def test_token_when_lost_once_then_repeated_without_a_new_configuration() -> None:
+    ring = Ring(3)
+    ring.form()
+    views = {n: len(ring.views[n]) for n in ring.machines}
+    lost = 0
+
+    def lose(_source: int, _target: int, message: RingMessage) -> bool:
+        nonlocal lost
+        if is_token(message) and lost == 0:
+            lost += 1
+            return True
+        return False
+
+    ring.lose = lose
+    ring.run_until(lambda: lost == 1)
+    ring.send(2, b"after the loss")
+    ring.run_until(ring.all_have(1))
+    assert {n: len(ring.views[n]) for n in ring.machines} == views
+    assert sum(len(ring.logged(n, LogEvent.TOKEN_RETRANSMITTED)) for n in ring.machines) >= 1
+
+
+@pytest.mark.parametrize("victim", [1, 2, 3])
+def test_node_when_killed_then_the_others_form_a_ring_with_transitional_first(victim: int) -> None:
+    ring = Ring(3)
+    ring.form()
+    ring.kill(victim)
+    ring.form()
+    rest = tuple(sorted(ring.machines))
+    for number in rest:
+        transitional, regular = ring.views[number][-2:]
+        assert transitional.kind is ConfigurationKind.TRANSITIONAL
+        assert transitional.members == rest
+        assert transitional.left == (victim,)
+        assert regular.members == rest
+        assert transitional.ring == regular.ring
+
+
+@pytest.mark.parametrize("victim", [1, 2, 3])
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_silent_when_the_transport_tells_then_the_next_ring_forms_at_once(
+    victim: int, all_unisono: bool
+) -> None:
+    ring = Ring(3, all_unisono=all_unisono)
+    ring.form()
+    ring.kill(victim)
+    died = ring.now
+    teller = min(ring.machines)
+    ring.submit(teller, NodeDown(NodeId(victim)))
+    ring.form()
+    assert ring.now - died < 20 * MS
+    rest = tuple(sorted(ring.machines))
+    assert {ring.views[number][-1].members for number in rest} == {rest}
+
+
+def test_silent_when_a_live_member_is_called_so_then_it_comes_back() -> None:
+    ring = Ring(3)
+    ring.form()
+    ring.submit(1, NodeDown(NodeId(3)))
+    ring.run_until(lambda: ring.machines[1].members == (1, 2))
+    ring.run_until(lambda: all(m.members == (1, 2, 3) for m in ring.machines.values()))
+
+
+def test_ring_when_it_forms_then_says_for_whom_it_waits() -> None:
+    ring = Ring(3)
+    ring.form()
+    assert ring.machines[1].awaited == []
+    ring.kill(2)
+    ring.run_until(lambda: all(each.awaited == [2] for each in ring.machines.values()))
+    for teller in (1, 3):
+        ring.submit(teller, NodeDown(NodeId(2)))
+    ring.form()
+    assert ring.machines[1].members == (1, 3)
+    assert ring.machines[1].awaited == []
+
+
+def test_token_when_sent_then_it_names_the_node_that_it_is_for() -> None:
+    """knet of Corosync routes by that name."""
+    ring = Ring(3)
+    ring.form()
+    ring.run(10)
+    sent = [each for effects in ring.effects.values() for each in effects]
+    tokens = [each for each in sent if isinstance(each, SendTo)]
+    assert {type(decode(bytes(each.datagram))) for each in tokens} == {CommitToken, Token}
+    assert all(srp.target_of(each.datagram) == each.target for each in tokens)
+
+
+def test_ring_when_an_administrator_wants_a_new_one_then_the_same_members_form_it() -> None:
+    ring = Ring(3)
+    ring.form()
+    before = ring.machines[2].ring
+    ring.submit(2, FormAnew())
+    assert ring.machines[2].state is State.GATHER
+    ring.run_until(lambda: ring.views[2][-1].ring != before and ring.is_formed())
+    assert not ring.logged(2, LogEvent.TOKEN_LOST)
+
+
+def test_statistics_when_a_member_dies_then_they_tell_how_the_ring_came_about() -> None:
+    ring = Ring(3)
+    ring.form()
+    one = ring.machines[1]
+    before = one.statistics(ring.now)
+    ring.kill(3)
+    ring.run_until(lambda: one.members == (1, 2))
+    after = one.statistics(ring.now)
+    grown = {name: after[name] - count for name, count in before.items()}
+    for state in ("gather", "commit", "recovery", "operational"):
+        assert grown[f"{state}_entered"] == 1
+    assert grown["consensus_timeouts"] == 1
+    assert grown["tokens_originated"] == 1
+    assert grown["commit_tokens_sent"] == grown["commit_tokens_received"] == 2
+    assert grown["joins_sent"] > 1 < grown["joins_received"]
+    tokens_lost = sum(m.counters["operational_token_lost"] for m in ring.machines.values())
+    assert tokens_lost >= 1
+    assert after["consensus_timeouts_in_a_row"] == 0
+
+
+def test_statistics_when_the_token_turns_then_they_tell_its_time() -> None:
+    ring = Ring(2)
+    ring.form()
+    machine, formed = ring.machines[1], ring.now
+    ring.run(5000)
+    facts = machine.statistics(ring.now)
+    silence = facts["token_silence_ns"]
+    assert 0 <= silence <= SETTINGS.hold_ns + MS
+    visits = (ring.now - formed) / facts["token_interval_ns"]
+    assert facts["token_visits"] == pytest.approx(visits, rel=0.2)
+
+
+def test_silent_when_no_member_is_meant_then_nothing_happens() -> None:
+    ring = Ring(2)
+    ring.form()
+    views = len(ring.views[1])
+    for stranger in (1, 3):
+        ring.submit(1, NodeDown(NodeId(stranger)))
+    ring.run(3_000)
+    assert len(ring.views[1]) == views
+
+
+def test_recovery_when_a_sender_dies_then_survivors_deliver_the_same() -> None:
+    """Node 2 heard messages of node 1 that node 3 did not; after 1's death both have all."""
+    ring = Ring(3)
+    ring.form()
+    ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
+    for number in range(5):
+        ring.send(1, b"last words %d" % number)
+    ring.run_until(lambda: len(ring.deliveries[2]) == 5)
+    assert ring.deliveries[3] == []
+    ring.kill(1)
+    ring.lose = lambda *_: False
+    ring.form()
+    assert ring.deliveries[2] == ring.deliveries[3]
+    assert len(ring.deliveries[3]) == 5
+    kinds = [type(e).__name__ for e in ring.events[3][-7:]]
+    assert kinds == ["tuple"] * 5 + ["ConfigurationChanged"] * 2
+
+
+@pytest.mark.parametrize("safe", [False, True])
+def test_recovery_when_who_ended_it_dies_at_once_then_the_other_keeps_what_it_was_given(
+    safe: bool,
+) -> None:
+    """It had all when the first one delivered: so the first one could rely on it."""
+    ring = Ring(3)
+    ring.form()
+    ring.lose = lambda _s, target, message: target == 2 and isinstance(message, Mcast)
+    ring.send(1, b"last words", safe=safe)
+    ring.run(10)
+    ring.kill(1)
+    ring.lose = lambda *_: False
+    ring.run_until(lambda: ring.machines[3].members == (2, 3))
+    assert (1, b"last words") in ring.deliveries[3]
+    assert ring.machines[2].state is State.RECOVERY
+    ring.kill(3)
+    ring.air.clear()  # with the token that would have told it
+    ring.form()
+    assert (1, b"last words") in ring.deliveries[2]
+
+
+def test_recovery_when_messages_lie_beyond_a_gap_then_only_survivors_ones_are_delivered() -> None:
+    """Nobody but the dead node has the first message: what it caused must not be delivered."""
+    ring = Ring(3)
+    ring.form()
+    gap: list[int] = []
+
+    def lose(source: int, _target: int, message: RingMessage) -> bool:
+        if isinstance(message, Mcast) and source == 1 and not message.encapsulated:
+            if not gap:
+                gap.append(message.seq)
+            return message.seq == gap[0]
+        return False
+
+    ring.lose = lose
+    ring.send(1, b"in the gap")
+    ring.send(1, bytes(1300))
+    ring.send(1, b"beyond the gap" + bytes(1300))
+    ring.run_until(
+        lambda: bool((gap and not ring.air) or ring.logged(2, LogEvent.RETRANSMIT_REQUESTED))
+    )
+    ring.kill(1)
+    ring.send(2, b"survivor")
+    ring.form()
+    ring.run_until(lambda: all((2, b"survivor") in ring.deliveries[n] for n in (2, 3)))
+    assert ring.deliveries[2] == ring.deliveries[3]
+    assert all(origin != 1 for origin, _ in ring.deliveries[2])
+
+
+def test_partition_when_healed_then_merge_is_detected_while_idle() -> None:
+    ring = Ring(4)
+    ring.form()
+    side = {1: 0, 2: 0, 3: 1, 4: 1}
+    ring.lose = lambda source, target, _m: side[source] != side[target]
+    ring.run_until(lambda: all(ring.machines[n].members == (1, 2) for n in (1, 2)))
+    ring.run_until(lambda: all(ring.machines[n].members == (3, 4) for n in (3, 4)))
+    ring.lose = lambda *_: False
+    ring.form()
+    for number in (3, 4):
+        assert ring.views[number][-2].members == (3, 4)
+
+
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_late_join_when_a_large_message_is_under_way_then_joiner_gets_whole_ones_only(
+    all_unisono: bool,
+) -> None:
+    ring = Ring(2, all_unisono=all_unisono)
+    ring.form()
+    for number in range(4):
+        ring.send(1, b"%d" % number + bytes(200_000))
+    ring.run_until(lambda: len(ring.deliveries[2]) >= 1)
+    ring.start(3)
+    ring.form()
+    ring.run_until(lambda: len(ring.deliveries[1]) == 4 and len(ring.deliveries[2]) == 4)
+    assert ring.deliveries[1] == ring.deliveries[2]
+    joined = ring.deliveries[3]
+    assert joined == ring.deliveries[1][len(ring.deliveries[1]) - len(joined) :]
+    if all_unisono:
+        regular = ring.views[1][-1]
+        after = ring.events[1][ring.events[1].index(regular) + 1 :]
+        assert joined == [event for event in after if isinstance(event, tuple)]
+
+
+def test_ring_seq_when_formed_then_stored_before_anything_is_sent_with_it() -> None:
+    ring = Ring(3)
+    ring.form()
+    ring.kill(3)
+    ring.form()
+    for number in ring.machines:
+        stored = 0
+        for effect in ring.effects[number]:
+            if isinstance(effect, StoreRingSeq):
+                stored = effect.seq
+            datagrams = (
+                [effect.datagram] if isinstance(effect, SendTo)
+                else effect.datagrams if isinstance(effect, SendAll) else []
+            )  # fmt: skip
+            for datagram in datagrams:
+                message = decode(datagram)
+                if isinstance(message, srp.CommitToken | Token | Mcast):
+                    assert message.ring.seq <= stored
+
+
+def test_restart_when_lowest_returns_before_others_notice_then_ring_ids_differ() -> None:
+    """The restarted node must not speak with the ring id of its former life."""
+    ring = Ring(3)
+    ring.form()
+    before = ring.machines[2].ring
+    ring.kill(1)
+    ring.start(1)
+    ring.form()
+    seqs = [view.ring.seq for view in ring.views[1]]
+    assert min(seqs) > before.seq
+    assert ring.views[2][-1].ring.seq > before.seq
+
+
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_safe_when_a_member_has_not_received_then_nobody_delivers(all_unisono: bool) -> None:
+    ring = Ring(3, all_unisono=all_unisono)
+    ring.form()
+    ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
+    ring.send(1, b"ledger", safe=True)
+    ring.run(900)
+    assert all(not texts for texts in ring.deliveries.values())
+    ring.lose = lambda *_: False
+    ring.run_until(ring.all_have(1))
+
+
+@pytest.mark.parametrize("all_unisono", [False, True])
+def test_safe_when_all_receive_then_delivered_everywhere_soon(all_unisono: bool) -> None:
+    ring = Ring(3, all_unisono=all_unisono)
+    ring.form()
+    ring.run(5000)
+    start = ring.now
+    ring.send(2, b"ledger", safe=True)
+    ring.run_until(ring.all_have(1))
+    assert ring.now - start < 300 * MS
+
+
+def resting_at_two(count: int) -> Ring:
+    """A ring of Unisono members with the token at rest at the second one."""
+    ring = Ring(count, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run_until(lambda: ring.machines[2]._visit.rest is not None and ring.all_have(1)())
+    return ring
+
+
+def test_safe_when_the_token_rests_then_receipts_confirm_it_and_the_token_stays() -> None:
+    ring = resting_at_two(3)
+    visits = [machine.counters["token_visits"] for machine in ring.machines.values()]
+    for number in range(2, 5):
+        ring.send(2, b"ledger", safe=True)
+        assert len(ring.deliveries[2]) == number - 1
+        ring.run_until(ring.all_have(number))
+    assert visits == [machine.counters["token_visits"] for machine in ring.machines.values()]
+
+
+def test_token_when_its_keeper_has_asked_for_receipts_then_comes_at_once_to_who_wants_it() -> None:
+    ring = resting_at_two(3)
+    ring.send(2, b"question", safe=True)
+    ring.run_until(ring.all_have(2))
+    start = ring.now
+    ring.send(3, b"answer")
+    assert ring.now - ring.machines[3]._visit._last_visit < ASK_AFTER_NS
+    ring.run_until(ring.all_have(3))
+    assert ring.now - start < ASK_AFTER_NS // 4
+
+
+def renumber(ring: Ring, seq: int) -> None:
+    """The ring has sent so many messages; the token rests."""
+    for machine in ring.machines.values():
+        visit = machine._visit
+        store, token = visit.store, visit.rest
+        assert store is not None
+        assert store.aru == store.high == store.delivered
+        store.messages.clear()
+        store.aru = store.high = store.delivered = store.released = store.safe_point = seq
+        visit.last_seq = visit._last_aru = seq
+        if token is not None:
+            token.seq = token.aru = seq
+
+
+def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_once() -> None:
+    ring = resting_at_two(3)
+    ring.send(1, b"safe, and long ago", safe=True)
+    sent = 2
+    for seq in (1 << 30, (1 << 31) - 10, 3 << 30, (1 << 32) - 10, (1 << 16) - 10):
+        ring.run_until(ring.all_have(sent))
+        ring.run(100)
+        renumber(ring, seq)
+        for number in range(30):
+            ring.send(number % 2 + 1, b"%d" % number + bytes(number % 3 * 1000))
+            ring.run(1)
+        sent += 30
+        assert ring.machines[3]._visit.has_said_all()
+        ring.run_until(lambda: ring.machines[2]._visit.rest is not None)
+        effects = ring.machines[2].send_alone(b"g", b"", ring.now)
+        assert effects is not None
+        for effect in effects:
+            ring.apply(2, effect)
+        sent += 1
+    ring.run_until(ring.all_have(sent))
+    assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]
+    assert len(ring.deliveries[1]) == sent
+
+
+def test_safe_when_a_receipt_is_lost_then_the_token_finds_out() -> None:
+    ring = resting_at_two(3)
+    ring.lose = lambda source, _t, message: source == 3 and isinstance(message, Receipt)
+    start = ring.now
+    ring.send(2, b"ledger", safe=True)
+    ring.run_until(ring.all_have(2))
+    assert RECEIPTS_WITHIN_NS < ring.now - start < 20 * MS
+
+
+def test_safe_when_the_ring_is_large_then_nobody_sends_receipts() -> None:
+    ring = resting_at_two(RECEIPTS_MEMBERS_MAX + 1)
+    seen: list[RingMessage] = []
+    ring.lose = lambda _s, _t, message: seen.append(message) is not None
+    ring.send(2, b"ledger", safe=True)
+    ring.run_until(ring.all_have(2))
+    assert Receipt not in set(map(type, seen))
+
+
+def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
+    ring = resting_at_two(3)
+    two = ring.machines[2]
+    ring.lose = lambda source, _t, _m: source == 3
+    ring.send(2, b"ledger", safe=True)
+    seq = two._visit.last_seq
+    for sender, place in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
+        ring.hand(2, srp.encode_receipt(Receipt(two.ring, NodeId(sender), place)))
+    ring.run(3)
+    assert (2, b"ledger") not in ring.deliveries[2]
+    ring.hand(2, srp.encode_receipt(Receipt(two.ring, NodeId(3), seq)))
+    assert (2, b"ledger") in ring.deliveries[2]
+
+
+def test_safe_when_receipt_cannot_be_confirmed_then_delivered_after_the_transitional() -> None:
+    ring = Ring(3)
+    ring.form()
+    ring.lose = lambda _s, target, message: target == 3 and isinstance(message, Mcast)
+    ring.send(1, b"ledger", safe=True)
+    ring.run(300)
+    ring.kill(3)
+    ring.form()
+    for number in (1, 2):
+        events = ring.events[number]
+        at = events.index((1, b"ledger"))
+        before = [e for e in events[:at] if isinstance(e, ConfigurationChanged)]
+        assert before[-1].kind is ConfigurationKind.TRANSITIONAL
+        assert before[-1].members == (1, 2)
+
+
+def test_recovery_when_a_member_claims_to_lack_everything_then_only_what_is_kept_is_sent() -> None:
+    """Over udp anybody may claim that; looking for so many messages would take minutes."""
+
+    class Asked(dict[int, Mcast]):
+        times = 0
+
+        def get(self, seq: int, default: Any = None) -> Any:
+            self.times += 1
+            assert self.times <= STORED_MESSAGES_MAX
+            return super().get(seq, default)
+
+    ring = Ring(2)
+    ring.form()
+    for number in range(3):
+        ring.send(1, b"%d" % number)
+    ring.run_until(ring.all_have(3))
+    one = ring.machines[1]
+    old = one._visit.store
+    assert old is not None
+    far = (old.aru - (1 << 31)) & SEQ_MASK
+    honest, liar = CommitEntry(old.ring, old.aru, old.aru, 1), CommitEntry(old.ring, far, far, 0)
+    commit = CommitToken(NodeId(2), 3, old.ring, 0, 2, [NodeId(1), NodeId(2)], [honest, liar])
+    old.messages = Asked(old.messages)
+    recovery = Recovery(one._context, commit, old, one.members, ring.now)
+    assert len(recovery.old_messages) == len(old.messages) > 0
+
+
+def test_leave_when_messages_wait_then_they_are_delivered_first_and_others_notice_at_once() -> None:
+    ring = Ring(3)
+    ring.form()
+    for number in range(30):
+        ring.send(2, b"%d" % number + bytes(1000))
+    ring.submit(2, Leave())
+    ring.run_until(lambda: any(isinstance(e, Left) for e in ring.events[2]))
+    start = ring.now
+    del ring.machines[2]
+    ring.form()
+    assert ring.now - start < 100 * MS
+    assert len(ring.deliveries[1]) == len(ring.deliveries[3]) == 30
+
+
+def test_leave_when_corosync_is_on_the_ring_then_the_goodbye_comes_in_place_of_the_token() -> None:
+    """It discards a goodbye that it reads together with a token."""
+    ring = Ring(3)
+    ring.all_unisono = False
+    ring.form()
+    ring.submit(2, Leave())
+    ring.run_until(lambda: any(isinstance(e, Left) for e in ring.events[2]))
+    effects = ring.effects[2]
+    visits = [isinstance(e, Log) and e.event is LogEvent.TOKEN_VISITED for e in effects]
+    last_visit = effects[len(visits) - 1 - visits[::-1].index(True) :]
+    assert not any(isinstance(effect, SendTo) for effect in last_visit)
+    start = ring.now
+    del ring.machines[2]
+    ring.form()
+    assert ring.now - start < 100 * MS
+
+
+def test_leave_when_one_datagram_is_lost_then_the_copy_suffices() -> None:
+    ring = Ring(3)
+    ring.form()
+    lost: set[int] = set()
+
+    def lose(_source: int, target: int, message: RingMessage) -> bool:
+        if isinstance(message, Join) and message.leave and target not in lost:
+            lost.add(target)
+            return True
+        return False
+
+    ring.lose = lose
+    ring.submit(3, Leave())
+    ring.run_until(lambda: any(isinstance(e, Left) for e in ring.events[3]))
+    start = ring.now
+    del ring.machines[3]
+    ring.form()
+    assert ring.now - start < 100 * MS
+
+
+def test_failed_to_receive_when_one_hears_no_message_then_it_is_excluded_and_others_go_on() -> None:
+    ring = Ring(3, settings=replace(SETTINGS, fail_recv_const=50))
+    ring.form()
+    deaf = True
+    ring.lose = lambda _s, t, m: deaf and t == 3 and isinstance(m, Mcast) and not m.encapsulated
+    ring.send(1, b"to those who hear")
+    ring.run_until(
+        lambda: ring.machines[1].members == (1, 2) and ring.machines[2].members == (1, 2)
+    )
+    assert len(ring.logged(3, LogEvent.FAILED_TO_RECEIVE)) >= 1
+    deaf = False
+    ring.form()
+
+
+def test_stale_join_when_ring_is_operational_then_ignored() -> None:
+    ring = Ring(3)
+    ring.form()
+    stale = srp.encode_join(Join(NodeId(2), [NodeId(2)], [], RingSeq(1)))
+    accuses = srp.encode_join(
+        Join(NodeId(2), [NodeId(1), NodeId(2)], [NodeId(1)], RingSeq(ring.machines[1].ring.seq))
+    )
+    ring.hand(1, stale)
+    ring.hand(1, accuses)
+    assert ring.machines[1].state is State.OPERATIONAL
+    assert len(ring.logged(1, LogEvent.JOIN_IGNORED)) == 2
+
+
+def test_duplicate_token_when_received_then_it_has_no_effect_at_all() -> None:
+    ring = Ring(3)
+    ring.form()
+    tokens = [e for e in ring.effects[1] if isinstance(e, SendTo) and is_token(decode(e.datagram))]
+    ring.run(10)
+    machine = ring.machines[2]
+    visits = dict(machine.counters)
+    deadline = machine.deadline()
+    ring.hand(2, bytes(tokens[-1].datagram))
+    assert machine.counters == visits
+    assert machine.deadline() == deadline
+    assert len(ring.logged(2, LogEvent.TOKEN_DUPLICATE)) == 1
+
+
+def test_duplicate_commit_token_when_received_then_one_initial_token_only() -> None:
+    ring = Ring(2)
+    commits: list[bytes] = []
+    keep = ring.apply
+
+    def spy(number: int, effect: object) -> None:
+        keep(number, effect)
+        if number == 2 and isinstance(effect, SendTo):
+            if isinstance(decode(effect.datagram), srp.CommitToken):
+                commits.append(bytes(effect.datagram))
+                ring.transmit(2, effect.target, bytes(effect.datagram))
+
+    ring.apply = spy  # type: ignore[method-assign]  # every commit token of node 2 is doubled
+    ring.form()
+    assert commits
+    initial = [
+        message
+        for effect in ring.effects[1]
+        if isinstance(effect, SendTo) and isinstance(message := decode(effect.datagram), Token)
+        and message.token_seq == 0 and message.ring == ring.machines[1].ring
+    ]  # fmt: skip
+    assert len({srp.encode_token(token) for token in initial}) == 1
+
+
+def test_commit_token_when_lost_in_its_second_round_then_repeated_to_who_waits_for_it() -> None:
+    """The last member repeats it, too: what it sent in the first round is no sign of the second."""
+    ring = Ring(3)
+    lost: list[CommitToken] = []
+
+    def lose(source: int, target: int, message: RingMessage) -> bool:
+        if isinstance(message, CommitToken) and (source, target) == (1, 2) and not lost:
+            if message.memb_index == 3:
+                lost.append(message)
+                return True
+        return False
+
+    ring.lose = lose
+    ring.form()
+    assert lost
+    assert not any(ring.logged(number, LogEvent.TOKEN_LOST) for number in ring.machines)
+
+
+def test_ring_when_tokens_are_lost_while_it_forms_then_they_are_repeated_soon() -> None:
+    ring = Ring(3, settings=replace(SETTINGS, forming_retransmit_ns=30 * MS), all_unisono=True)
+    ring.auto_sync = False
+    seen = 0
+
+    def lose(_source: int, _target: int, message: RingMessage) -> bool:
+        nonlocal seen
+        seen += isinstance(message, Token | CommitToken)
+        return isinstance(message, Token | CommitToken) and seen % 4 == 1
+
+    ring.lose = lose
+    ring.form()
+    for number in ring.machines:
+        ring.send(number, b"sync of %d" % number)
+    ring.run_until(ring.all_have(3))
+    assert seen > 50
+    assert ring.now < 1000 * MS
+
+
+def test_pause_when_a_process_stood_still_then_old_joins_are_discarded() -> None:
+    ring = Ring(2)
+    ring.form()
+    join = srp.encode_join(Join(NodeId(2), [NodeId(1), NodeId(2)], [], RingSeq(99)))
+    ring.now += 800 * MS
+    ring.machines[1].receive(join, None, ring.now)
+    effects = ring.machines[1].drain(ring.now)
+    assert "Discard" in {type(effect).__name__ for effect in effects}
+    assert ring.machines[1].state is State.OPERATIONAL
+
+
+def test_hold_when_idle_then_one_rotation_per_hold_period_and_a_waiting_node_wakes_it() -> None:
+    ring = Ring(3)
+    ring.form()
+    ring.run(1000)
+    before = ring.machines[2].counters["token_visits"]
+    ring.run(1800)
+    assert ring.machines[2].counters["token_visits"] - before == pytest.approx(10, abs=1)
+    start = ring.now
+    ring.send(2, b"wake up")
+    ring.run_until(ring.all_have(1))
+    assert ring.now - start < 5 * MS
+
+
+def test_rest_when_all_unisono_then_the_last_sender_sends_at_once_and_others_can_ask() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run_until(ring.all_have(1))
+    ring.run(20)
+    visits = ring.machines[2].counters["token_visits"]
+    ring.send(2, b"second")
+    assert (2, b"second") in ring.deliveries[2]
+    assert ring.machines[2].counters["token_visits"] == visits
+    used = [(made.a, made.b) for made in ring.log_events[2] if made.event is LogEvent.TOKEN_USED]
+    assert used == [(2, 1)]
+    ring.run_until(ring.all_have(2))
+    ring.run(20)
+    start = ring.now
+    ring.send(3, b"third")
+    ring.run_until(ring.all_have(3))
+    assert ring.now - start < 2 * MS
+
+
+def test_rest_when_asked_for_while_the_token_was_on_its_way_then_it_goes_on_once() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run_until(ring.all_have(1))
+    two = ring.machines[2]
+    ring.run_until(lambda: two._visit.rest is not None)
+    ring.run_until(lambda: two._visit.rest is None)  # it has rested for long enough, and goes round
+    ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    visits = two.counters["token_visits"]
+    ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
+    assert two._visit.rest is None
+    ring.run_until(lambda: two.counters["token_visits"] == visits + 2)
+    assert two._visit.rest is not None
+
+
+def test_rest_when_who_asked_was_heard_meanwhile_then_the_token_rests() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run_until(ring.all_have(1))
+    two = ring.machines[2]
+    ring.run_until(lambda: two._visit.rest is not None)
+    ring.run_until(lambda: two._visit.rest is None)
+    ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    ring.send(3, b"second")
+    ring.run_until(ring.all_have(2))
+    three = ring.machines[3]
+    ring.run_until(lambda: three._visit.rest is not None)
+    ring.send(2, b"third")
+    ring.run_until(ring.all_have(3))
+    visits = two.counters["token_visits"]
+    ring.run(1)
+    assert two._visit.rest is not None
+    assert two.counters["token_visits"] - visits <= 1
+
+
+def count_visits(ring: Ring, sizes: dict[int, int], milliseconds: int) -> int:
+    """Visits at machine 1 while the others, and it, send so many bytes every half a millisecond."""
+    before = ring.machines[1].counters["token_visits"]
+    for _ in range(2 * milliseconds):
+        for number, size in sizes.items():
+            ring.send(number, bytes(size))
+        ring.run(0.5)
+    return ring.machines[1].counters["token_visits"] - before
+
+
+def test_token_when_several_send_much_then_waits_for_more_from_visit_to_visit() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    visits = count_visits(ring, {1: 10_000, 2: 10_000, 3: 10_000}, 100)
+    assert visits == pytest.approx(10, abs=3)
+    assert len({tuple(each) for each in ring.deliveries.values()}) == 1
+    few = Ring(3, all_unisono=True)
+    few.form()
+    assert count_visits(few, {1: 100, 2: 100, 3: 100}, 100) > 3 * visits
+
+
+def test_token_when_one_sends_much_and_the_others_only_answer_then_nobody_waits() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    for round_number in range(20):
+        ring.send(1, bytes(20_000), safe=True)
+        ring.run(0.5)
+        start = ring.now
+        ring.send(2 + round_number % 2, b"answer")
+        ring.run_until(ring.all_have(2 * round_number + 2))
+        assert ring.now - start < MS
+
+
+def test_messages_when_all_send_at_random_then_none_waits_for_a_token_that_rests() -> None:
+    """The longest rest is 50 ms, and no packet is lost: nobody has a reason to wait for its end."""
+    waits = []
+    for seed in range(8):
+        random = Random(seed)
+        members = random.randint(2, 6)
+        ring = Ring(members, all_unisono=True)
+        ring.form()
+        for _ in range(60):
+            number = random.randint(1, members)
+            delivered = ring.deliveries[number]
+            expected, start = len(delivered) + 1, ring.now
+            size = random.choice((50, 5_000, 20_000, 40_000))
+            ring.send(number, bytes(size), safe=random.random() < 0.5)
+            if random.random() < 0.5:
+                ring.run_until(lambda found=delivered, count=expected: len(found) >= count)
+                waits.append(ring.now - start)
+                ring.run(random.choice((0, 0.1, 0.5, 3)))
+    assert max(waits) < 25 * MS
+    assert sum(waits) / len(waits) < MS
+
+
+def lose_next(ring: Ring, kind: type[RingMessage]) -> list[RingMessage]:
+    """The next message of this kind does not arrive; it is in the list then."""
+    lost: list[RingMessage] = []
+
+    def lose(_source: int, _target: int, message: RingMessage) -> bool:
+        if isinstance(message, kind) and not lost:
+            lost.append(message)
+            return True
+        return False
+
+    ring.lose = lose
+    return lost
+
+
+@pytest.mark.parametrize("kind", [Token, HoldCancel])
+def test_token_when_lost_while_somebody_needs_it_then_sent_again_soon(
+    kind: type[RingMessage],
+) -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run(20)
+    lost, start = lose_next(ring, kind), ring.now
+    ring.send(3, b"second")
+    ring.run_until(ring.all_have(2))
+    assert lost
+    assert ring.now - start < 25 * MS  # token_retransmit is 238 ms
+
+
+def test_token_when_it_stays_away_then_is_sent_again_ever_more_rarely() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    sent: list[float] = []
+
+    def lose(source: int, _target: int, message: RingMessage) -> bool:
+        if isinstance(message, Token) and source == 1:
+            sent.append(ring.now)
+        return isinstance(message, Token) and source == 1
+
+    ring.send(1, b"first")
+    ring.run(20)
+    ring.lose = lose
+    ring.send(3, b"second")
+    ring.run(300)
+    pauses = [(later - earlier) / MS for earlier, later in pairwise(sent)]
+    assert pauses == sorted(pauses)
+    assert pauses[-1] >= 80
+
+
+def test_message_when_lost_in_a_flow_then_sent_again_though_the_token_rests() -> None:
+    """The one sender keeps the token as long as it has more to send."""
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(1, b"first")
+    ring.run(20)
+    lost, start = lose_next(ring, Mcast), ring.now
+    for count in range(10):
+        ring.send(1, b"%d" % count)
+        ring.run(1)
+    ring.run_until(ring.all_have(11))
+    assert lost
+    assert ring.now - start < 12 * MS
+
+
+def test_token_when_nothing_is_lost_then_is_never_sent_twice() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    random = Random(1)
+    for _ in range(500):
+        ring.send(random.randint(1, 3), bytes(random.choice((50, 5_000, 40_000))))
+        ring.run(random.choice((0, 0.1, 3, 30)))
+    assert not any(map(ring.times_repeated, ring.machines))
+
+
+@pytest.mark.parametrize(("count", "hop_ms"), [(3, 20), (3, 70), (16, 3)])
+def test_token_when_a_rotation_takes_long_then_is_not_sent_again(
+    count: int, hop_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Copies of a token that is only slow would follow it around the ring."""
+    monkeypatch.setattr("tests.support.harness.HOP_NS", hop_ms * MS)
+    ring = Ring(count, all_unisono=True)
+    ring.form()
+    ring.run(1_000)
+    repeated = sum(map(ring.times_repeated, ring.machines))
+    for number in range(30):
+        ring.send(number % count + 1, b"%d" % number)
+        ring.run(37)
+    ring.run_until(ring.all_have(30))
+    assert sum(map(ring.times_repeated, ring.machines)) == repeated
+
+
+def test_token_when_asked_for_after_a_silence_then_has_time_to_come() -> None:
+    """The last one who asked has been heard, but the timer of that time still runs."""
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run(200)
+    for number in (3, 1, 2) * 3:
+        ring.send(number, b"next")
+        ring.run(20)
+    assert not any(map(ring.times_repeated, ring.machines))
+
+
+def test_token_when_lost_while_a_safe_message_waits_then_sent_again_soon() -> None:
+    ring = Ring(6, all_unisono=True)  # too many for receipts
+    ring.form()
+    ring.send(2, b"first")
+    ring.run(20)
+    ring.send(2, b"second", safe=True)
+    lost, start = lose_next(ring, Token), ring.now
+    ring.run_until(ring.all_have(2))
+    assert lost
+    assert ring.now - start < 25 * MS
+
+
+def test_token_when_it_waits_for_more_and_nothing_comes_then_goes_on_soon() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    count_visits(ring, {1: 20_000, 2: 20_000}, 5)
+    ring.run_until(lambda: ring.machines[1]._visit.early is not None)
+    start = ring.now
+    ring.run_until(lambda: ring.machines[1]._visit.early is None)
+    assert ring.now - start < 2 * MS
+
+
+def test_token_when_it_waits_for_more_and_another_asks_for_it_then_goes_on() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    count_visits(ring, {1: 20_000, 2: 20_000}, 5)
+    one = ring.machines[1]
+    ring.run_until(lambda: one._visit.early is not None)
+    ring.hand(1, srp.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
+    one.expire(ring.now)
+    assert one._visit.early is None
+
+
+def test_token_when_slept_over_while_it_waits_for_more_then_is_not_used() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    count_visits(ring, {1: 20_000, 2: 20_000}, 5)
+    one = ring.machines[1]
+    ring.run_until(lambda: one._visit.early is not None)
+    one.submit(Multicast(b"g", b"too late"), ring.now)
+    ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
+    one.expire(ring.now)
+    ring.carry_out(1)
+    assert one.state is State.GATHER
+    assert (1, b"too late") not in ring.deliveries[1]
+
+
+def test_rest_when_idle_for_long_then_the_ring_still_turns_and_detects_merges() -> None:
+    ring = Ring(2, all_unisono=True)
+    ring.form()
+    ring.run(3000)
+    before = ring.machines[1].counters["token_visits"]
+    ring.run(2000)
+    turns = ring.machines[1].counters["token_visits"] - before
+    assert 10 <= turns <= 25
+    assert not ring.logged(1, LogEvent.TOKEN_LOST)
+    merge = [
+        effect
+        for effect in ring.effects[1]
+        if isinstance(effect, SendAll) and isinstance(decode(effect.datagrams[0]), srp.MergeDetect)
+    ]
+    assert merge
+
+
+def test_pace_when_a_reader_is_slow_then_the_ring_waits_and_loses_nothing() -> None:
+    ring = Ring(2, all_unisono=True)
+    ring.form()
+    ring.machines[2].submit(Throttle(PACE_LEVELS), ring.now)
+    for number in range(100):
+        ring.send(1, b"%d" % number + bytes(1300))
+    start = ring.now
+    ring.run_until(ring.all_have(100))
+    slow = ring.now - start
+    ring.submit(2, Throttle(0))
+    for number in range(100):
+        ring.send(1, b"%d" % number + bytes(1300))
+    start = ring.now
+    ring.run_until(ring.all_have(200))
+    assert slow > 2 * (ring.now - start)
+
+
+def test_pace_when_it_is_the_slowest_then_one_message_in_a_rotation_and_never_none() -> None:
+    """Two members are behind: what they claim together leaves space for one message."""
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    for node in (2, 3):
+        ring.machines[node].submit(Throttle(PACE_LEVELS), ring.now)
+    ring.run(1000)
+    for number in range(40):
+        ring.send(1, b"%d" % number + bytes(1300))
+    visits = ring.machines[1].counters["token_visits"]
+    ring.run_until(ring.all_have(40))
+    rotations = ring.machines[1].counters["token_visits"] - visits
+    assert 20 <= rotations <= 60
+
+
+def test_submit_when_the_queue_is_full_then_refused_and_the_accepted_is_delivered() -> None:
+    ring = Ring(2)
+    ring.form()
+    machine = ring.machines[1]
+    accepted = 0
+    while machine.submit(Multicast(b"g", bytes(200_000)), ring.now) is Submitted.ACCEPTED:
+        accepted += 1
+    assert machine.queue_level > 0.9
+    assert not machine.has_room(200_000)
+    ring.run_until(ring.all_have(accepted))
+    too_long = Multicast(b"g", bytes(MULTICAST_BYTES_MAX + 1))
+    assert machine.submit(too_long, ring.now) is Submitted.FULL
+
+
+def test_sync_when_unfinished_then_application_messages_wait_and_sync_messages_flow() -> None:
+    ring = Ring(2)
+    ring.auto_sync = False
+    ring.form()
+    for number in (1, 2):
+        ring.send(number, b"sync of %d" % number)
+    ring.run_until(ring.all_have(2))
+    for number in (1, 2):
+        ring.machines[number].submit(SyncFinished(False, ring.machines[number].ring), ring.now)
+    ring.send(1, b"queued before the change" + bytes(5000))
+    ring.start(3)
+    ring.form()
+    for number in (1, 2, 3):
+        ring.send(number, b"sync again")
+    ring.run_until(lambda: all(len(ring.deliveries[n]) >= 3 for n in (1, 2, 3)))
+    ring.run(200)
+    texts = [text for _origin, text in ring.deliveries[1]]
+    if not any(text.startswith(b"queued") for text in texts):
+        for number in (1, 2, 3):
+            ring.machines[number].submit(SyncFinished(False, ring.machines[1].ring), ring.now)
+    ring.run_until(lambda: any(t.startswith(b"queued") for _o, t in ring.deliveries[2]))
+
+
+def test_sync_finished_when_for_an_older_ring_then_ignored() -> None:
+    ring = Ring(2)
+    ring.auto_sync = False
+    ring.form()
+    ring.machines[1].submit(SyncFinished(True, RingId(NodeId(1), RingSeq(1))), ring.now)
+    assert not ring.machines[1].all_unisono
+
+
+def test_known_when_a_stranger_is_not_listed_then_it_cannot_join() -> None:
+    ring = Ring(2)
+    ring.machines[1] = Totem(SETTINGS, NodeId(1), 1, known=[NodeId(1), NodeId(2)])
+    ring.machines[1].submit(Start(), 0)
+    ring.form()
+    ring.hand(1, srp.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
+    assert ring.machines[1].state is State.OPERATIONAL
+    assert len(ring.logged(1, LogEvent.NODE_UNKNOWN)) == 1
+
+
+def test_source_when_the_list_gives_its_address_to_another_node_then_marked() -> None:
+    ring = Ring(2)
+    ring.form()
+    join = srp.encode_join(Join(NodeId(1), [NodeId(1)], [], RingSeq(4)))
+    for source, count in ((None, 0), (NodeId(1), 0), (NodeId(2), 1)):
+        ring.machines[2].receive(join, source, ring.now)
+        ring.carry_out(2)
+        assert len(ring.logged(2, LogEvent.SOURCE_DIFFERS)) == count
+
+
+def test_ring_seq_when_a_join_claims_an_absurd_one_then_followed_in_steps_only() -> None:
+    ring = Ring(2)
+    ring.form()
+    absurd = RingSeq(4 * RING_SEQ_TRUSTED_MAX)
+    ring.hand(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    assert len(ring.logged(1, LogEvent.RING_SEQ_CLAMPED)) == 1
+    assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX
+    ring.hand(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX + RING_SEQ_STEP_MAX
+
+
+@in_one_test("state, what", product(State, Input))
+def test_table_when_a_pair_is_absent_then_nothing_happens(state: State, what: Input) -> None:
+    machine = Totem(SETTINGS, NodeId(1), 1)
+    machine._ring.state = state
+    if (state, what) in TABLE:
+        following, action = TABLE[state, what]
+        assert callable(action)
+        assert following is not State.STARTING
+    else:
+        machine._ring.step(what, 0)
+        assert machine.state is state
+        assert machine.drain() == []
+
+
+@settings(max_examples=examples(200))
+@given(st.lists(st.binary(max_size=120), max_size=30), st.integers(0, 3))
+def test_receive_when_bytes_are_random_then_counted_and_never_raised(
+    datagrams: list[bytes], kind: int
+) -> None:
+    ring = Ring(1)
+    ring.form()
+    for datagram in datagrams:
+        ring.hand(1, datagram)
+        ring.hand(1, srp.HEADER_LAYOUT.pack(srp.MAGIC, 3, kind, 2, 1, 0) + datagram)
+    ring.send(1, b"still alive")
+    ring.run_until(lambda: (1, b"still alive") in ring.deliveries[1])
+
+
+@settings(max_examples=examples(60), deadline=None)
+@given(st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 255)), max_size=20))
+def test_receive_when_a_live_rings_datagrams_are_bent_then_never_raised(
+    bends: list[tuple[int, int]],
+) -> None:
+    """Well-formed but wrong: every field of real traffic may lie."""
+    ring = Ring(2)
+    recorded: list[bytes] = []
+    ring.lose = lambda _s, _t, m: bool(recorded.append(b"") or False)
+    ring.form()
+    traffic = [
+        bytes(d)
+        for effect in ring.effects[2]
+        for d in (
+            [effect.datagram] if isinstance(effect, SendTo)
+            else effect.datagrams if isinstance(effect, SendAll) else []
+        )
+    ]  # fmt: skip
+    for place, value in bends:
+        datagram = bytearray(traffic[place % len(traffic)])
+        datagram[place % len(datagram)] = value
+        ring.hand(1, bytes(datagram))
+    assert ring.machines[1].state is not State.LEFT
+
+
+def test_delivered_when_received_then_says_ring_and_sequence() -> None:
+    ring = Ring(2)
+    ring.form()
+    ring.send(1, b"numbered")
+    ring.run_until(ring.all_have(1))
+    found = {
+        (effect.ring, effect.seq, effect.group)
+        for number in (1, 2)
+        for effect in ring.effects[number]
+        if isinstance(effect, Delivered)
+    }
+    assert len(found) == 1
+    (where, seq, group) = found.pop()
+    assert where == ring.machines[1].ring
+    assert seq > 0
+    assert group == b"g"
+
+
+def test_join_when_strangers_blame_each_others_friends_then_the_answers_end() -> None:
+    """Each sees the other's failed list as news, and neither may believe it."""
+    ring = Ring(2)
+    ring.lose = lambda *_: True
+    ring.run(110)
+    assert {m.members for m in ring.machines.values()} == {(1,), (2,)}
+    seq = RingSeq(ring.machines[1].ring.seq)
+    machines = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
+    for number, blamed in ((1, 3), (2, 4)):
+        ring.hand(number, srp.encode_join(Join(NodeId(blamed), machines, [], seq)))
+        ring.hand(number, srp.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
+        assert ring.machines[number]._ring._failed == [blamed]
+    before = {n: len(ring.effects[n]) for n in ring.machines}
+    for _ in range(1000):
+        if not ring.air:
+            break
+        _, source, target, datagram = ring.air.popleft()
+        ring.machines[target].receive(datagram, NodeId(source), ring.now)
+        ring.carry_out(target)
+    assert not ring.air
+    assert all(len(ring.effects[n]) - before[n] < 50 for n in ring.machines)
+
+
+def test_leave_when_synchronisation_is_not_over_then_it_ends_first_and_nothing_spins() -> None:
+    ring = Ring(1)
+    ring.auto_sync = False
+    ring.form()
+    ring.machines[1]._visit.queue.push(b"g", b"accepted before the change", safe=False)
+    ring.submit(1, Leave())
+    assert ring.machines[1].deadline() > ring.now
+    assert ring.send(1, b"part of the synchronisation") is Submitted.ACCEPTED
+    ring.submit(1, SyncFinished(True, ring.machines[1].ring))
+    assert ring.send(1, b"too late") is Submitted.FULL
+    ring.run_until(lambda: any(isinstance(e, Left) for e in ring.events[1]), limit_ms=400)
+    texts = [text for _origin, text in ring.deliveries[1]]
+    assert texts == [b"part of the synchronisation", b"accepted before the change"]
+
+
+def lost(ring: Ring, number: int) -> int:
+    """How often machine `number` said that it has had no ring for long."""
+    return sum(isinstance(effect, RingLost) for effect in ring.effects[number])
+
+
+def test_node_when_without_a_ring_for_long_then_says_so_once_and_before_the_timeouts_end() -> None:
+    """The others may have had a ring of their own for as long as a datagram takes."""
+    ring = Ring(3)
+    ring.form()
+    ring.lose = lambda source, target, _message: (source, target) == (1, 2)
+    ring.run_until(lambda: ring.machines[1].state is not State.OPERATIONAL)
+    allowed = SETTINGS.token_timeout_ns + SETTINGS.consensus_ns
+    ring.run((allowed - SETTINGS.token_timeout_ns // DELAYS_PER_TOKEN) // MS - 1)
+    assert not lost(ring, 1)
+    ring.run(2)
+    assert lost(ring, 1) == 1
+    ring.run(20_000)
+    assert [lost(ring, number) for number in (2, 3)] == [0, 0]
+    assert ring.views[2][-1].members == (2, 3)
+
+
+def test_majority_when_its_ring_changes_then_never_called_lost_however_long_it_synchronises() -> (
+    None
+):
+    ring = Ring(4)
+    ring.form()
+    ring.auto_sync = False
+    ring.kill(4)
+    ring.run_until(ring.is_formed)
+    ring.run(4_300)
+    assert [lost(ring, number) for number in (1, 2, 3)] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("device_ms", [0, 5_000])
+def test_ring_when_its_services_do_not_agree_then_formed_anew_after_waiting_for_a_quorum_device(
+    device_ms: int,
+) -> None:
+    ring = Ring(2, settings=replace(SETTINGS, device_sync_timeout_ns=device_ms * MS))
+    ring.auto_sync = False
+    ring.run_until(ring.is_formed)
+    views = len(ring.views[1])
+    ring.run(4_300 + device_ms)
+    assert len(ring.views[1]) == views
+    ring.run(200)
+    assert len(ring.views[1]) > views

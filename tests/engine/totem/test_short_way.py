@@ -1,0 +1,171 @@
+"""The short way of a message does the same as the long one, or is closed and changes nothing."""
+
+from copy import deepcopy
+from random import Random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.engine.totem.ring import SETTINGS, Ring
+from tests.support.cases import examples
+from unisono._base.ids import NodeId
+from unisono._base.ring_interface import (
+    Delivered,
+    Guarantee,
+    Multicast,
+    SendAll,
+    Submitted,
+    Throttle,
+)
+from unisono._engine.totem import Totem
+from unisono._engine.totem.totempg_send import packet_capacity
+from unisono._engine.totem.wire import srp
+from unisono.testing._simulator.short_way import compare_receiving, compare_sending
+
+GROUP = b"g"
+LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)
+"""Payload bytes beside a part's length and the prefix of one group."""
+
+
+class BothWays(Ring):
+    """Compares the ways of each message, then takes either; `taken` counts the short ones."""
+
+    def __init__(self, count: int, seed: int) -> None:
+        self.random = Random(seed)
+        self.taken = {"sent": 0, "received": 0}
+        super().__init__(count, all_unisono=True)
+
+    def send(self, number: int, text: bytes, *, safe: bool = False) -> Submitted:
+        """The short way, if it is drawn and open."""
+        machine = self.machines[number]
+        if not safe:
+            compare_sending(machine, Multicast(GROUP, text), self.now)
+            if self.random.random() < 0.5:
+                effects = machine.send_alone(GROUP, text, self.now)
+                if effects is not None:
+                    self.taken["sent"] += 1
+                    for effect in effects:
+                        self.apply(number, effect)
+                    self.carry_out(number)
+                    return Submitted.ACCEPTED
+        return super().send(number, text, safe=safe)
+
+    def hand(self, number: int, datagram: bytes) -> None:
+        """The short way, if it is drawn and open."""
+        machine = self.machines[number]
+        if srp.HEADER_LAYOUT.unpack_from(datagram)[2] == srp.TYPE_MCAST:
+            compare_receiving(machine, datagram, None, self.now)
+            if self.random.random() < 0.5:
+                delivered = machine.receive_alone(datagram, None, self.now)
+                if delivered is not None:
+                    self.taken["received"] += 1
+                    self.apply(number, delivered)
+                    self.carry_out(number)
+                    return
+        super().hand(number, datagram)
+
+
+SENDS = st.tuples(
+    st.just("send"),
+    st.integers(1, 3),
+    st.one_of(st.integers(0, 40), st.integers(LARGEST - 2, LARGEST + 2), st.integers(0, 5000)),
+    st.booleans(),
+)
+STEPS = st.one_of(
+    SENDS,
+    SENDS,
+    SENDS,
+    st.tuples(st.just("idle"), st.integers(0, 400)),
+    st.tuples(st.just("pace"), st.integers(1, 3), st.integers(0, 8)),
+    st.tuples(st.just("lose"), st.sampled_from((0.0, 0.0, 0.2))),
+)
+
+
+@pytest.mark.timeout(300)
+@settings(max_examples=examples(60), deadline=None)
+@given(st.lists(STEPS, max_size=30), st.integers(0, 1000))
+def test_short_way_when_anything_happens_then_does_the_same(
+    steps: list[tuple[object, ...]], seed: int
+) -> None:
+    ring = BothWays(3, seed)
+    ring.form()
+    sent = 0
+    for what, *how in steps:
+        match what, how:
+            case "send", [int(number), int(size), bool(safe)]:
+                sent += 1
+                ring.send(number, bytes(size), safe=safe)
+            case "idle", [int(milliseconds)]:
+                ring.run(milliseconds)
+            case "pace", [int(number), int(level)]:
+                ring.submit(number, Throttle(level))
+            case "lose", [float(chance)]:
+                ring.lose = lambda _s, _t, message, chance=chance: (
+                    isinstance(message, srp.Mcast) and ring.random.random() < chance
+                )
+    for machine in ring.machines.values():
+        machine.submit(Throttle(0), ring.now)
+    ring.lose = lambda *_: False
+    ring.run_until(ring.all_have(sent))
+    assert ring.deliveries[1] == ring.deliveries[2] == ring.deliveries[3]
+
+
+def resting() -> tuple[Ring, Totem]:
+    """A ring whose token rests at node 2."""
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.send(2, b"first")
+    ring.run_until(ring.all_have(1))
+    ring.run(20)
+    return ring, ring.machines[2]
+
+
+def test_message_when_it_is_alone_then_both_ways_are_short() -> None:
+    ring, two = resting()
+    three = ring.machines[3]
+    effects = two.send_alone(GROUP, b"second", ring.now)
+    assert effects is not None
+    assert two.drain(ring.now) == []
+    delivered, sent, _ = effects
+    assert isinstance(delivered, Delivered)
+    assert isinstance(sent, SendAll)
+    assert (delivered.origin, delivered.group, delivered.payload) == (2, GROUP, b"second")
+    (datagram,) = sent.datagrams
+    assert three.receive_alone(datagram, NodeId(2), ring.now) == delivered
+    assert three.drain(ring.now) == []
+
+
+@pytest.mark.parametrize("size", [LARGEST, LARGEST + 1])
+def test_message_when_it_fits_a_packet_then_short_way_is_open(size: int) -> None:
+    ring, two = resting()
+    assert compare_sending(two, Multicast(GROUP, bytes(size)), ring.now) == (size == LARGEST)
+
+
+def test_message_when_others_wait_before_it_then_short_way_is_closed() -> None:
+    ring, two = resting()
+    two.submit(Multicast(GROUP, b"second"), ring.now)
+    assert two.send_alone(GROUP, b"third", ring.now) is None
+    assert [e.payload for e in two.drain(ring.now) if isinstance(e, Delivered)] == [b"second"]
+
+
+def test_datagram_when_bent_anywhere_then_both_ways_say_the_same() -> None:
+    ring, two = resting()
+    effects = two.send_alone(GROUP, b"second", ring.now)
+    assert effects is not None
+    (sent,) = [effect for effect in effects if isinstance(effect, SendAll)]
+    (datagram,) = sent.datagrams
+    for place in range(len(datagram)):
+        for value in (0, 1, 2, 0xFF):
+            bent = bytearray(datagram)
+            bent[place] = value
+            compare_receiving(ring.machines[3], bytes(bent), NodeId(2), ring.now)
+        compare_receiving(ring.machines[3], datagram[:place], NodeId(2), ring.now)
+
+
+def test_safe_message_when_it_is_next_then_short_way_is_closed() -> None:
+    ring, two = resting()
+    two.submit(Multicast(GROUP, b"safe", Guarantee.SAFE), ring.now)
+    (sent,) = [effect for effect in two.drain(ring.now) if isinstance(effect, SendAll)]
+    three = deepcopy(ring.machines[3])
+    assert three.receive_alone(sent.datagrams[0], NodeId(2), ring.now) is None

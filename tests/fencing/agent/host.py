@@ -1,0 +1,128 @@
+"""A host for tests of the agent: answers each request over whichever transport it comes."""
+
+import os
+import select
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from unisono._fencing.wire import protocol as fv
+
+GROUP = "225.0.0.12"
+KEY = b"unisono-throwaway-test-key-0032!"
+SHA256 = 2
+
+
+def prove(connection: Any, key: bytes = KEY, auth: int = SHA256) -> bool:
+    """The host's side of the handshake; whether the agent has the key."""
+    if auth == 0:
+        return True
+    connection.sendall(fv.answer_challenge(auth, key, receive(connection, fv.BLOCK_BYTES)))
+    challenge = os.urandom(fv.BLOCK_BYTES)
+    connection.sendall(challenge)
+    return receive(connection, fv.BLOCK_BYTES) == fv.answer_challenge(auth, key, challenge)
+
+
+def receive(connection: Any, count: int) -> bytes:
+    """Exactly so many bytes, fewer at the end of the connection."""
+    data = b""
+    while len(data) < count and (more := connection.recv(count - len(data))):
+        data += more
+    return data
+
+
+@contextmanager
+def running(work: Callable[[], None]) -> Iterator[None]:
+    """`work` in a thread that has ended when this is left."""
+    failures: list[BaseException] = []
+
+    def body() -> None:
+        try:
+            work()
+        except BaseException as error:  # noqa: BLE001  shown by the test's own thread
+            failures.append(error)
+
+    thread = threading.Thread(target=body)
+    thread.start()
+    try:
+        yield
+    finally:
+        thread.join(10)
+        assert not thread.is_alive()
+    if failures:
+        raise failures[0]
+
+
+class MulticastHost:
+    """Hears requests on the loopback interface; `requests` are those it has heard."""
+
+    def __init__(self) -> None:
+        self.requests: list[fv.Request] = []
+        self.datagrams: list[tuple[bytes, tuple[str, int]]] = []
+        self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        self._socket.bind((GROUP, 0))
+        here = socket.inet_aton(GROUP) + socket.inet_aton("127.0.0.1")
+        self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, here)
+        self._socket.settimeout(5)
+        self.port: int = self._socket.getsockname()[1]
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def hear(self) -> fv.Request:
+        """The next request."""
+        data, source = self._socket.recvfrom(1000)
+        self.datagrams.append((data, source))
+        self.requests.append(fv.decode_request(data))
+        return self.requests[-1]
+
+    def call_back(self) -> socket.socket:
+        """Connect to whoever sent the last request."""
+        request = self.requests[-1]
+        return socket.create_connection((socket.inet_ntoa(request.address), request.port), 5)
+
+    def serve(self, answer: bytes, key: bytes = KEY, auth: int = SHA256) -> None:
+        """Answer one request."""
+        self.hear()
+        with self.call_back() as connection:
+            if prove(connection, key, auth):
+                connection.sendall(answer)
+
+
+def serve_tcp(listener: socket.socket, answer: bytes, key: bytes = KEY) -> fv.Request:
+    """Answer one request of an agent that connects."""
+    connection, _ = listener.accept()
+    with connection:
+        data = receive(connection, fv.REQUEST_BYTES)
+        if fv.is_signed(data, key, SHA256) and prove(connection, key):
+            connection.sendall(answer)
+    return fv.decode_request(data)
+
+
+def serve_channel(connection: Any, answer: bytes) -> fv.Request:
+    """Answer one request on a VM channel or serial port."""
+    request = fv.decode_serial_request(receive(connection, fv.SERIAL_REQUEST_BYTES))
+    connection.sendall(answer)
+    return request
+
+
+class Terminal:
+    """The host's end of a serial line."""
+
+    def __init__(self) -> None:
+        self._master, slave = os.openpty()
+        self.path = os.ttyname(slave)
+        self._slave = slave
+
+    def recv(self, count: int) -> bytes:
+        ready, _, _ = select.select([self._master], [], [], 5)
+        return os.read(self._master, count) if ready else b""
+
+    def sendall(self, data: bytes) -> None:
+        os.write(self._master, data)
+
+    def close(self) -> None:
+        os.close(self._master)
+        os.close(self._slave)

@@ -1,0 +1,164 @@
+"""Options as fence_virt's agents take them, and what each name of the agent offers."""
+
+import xml.etree.ElementTree as ET
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.fencing.agent.conftest import Run
+from tests.support.cases import in_one_test
+from unisono._fencing.agent.options import (
+    ALL_KEYS,
+    VIRT_KEYS,
+    XVM_KEYS,
+    OptionError,
+    Options,
+    read_arguments,
+    read_input,
+)
+from unisono._fencing.wire import protocol as fv
+
+
+def given_words(*words: str) -> Options:
+    options = Options()
+    assert read_arguments(options, ALL_KEYS, words) == ""
+    return options
+
+
+def given_lines(text: str) -> tuple[Options, list[str]]:
+    options = Options()
+    return options, read_input(options, XVM_KEYS, text.encode())
+
+
+@in_one_test(
+    ("words", "key", "value"),
+    [
+        (("-o", "OFF"), "action", fv.OFF),
+        (("-ooff",), "action", fv.OFF),
+        (("--action=list-status",), "action", fv.HOSTLIST),
+        (("--key-file", "/k"), "key_file", "/k"),
+        (("-d", "-ddu"), "debug", 3),
+        (("-unvm",), "plug", "vm"),
+        (("-unvm",), "use_uuid", True),
+        (("-H", "vm"), "plug", "vm"),
+        (("-S",), "vsock", 2),
+        (("-S7",), "vsock", 7),
+        (("-P", "9600,8N1"), "serial_params", 9600),
+        (("-C", "SHA512"), "auth", 3),
+        (("--callback-port", "1229"), "callback_port", (1229, 1229)),
+        (("--callback-port=40000-40100",), "callback_port", (40_000, 40_100)),
+        (("--hosts", "10.0.0.1,fd00::1"), "hosts", (b"\n\0\0\1", b"\xfd" + bytes(14) + b"\1")),
+        (("--insecure",), "insecure", True),
+        ((), "action", fv.REBOOT),
+    ],
+)
+def test_words_when_possible_then_are_taken(
+    words: tuple[str, ...], key: str, value: object
+) -> None:
+    assert getattr(given_words(*words), key) == value
+
+
+@in_one_test(
+    ("words", "text"),
+    [
+        (("-x",), "'-x' is not an option"),
+        (("off",), "'off' is not an option"),
+        (("-",), "'-' is not an option"),
+        (("-S", "5"), "'5' is not an option"),
+        (("-o",), "option -o needs a value"),
+        (("-o", "stop"), "Unsupported action: 'stop' (allowed: null, off, "),
+        (("-p", "0"), "Invalid ipport: '0' (allowed: 1 to 65535)"),
+        (("-p", "1229x"), "Invalid ipport"),
+        (("-t", "9" * 5000), "Invalid timeout"),
+        (("-w", "-1"), "Invalid delay"),
+        (("-w", "0" * 5000), "Invalid delay"),
+        (("-a", "10.0.0.1"), "(allowed: 224.0.0.0/4 and ff00::/8)"),
+        (("-a", "all"), "'all' is no numeric address"),
+        (("-n", ""), "Invalid domain name"),
+        (("-n", "n" * 64), "longer than 63 bytes"),
+        (("-n", "a", "-H", "b"), "Domain/UUID may not be specified more than once"),
+        (("--hosts", "10.0.0.1,"), "'' is no numeric address"),
+        (("-S1",), "Invalid vsock: '1'"),
+    ],
+)
+def test_words_when_impossible_then_are_refused(words: tuple[str, ...], text: str) -> None:
+    with pytest.raises(OptionError) as error:
+        given_words(*words)
+    assert text in str(error.value)
+
+
+def test_lines_when_of_a_cluster_then_are_read_as_fence_virt_reads_them() -> None:
+    options, ignored = given_lines(
+        "# plug=no\n\n \tPLUG=vm\nnodename=a\r\nself=b\nagent=fence_xvm\n"
+        "option=status # as of old\n"
+        "timeout=5 seconds\nserial_device=/dev/ttyS0\nipport=1230"
+    )
+    assert (options.plug, options.action, options.timeout) == ("vm", fv.STATUS, 5)
+    assert options.ipport == 1230
+    assert ignored == [
+        "Ignoring what follows the blank behind 'timeout=5'",
+        "Parse error: Ignoring unknown option 'serial_device'",
+    ]
+
+
+@pytest.mark.parametrize(
+    "text", ["plug=my vm", "port=a\ndomain=b", "action\nplug=vm", "debug=x", "debug=²", "plug=a\0b"]
+)
+def test_lines_when_they_could_mean_another_request_then_are_refused(text: str) -> None:
+    with pytest.raises(OptionError):
+        given_lines(text)
+
+
+@given(st.binary())
+def test_lines_when_random_then_are_taken_or_refused(data: bytes) -> None:
+    try:
+        read_input(Options(), ALL_KEYS, data)
+    except OptionError as error:
+        assert str(error)  # noqa: PT017  both ways are right
+
+
+@pytest.mark.parametrize(
+    ("name", "keys"), [("fence_xvm", XVM_KEYS), ("fence_virt", VIRT_KEYS), ("any", ALL_KEYS)]
+)
+def test_metadata_when_printed_then_lists_what_the_name_takes(
+    name: str, keys: tuple[str, ...], run: Run
+) -> None:
+    status, text, errors = run(name, "-o", "metadata")
+    assert (status, errors) == (0, "")
+    agent = ET.fromstring(text)
+    assert agent.get("name") == name
+    assert [each.get("name") for each in agent.iter("parameter")] == list(keys)
+    assert all(each.findtext("shortdesc") for each in agent.iter("parameter"))
+
+
+def test_name_when_it_is_of_one_transport_then_takes_no_options_of_others(run: Run) -> None:
+    assert "'-T' is not an option" in run("fence_xvm", "-T", "127.0.0.1")[2]
+    assert "'-a' is not an option" in run("fence_virt", "-a", "225.0.0.12")[2]
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "errors"),
+    [
+        (("-n", "vm"), 0, ""),
+        ((), 1, "No domain specified!\n"),
+        (
+            ("-n", "vm", "-k", "/nowhere"),
+            1,
+            "Invalid key file: '/nowhere' (No such file or directory)",
+        ),
+    ],
+)
+def test_validate_all_when_asked_then_says_whether_the_options_are_complete(
+    run: Run, words: tuple[str, ...], status: int, errors: str
+) -> None:
+    answer = run("fence_xvm", "-k", "key32", "-o", "validate-all", *words)
+    assert answer[:2] == (status, "")
+    assert answer[2].startswith(errors)
+
+
+@pytest.mark.parametrize("word", ["-h", "-?", "--help", "-V", "--version"])
+def test_help_when_asked_for_then_is_no_error(run: Run, word: str) -> None:
+    status, text, errors = run("fence_virt", "-d", word, "-n", "vm")
+    assert (status, errors) == (0, "")
+    assert "fence_virt" in text

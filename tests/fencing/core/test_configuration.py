@@ -1,0 +1,215 @@
+"""fence_virt.conf: the grammar as fence_virtd's, and what comes of it."""
+
+from ipaddress import ip_network
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.support.cases import in_one_test
+from unisono._base.config.diagnostics import ConfigErrors
+from unisono._fencing.core.configuration import load
+from unisono._fencing.core.grammar import parse
+from unisono._fencing.core.settings import (
+    BackendSettings,
+    KeySettings,
+    MulticastSettings,
+    SerialSettings,
+    TcpSettings,
+)
+
+DEBIAN = """\
+fence_virtd {
+	listener = "multicast";
+	backend = "libvirt";
+}
+
+listeners {
+	multicast {
+		key_file = "/etc/fence_virt.key";
+		address = "225.0.0.12";
+		# Needed on Fedora systems
+		interface = "virbr0";
+	}
+}
+
+backends {
+	libvirt {
+		uri = "qemu:///system";
+	}
+}
+
+"""
+MINIMAL = 'fence_virtd { listener = "tcp"; backend = "null"; }'
+
+
+def errors_of(text: str) -> list[str]:
+    with pytest.raises(ConfigErrors) as caught:
+        load(text, "f")
+    return caught.value.errors
+
+
+def test_file_of_debian_when_read_then_as_fence_virtd_has_it() -> None:
+    settings, warnings = load(DEBIAN, "fence_virt.conf")
+    assert not warnings
+    (listener,) = settings.listeners
+    assert isinstance(listener, MulticastSettings)
+    assert listener.key == KeySettings("", ("/etc/fence_virt.key",))
+    assert (listener.address, listener.port, listener.interface) == ("225.0.0.12", 1229, "virbr0")
+    assert (listener.hash_type_min, listener.auth_type) == (2, 2)
+    assert settings.backends == (BackendSettings("libvirt", "libvirt", ("qemu:///system",)),)
+    assert (settings.groups, settings.unknown, settings.start_on_reboot) == (None, "fail", False)
+
+
+@in_one_test(
+    ("text", "line", "wanted"),
+    [
+        ("", 1, "found the end of the file; expected a section or a value"),
+        ("# only\n", 2, "found the end of the file; expected a section or a value"),
+        ("a = b;", 1, "found b; expected a text in double quotes as the value of a"),
+        ('a = "";', 1, "found an empty text; expected at least one character"),
+        ('\na = "x', 2, "found a text without its closing quote"),
+        ('a = "x"\n\nb = "y";', 3, 'found b; expected ";" behind the value of a'),
+        ("a b;", 1, 'found b; expected "=" or "{" behind a'),
+        ("a { };", 1, "found ;; expected a name"),
+        ('a {\n b = "1";', 2, 'found the end of the file; expected a name or "}" (a opens in'),
+        ('a = "x";\r\n', 1, "expected Unix line ends: convert the file with dos2unix"),
+        ("a {" * 17 + "}" * 17, 1, "at most 16 sections within each other"),
+    ],
+)
+def test_text_when_not_of_the_grammar_then_told_with_line_and_what_was_expected(
+    text: str, line: int, wanted: str
+) -> None:
+    (error,) = errors_of(text)
+    assert error.startswith(f"f:{line}: ")
+    assert wanted in error
+
+
+def test_text_when_of_the_grammar_then_read_like_fence_virtd() -> None:
+    root = parse('A.b@c[1]="x # no"; # yes\nq = "l" { B="1"; b = "2\n3"; } Q{}#end', "f")
+    assert [(each.name, each.text) for each in root.values] == [("a.b@c[1]", "x # no")]
+    assert [(each.name, each.label, each.place.line) for each in root.nodes] == [
+        ("q", "l", 2), ("q", "", 3),
+    ]  # fmt: skip
+    assert [value.text for value in root.nodes[0].values] == ["1", "2\n3"]
+    assert root.last("q") is root.nodes[1]
+
+
+@given(st.text('ab{}=;"#\n\r 1', max_size=40))
+def test_any_text_when_parsed_then_a_tree_or_one_error(text: str) -> None:
+    try:
+        faults = [] if parse(text, "f").name == "" else ["a name"]
+    except ConfigErrors as error:
+        faults = error.errors
+    assert len(faults) <= 1 and all(fault.startswith("f:") for fault in faults)
+
+
+def test_section_when_given_twice_then_only_the_last_counts_and_that_is_told() -> None:
+    text = 'listeners { tcp { port = "1"; } } listeners { tcp { port="2"; port = "3"; } }'
+    settings, warnings = load(f"{MINIMAL}\n{text}", "f")
+    (listener,) = settings.listeners
+    assert isinstance(listener, TcpSettings)
+    assert (listener.port, listener.address) == (3, "127.0.0.1")
+    assert warnings == ["f:2: listeners: is ignored as a whole: another one follows in line 2"]
+
+
+def test_several_listeners_when_named_then_all_there() -> None:
+    settings, warnings = load(
+        """
+        fence_virtd { listener = "tcp, guests, serial"; backend = "libvirt, more"; }
+        listeners {
+            tcp { family = "IPv6"; hash = "SHA512"; }
+            multicast = "guests" {
+                address = "225.1.2.3"; callback_networks = "10.0.0.0/8, 192.0.2.1/24";
+                callback_ports = "1229,40000-40009"; second_key_file = "/old";
+            }
+            serial { mode = "vmchannel"; path = "/run/guests/"; }
+        }
+        backends { libvirt { uri1 = "lxc:///"; uri = "qemu:///system"; }
+                   qmp = "more" { path = "/run/qemu"; } }
+        """,
+        "f",
+    )
+    tcp, guests, serial = settings.listeners
+    assert ["without groups" in each for each in warnings] == [True]
+    assert isinstance(tcp, TcpSettings) and (tcp.address, tcp.hash_type_min) == ("::1", 3)
+    assert isinstance(guests, MulticastSettings) and guests.name == "guests"
+    assert guests.callback_networks == (ip_network("10.0.0.0/8"), ip_network("192.0.2.0/24"))
+    assert guests.callback_ports == (range(1229, 1230), range(40000, 40010))
+    assert guests.key == KeySettings("", ("/etc/cluster/fence_xvm.key", "/old"))
+    assert isinstance(serial, SerialSettings) and serial.mode == "vmchannel"
+    assert [each.places for each in settings.backends] == [
+        ("qemu:///system", "lxc:///"), ("/run/qemu",),
+    ]  # fmt: skip
+
+
+@in_one_test(
+    ("text", "error"),
+    [
+        ('fence_virtd { listener = "tcp"; }', "f:1: fence_virtd.backend: not set; allow"),
+        ('fence_virtd { listener = "tpc"; backend = "null"; }',
+         "f:1: fence_virtd.listener: found tpc; allowed: multicast, tcp, vsock, serial, or"),
+        (MINIMAL + 'listeners { tcp { port = "0"; } }',
+         "f:1: listeners.tcp.port: found 0; allowed: 1..65535"),
+        (MINIMAL + 'listeners { tcp { address = "225.0.0.12"; } }', "an address of this host"),
+        (MINIMAL + 'listeners { tcp { hash = "none"; } }', "together with insecure"),
+        (MINIMAL + 'keys { key { key_file = "x"; } }', "found no label"),
+        (MINIMAL + 'keys { key = "a" { } }', "keys.key.key_file: not set"),
+        (MINIMAL + 'groups { group { key = "a"; } }', "found a; allowed: the label of a section"),
+        (MINIMAL + 'groups { group { ip = "1/2"; } }', "allowed: a network such as"),
+        (MINIMAL.replace("tcp", "multicast")
+         + 'listeners { multicast { callback_ports = "9-1"; } }', "found 9-1; allowed: ports and"),
+        (MINIMAL.replace("null", "qmp"), "backends.qmp.path: not set"),
+        (MINIMAL + 'logging { debug = "maybe"; }', "logging.debug: found maybe; allowed: "),
+        (MINIMAL.replace("tcp", "tcp,a") + 'listeners { tcp = "a" { key_file = "x"; } }',
+         "a listens at the same place as tcp; allowed: one, with second_key_file for another key"),
+    ],
+)  # fmt: skip
+def test_value_when_not_allowed_then_told_with_what_is(text: str, error: str) -> None:
+    assert any(error in each for each in errors_of(text))
+
+
+def test_unknown_names_when_read_then_only_warned_of() -> None:
+    text = MINIMAL + '\nlisteners { tcp { prot = "1"; } spc { } }\nx = "1";\nbackend { null { } }'
+    warnings = load(text, "f").warnings
+    assert warnings == [
+        "f:2: listeners.spc: unknown section is ignored",
+        "f:4: backend: unknown section is ignored; did you mean backends?",
+        "f:3: x: unknown key is ignored",
+        "f:2: listeners.tcp.prot: unknown key is ignored; did you mean port?",
+    ]
+
+
+def test_group_when_an_address_is_none_then_warned_of() -> None:
+    daemon = 'fence_virtd {{ listener = "tcp"; backend = "null"; }}'
+    text = f'{daemon} groups {{{{ group {{{{ ip = "{{}}"; }}}} }}}}'
+    for good in ("192.0.2.1", "fd77::1", "7"):
+        assert not load(text.format(good), "f").warnings
+    (warning,) = load(text.format("300.1.1.1"), "f").warnings
+    assert warning == ("f:1: groups.group.ip: 300.1.1.1 is no address or context id: nobody has it")
+
+
+def test_serial_ports_when_there_are_no_groups_then_warned_of() -> None:
+    text = 'fence_virtd { listener = "serial"; backend = "null"; }'
+    (warning,) = load(text, "f").warnings
+    assert "without groups every machine with such a device can switch all others" in warning
+    assert not load(f'{text} groups {{ group {{ uuid = "web"; }} }}', "f").warnings
+
+
+def test_logging_when_given_then_as_in_unisonods_file() -> None:
+    text = (
+        MINIMAL + 'logging { to_syslog = "no"; logger_subsys { subsys = "FENCE"; debug = "on"; } }'
+    )
+    logging = load(text, "f").settings.logging
+    assert not logging.to_syslog
+    assert [(each.subsystem, each.debug) for each in logging.subsystems] == [("FENCE", "on")]
+    assert load(MINIMAL.replace("}", 'debug = "9"; }'), "f").settings.logging.debug == "on"
+
+
+def test_keys_of_machines_when_there_then_no_key_of_all_unless_named() -> None:
+    own = 'keys { key = "web1" { key_file = "/web1"; second_key_file = "/web1.old"; } }'
+    settings = load(MINIMAL + own, "f").settings
+    assert settings.keys == (KeySettings("web1", ("/web1", "/web1.old")),)
+    assert settings.listeners[0].key is None  # type: ignore[attr-defined]  # it is TCP's
+    named = load(MINIMAL + own + 'listeners { tcp { key_file = "/all"; } }', "f").settings
+    assert named.listeners[0].key == KeySettings("", ("/all",))  # type: ignore[attr-defined]  # the same

@@ -1,0 +1,68 @@
+"""The program unisono-fenced: its answers before it serves anything."""
+
+import os
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from unisono._fencing.daemon.main import main
+
+SECONDS_MAX = 60
+
+
+def test_first_configuration_when_written_then_good_and_never_overwritten(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, key = tmp_path / "conf", tmp_path / "keys" / "key"
+    write = [
+        "-c", "-f", str(file), "--key-file", str(key), "--listener", "tcp", "--port", "5000",
+        "--backend", "null", "--uri", "web",
+    ]  # fmt: skip
+    assert main(write) == 0
+    assert f"wrote the key {key}" in capsys.readouterr().out
+    secret = key.read_bytes()
+    assert len(secret) == 4096 and key.stat().st_mode & 0o777 == 0o400
+    assert main(["-t", "-f", str(file)]) == 0
+    assert capsys.readouterr() == (f"{file}: good\n", "")
+    assert main(write) == 1
+    assert "exists; add --replace" in capsys.readouterr().err
+    assert main([*write, "--replace", "--interface", "br0", "--listener", "multicast"]) == 0
+    assert 'interface = "br0";' in file.read_text() and key.read_bytes() == secret
+    assert main([*write, "--replace", "--address", "nowhere"]) == 1
+    assert "listeners.tcp.address: found nowhere" in capsys.readouterr().err
+
+
+def test_file_when_absent_then_told_what_to_do(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["-F", "-f", str(tmp_path / "absent")]) == 1
+    assert "`unisono-fenced -c` writes one" in capsys.readouterr().err
+
+
+def test_daemon_when_started_in_the_background_then_ready_and_stopped_by_a_signal(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "key").write_bytes(b"x" * 4096)
+    (tmp_path / "key").chmod(0o600)
+    (tmp_path / "conf").write_text(
+        'fence_virtd { listener = "tcp"; backend = "null"; }'
+        'listeners { tcp { key_file = "key"; address = "127.0.0.77"; port = "51229"; } }'
+        'logging { to_stderr = "no"; to_syslog = "no"; to_logfile = "yes"; logfile = "log"; }'
+    )
+    program = [sys.executable, "-m", "unisono._fencing.daemon", "-f", "conf", "--instance", "i"]
+    started = subprocess.run(
+        program, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS_MAX
+    )
+    assert started.returncode == 0, started.stderr
+    watch = os.pidfd_open(int((tmp_path / "i" / "unisono-fenced.pid").read_text()))
+    try:
+        signal.pidfd_send_signal(watch, signal.SIGTERM)
+        assert select.select([watch], [], [], SECONDS_MAX)[0]
+    finally:
+        os.close(watch)
+    assert started.stderr == ""
+    assert "Serving 0 machines over tcp" in (tmp_path / "i" / "log").read_text()

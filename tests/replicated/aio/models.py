@@ -1,0 +1,44 @@
+"""Models: what the ready types do when everything happens one after the other."""
+
+from typing import Any
+
+from tests.replicated.aio.linearizability import Call
+
+
+def step_register(value: Any, call: Call) -> tuple[Any, Any]:
+    """A key of a Dict; None where it has no value."""
+    match call.name, call.arguments:
+        case "get", ():
+            return value, value
+        case "set", (new,):
+            return new, None
+        case "replace", (old, new):
+            return (new, True) if value == old else (value, False)
+        case "pop", ():
+            return None, value
+    raise AssertionError(call)
+
+
+def step_counter(value: int, call: Call) -> tuple[int, int]:
+    """A Counter."""
+    match call.name, call.arguments:
+        case "value", ():
+            return value, value
+        case "add", (amount,):
+            return value + amount, value + amount
+    raise AssertionError(call)
+
+
+def step_lock(state: tuple[int, int], call: Call) -> tuple[tuple[int, int], Any]:
+    """A lock for which nobody waits: token of its holder, or 0, and the last token."""
+    holder, last = state
+    match call.name, call.arguments:
+        case "enter", ():
+            if holder or call.result <= last:
+                return state, 0
+            return (call.result, call.result), call.result
+        case "has", (token,):
+            return state, holder == token
+        case (("leave" | "expel"), (token,)):
+            return (0, last) if holder == token else state, None
+    raise AssertionError(call)

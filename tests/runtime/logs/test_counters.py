@@ -1,0 +1,15 @@
+"""Counters of log events."""
+
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._runtime.logs.counters import Counters
+
+
+def test_counters_count_by_mark_and_show_only_what_happened():
+    counters = Counters()
+    for _ in range(3):
+        counters.count(Log(LogEvent.TOKEN_LOST))
+    counters.count(Log(LogEvent.DATAGRAM_MALFORMED))
+    assert counters.of(LogEvent.TOKEN_LOST) == 3
+    assert counters.of(LogEvent.SYNC_STARTED) == 0
+    assert list(counters.snapshot().items()) == [("datagram_malformed", 1), ("token_lost", 3)]

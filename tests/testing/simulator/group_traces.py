@@ -1,0 +1,230 @@
+"""Legal and broken traces of closed process groups and their settings."""
+
+from collections.abc import Sequence
+
+from unisono._base.ids import NodeId
+from unisono.testing._simulator.checkers import Checker
+from unisono.testing._simulator.checkers.groups import (
+    Commits,
+    GroupAgreement,
+    GroupIntegrity,
+    NoStaleMembers,
+)
+from unisono.testing._simulator.checkers.quorum import CommonSettings
+from unisono.testing._simulator.trace import (
+    ClientEnded,
+    ClientStarted,
+    GroupCommitted,
+    GroupDelivered,
+    GroupSent,
+    GroupViewed,
+    Installed,
+    Member,
+    Process,
+    Reconfigured,
+    Record,
+    Ring,
+    Synced,
+)
+
+A, B, C = (Member(NodeId(node), 100 + node) for node in (1, 2, 3))
+GROUP = b"red"
+JOIN, LEAVE, NODEDOWN = 1, 2, 3
+
+
+def host(member: Member) -> Process:
+    return Process(member.node, 1)
+
+
+def start(member: Member) -> ClientStarted:
+    return ClientStarted(0, host(member), member, GROUP, True)
+
+
+def end(member: Member, died: bool) -> ClientEnded:
+    return ClientEnded(0, host(member), member, GROUP, died)
+
+
+def send(member: Member, key: int) -> GroupSent:
+    return GroupSent(0, host(member), member, GROUP, key, False)
+
+
+def commit(member: Member, key: int, doubt: str = "") -> GroupCommitted:
+    return GroupCommitted(0, host(member), member, GROUP, key, doubt)
+
+
+def get(member: Member, key: int, sender: Member = A) -> GroupDelivered:
+    return GroupDelivered(0, host(member), member, GROUP, sender, key)
+
+
+def see(
+    member: Member,
+    members: Sequence[Member],
+    joined: Sequence[Member] = (),
+    left: Sequence[Member] = (),
+    reason: int = 0,
+) -> GroupViewed:
+    return GroupViewed(
+        0,
+        host(member),
+        member,
+        GROUP,
+        tuple(members),
+        tuple((each, reason or JOIN) for each in joined),
+        tuple((each, reason or LEAVE) for each in left),
+    )
+
+
+def ring(node: int, seq: int, members: Sequence[int]) -> list[Record]:
+    who = Process(NodeId(node), 1)
+    nodes = tuple(map(NodeId, members))
+    regular = Installed(0, who, True, Ring(NodeId(1), seq, 0), nodes, (), ())
+    return [regular, Synced(0, who, True)]
+
+
+TOGETHER = [
+    *ring(1, 4, (1, 2)),
+    *ring(2, 4, (1, 2)),
+    start(A),
+    start(B),
+    see(A, (A,), (A,)),
+    see(A, (A, B), (B,)),
+    see(B, (A, B), (B,)),
+]
+
+
+def take(node: int, what: str) -> Reconfigured:
+    return Reconfigured(0, Process(NodeId(node), 1), what)
+
+
+LEGAL: list[tuple[str, Checker, list[Record]]] = [
+    (
+        "together, and one alone after they part",
+        CommonSettings(),
+        [
+            *ring(1, 4, (1, 2)),
+            *ring(2, 4, (1, 2)),
+            take(1, "a"),
+            take(2, "a"),
+            *ring(1, 8, (1,)),
+            take(1, "b"),
+            *ring(2, 9, (2,)),
+        ],
+    ),
+    ("there and back", GroupIntegrity(), [send(A, 7), get(B, 7), get(A, 7)]),
+    ("dead with a message out", GroupIntegrity(), [send(A, 7), end(A, True)]),
+    (
+        "all got it, the other is dead, nobody knows",
+        Commits(),
+        [
+            *TOGETHER,
+            commit(A, 7),
+            get(A, 7),
+            get(B, 7),
+            commit(A, 8),
+            get(A, 8),
+            end(B, True),
+            commit(A, 9, "unknown"),
+        ],
+    ),
+    ("same for both", GroupAgreement(), [*TOGETHER, get(A, 7), get(B, 7)]),
+    (
+        "before the other came",
+        GroupAgreement(),
+        [
+            *ring(1, 4, (1, 2)),
+            *ring(2, 4, (1, 2)),
+            see(A, (A,), (A,)),
+            get(A, 7),
+            see(A, (A, B), (B,)),
+            see(B, (A, B), (B,)),
+        ],
+    ),
+    (
+        "after the other left",
+        GroupAgreement(),
+        [*TOGETHER, see(A, (A,), (), (B,)), see(B, (A,), (), (B,)), get(A, 7)],
+    ),
+    ("the dead saw less", GroupAgreement(), [*TOGETHER, get(A, 7), end(B, True)]),
+    (
+        "on different rings",
+        GroupAgreement(),
+        [*TOGETHER, *ring(1, 8, (1,)), get(A, 7), *ring(2, 12, (2,))],
+    ),
+    (
+        "left while the services agreed",
+        GroupAgreement(),
+        [
+            *TOGETHER,
+            *ring(1, 8, (1, 2))[:1],
+            *ring(2, 8, (1, 2))[:1],
+            see(A, (A,), (), (B,)),
+            see(B, (A,), (), (B,)),
+            end(B, False),
+            *ring(1, 8, (1, 2))[1:],
+            *ring(2, 8, (1, 2))[1:],
+            get(A, 7),
+            *ring(1, 12, (1, 2)),
+            *ring(2, 12, (1, 2)),
+        ],
+    ),
+    ("all are real", NoStaleMembers(), TOGETHER),
+    (
+        "gone with its node",
+        NoStaleMembers(),
+        [*TOGETHER, end(B, True), see(A, (A,), (), (B,), NODEDOWN), *ring(1, 8, (1,))],
+    ),
+]
+
+BROKEN: list[tuple[str, Checker, list[Record]]] = [
+    (
+        "one of two who stay together",
+        CommonSettings(),
+        [*ring(1, 4, (1, 2)), *ring(2, 4, (1, 2)), take(1, "a")],
+    ),
+    (
+        "in another order",
+        CommonSettings(),
+        [
+            *ring(1, 4, (1, 2)),
+            *ring(2, 4, (1, 2)),
+            take(1, "a"),
+            take(1, "b"),
+            take(2, "b"),
+            take(2, "a"),
+            *ring(1, 8, (1, 2)),
+            *ring(2, 8, (1, 2)),
+        ],
+    ),
+    ("one lives on without it", Commits(), [*TOGETHER, commit(A, 7), get(A, 7)]),
+    ("one left without it", Commits(), [*TOGETHER, commit(A, 7), get(A, 7), end(B, False)]),
+    ("invented", GroupIntegrity(), [get(A, 7)]),
+    ("of another sender", GroupIntegrity(), [send(A, 7), get(A, 7, B)]),
+    ("twice", GroupIntegrity(), [send(A, 7), get(A, 7), get(A, 7)]),
+    ("swapped", GroupIntegrity(), [send(A, 7), send(A, 8), get(B, 8), get(B, 7)]),
+    ("lost", GroupIntegrity(), [send(A, 7)]),
+    ("left without its own", GroupIntegrity(), [send(A, 7), end(A, False)]),
+    ("one missed it", GroupAgreement(), [*TOGETHER, get(A, 7)]),
+    (
+        "one missed it, then moved",
+        GroupAgreement(),
+        [*TOGETHER, get(A, 7), *ring(1, 8, (1, 2)), *ring(2, 8, (1, 2))],
+    ),
+    (
+        "order of join and message",
+        GroupAgreement(),
+        [*TOGETHER, see(A, (A, B, C), (C,)), get(A, 7), get(B, 7), see(B, (A, B, C), (C,))],
+    ),
+    ("a member without a node", NoStaleMembers(), [*TOGETHER, see(A, (A, B, C), (C,))]),
+    (
+        "listed after its node has gone",
+        NoStaleMembers(),
+        [*TOGETHER, end(B, True), *ring(1, 8, (1,))],
+    ),
+    (
+        "gone with its node, but as if by itself",
+        NoStaleMembers(),
+        [*TOGETHER, end(B, True), *ring(1, 8, (1,))[:1], see(A, (A,), (), (B,))],
+    ),
+    ("a change that does not fit", NoStaleMembers(), [*TOGETHER, see(A, (A, B), (B,))]),
+    ("a ghost at the end", NoStaleMembers(), [*TOGETHER, end(B, True)]),
+]

@@ -1,0 +1,68 @@
+"""Each checker fires on a trace that breaks its property, and is silent on a legal one."""
+
+from collections.abc import Sequence
+
+import pytest
+
+from tests.support.cases import in_one_test
+from tests.testing.simulator import (
+    cut_traces,
+    group_traces,
+    ring_traces,
+    secure_traces,
+    wire_traces,
+)
+from tests.testing.simulator.traces import judge
+from unisono.testing._simulator.checkers import (
+    Checker,
+    Violation,
+    all_checkers,
+    robustness_checkers,
+)
+from unisono.testing._simulator.trace import Fact, Record
+
+TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces)
+LEGAL = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.LEGAL}
+BROKEN = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.BROKEN}
+
+
+@in_one_test("checker, records", LEGAL.values())
+def test_checker_when_the_trace_is_legal_then_is_silent(
+    checker: Checker, records: Sequence[Record | Fact]
+) -> None:
+    judge(checker, records)
+
+
+@in_one_test("checker, records", BROKEN.values())
+def test_checker_when_its_property_is_broken_then_fires(
+    checker: Checker, records: Sequence[Record | Fact]
+) -> None:
+    with pytest.raises(Violation) as caught:
+        judge(checker, records)
+    assert caught.value.name == checker.name
+
+
+def test_checkers_when_listed_then_each_has_a_legal_and_a_broken_trace() -> None:
+    names = {checker.name for checker in all_checkers()}
+    assert {checker.name for checker, _ in LEGAL.values()} == names
+    assert {checker.name for checker, _ in BROKEN.values()} == names
+
+
+def test_checkers_when_listed_then_none_is_forgotten() -> None:
+    listed = {type(checker) for checker in all_checkers()}
+    assert {kind for kind in _kinds(Checker) if kind.name} == listed
+
+
+def _kinds(base: type[Checker]) -> set[type[Checker]]:
+    """All classes below it."""
+    return {kind for each in base.__subclasses__() for kind in (each, *_kinds(each))}
+
+
+def test_checkers_when_listed_then_every_numbered_property_is_judged() -> None:
+    judged = {number for each in all_checkers() for number, _ in each.properties}
+    assert {f"P{number}" for number in range(1, 24)} <= judged
+
+
+def test_robustness_checkers_when_listed_then_are_few_of_all() -> None:
+    names = [checker.name for checker in robustness_checkers()]
+    assert names == ["bounded queues", "bounded memory", "liveness"]

@@ -1,0 +1,116 @@
+"""Transport knet under the ring: seeds with faults, and other keys while all run."""
+
+from collections import Counter
+from collections.abc import Iterable
+
+import pytest
+
+from unisono._base.ids import MS, SECOND, NodeId
+from unisono._engine.net.knet.key_slots import KeySlots
+from unisono.testing._simulator.checkers import knet_checkers, ring_checkers
+from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing._simulator.knet_cluster import KnetCluster
+from unisono.testing._simulator.knet_node import KnetOptions
+from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing._simulator.plan import KNET, SECURE, draw_plan
+from unisono.testing._simulator.report import explain
+from unisono.testing._simulator.run import Request, run_seed
+
+ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
+
+
+def formed(options: KnetOptions) -> KnetCluster:
+    """Three nodes, together."""
+    made = KnetCluster(
+        (ONE, TWO, THREE),
+        seed="test",
+        settings=ring_settings(500),
+        options=CALM,
+        checkers=[*ring_checkers(), *knet_checkers(is_calm=True, has_clear=options.is_clear)],
+        knet_options=options,
+    )
+    for node in made.nodes:
+        made.start(node)
+    assert made.run_until_together(made.now + 5 * SECOND)
+    return made
+
+
+@pytest.mark.parametrize("mode", ["passive", "active", "rr"])
+@pytest.mark.parametrize("hash_name", ["none", "sha256"])
+def test_cluster_when_started_then_one_view_within_a_second_and_every_message_once(
+    mode: str, hash_name: str
+) -> None:
+    cipher = "none" if hash_name == "none" else "aes256"
+    made = formed(KnetOptions(links=2, link_mode=mode, cipher=cipher, hash=hash_name))
+    assert made.now < SECOND
+    for node in made.nodes:
+        made.send(node, 5_000, safe=True)
+        made.send(node, 50, safe=False)
+    assert made.run_until_settled(made.now + 5 * SECOND)
+    made.conclude()
+
+
+def test_cluster_when_a_daemon_is_killed_then_the_others_know_at_once() -> None:
+    made = formed(KnetOptions())
+    killed_at = made.now
+    made.kill(THREE)
+    made.run_until_together(made.now + 5 * SECOND)
+    assert made.now - killed_at < 200 * MS
+
+
+def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
+    """Run them all. Fails with the command that repeats each that failed."""
+    failed = []
+    for seed in seeds:
+        outcome = run_seed(Request(seed, stack=KNET, profile=profile))
+        if not outcome.ok:
+            again = f"unisono-sim --seed {seed} --stack knet --trace"
+            failed.append(explain(outcome, again + f" --profile {profile}" * bool(profile)))
+    assert not failed, "\n".join(failed)
+
+
+@pytest.mark.parametrize("seed", [3, 5])
+def test_run_when_a_seed_then_no_property_is_broken(seed: int) -> None:
+    run_seeds([seed], "knet")
+
+
+def test_run_when_keys_change_then_no_view_does_and_every_message_comes_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    done: Counter[bool] = Counter()
+
+    def switch(slots: KeySlots) -> bool:
+        changed = original(slots)
+        done[changed] += 1
+        return changed
+
+    original = KeySlots.switch
+    monkeypatch.setattr(KeySlots, "switch", switch)
+    run_seeds([3], "knet_keys")
+    assert done[True] > 2
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("profile", ["", "knet"])
+def test_run_when_some_seeds_then_no_property_is_broken(profile: str) -> None:
+    run_seeds(range(1, 7), profile)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7_200)
+@pytest.mark.parametrize("profile", ["", "knet", "knet_keys"])
+def test_run_when_thousands_of_seeds_then_no_property_is_broken(profile: str) -> None:
+    run_seeds(range(1, 1_001), profile)
+
+
+def test_draw_plan_when_knet_then_only_on_demand_and_all_settings_vary() -> None:
+    assert KNET not in {draw_plan(Request(seed)).stack for seed in range(40)}
+    plans = [draw_plan(Request(seed, stack=KNET)) for seed in range(60)]
+    assert {plan.knet_options.links for plan in plans} == {1, 2, 3}
+    assert {plan.knet_options.link_mode for plan in plans} == {"passive", "active", "rr"}
+    assert {plan.knet_options.hash for plan in plans} >= {"none", "sha1", "sha256"}
+    assert {"knet", "knet_keys"} <= {plan.profile for plan in plans}
+    assert not {plan.profile for plan in plans} & {"links", "keys", "secure_attacks"}
+    assert draw_plan(Request(7, stack=SECURE)).knet_options == KnetOptions()

@@ -1,0 +1,40 @@
+"""An old node list beside Corosync, whose daemons listen to every join and every call."""
+
+from collections.abc import Collection
+
+import pytest
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._engine.totem.ring import Ring
+from unisono.testing._simulator.script import run_script
+
+OLD = NodeId(3)
+CHANGES_MAX = 70
+"""In ten minutes, with a consensus time-out of 1.2 s: one each 10 s. Without a pause that grows it
+would be one in 1.2 s, and no ring would last."""
+SCRIPT = """nodes 1 2 3 4 down
+configure 3 without=4
+start 1,2,3
+settle
+start 4
+tick 30000
+----
+
+tick 600000
+----
+"""
+
+
+@pytest.mark.long
+def test_node_when_its_list_is_old_then_corosyncs_ring_has_time_to_serve(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    doubts = Ring._is_doubted
+
+    def is_doubted(self: Ring, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
+        return self._me == OLD and doubts(self, node, proposed, now)
+
+    monkeypatch.setattr(Ring, "_is_doubted", is_doubted)
+    _, _, after = run_script(SCRIPT).partition("tick 600000")
+    changes = sum("view ring=" in line and "members=1,2,4" in line for line in after.splitlines())
+    assert 0 < changes <= CHANGES_MAX

@@ -1,0 +1,126 @@
+"""corosync-vqsim's commands on simulated rings: verdicts, words, and what is refused."""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.cases import one_in
+from unisono._base.errors import ConfigError
+from unisono.testing._simulator.quorum_commands import QuorumCommands, Refused
+
+
+def configuration(*votes: int) -> str:
+    nodes = "".join(
+        f"node {{\nnodeid: {n}\nring0_addr: host{n}\nquorum_votes: {each}\n}}\n"
+        for n, each in enumerate(votes, 1)
+    )
+    totem = "totem {\nversion: 2\ntransport: knet\n}\n"
+    return f"{totem}nodelist {{\n{nodes}}}\nquorum {{\nprovider: corosync_votequorum\n}}\n"
+
+
+def recorded() -> dict[str, dict[str, Any]]:
+    """Sequences of the original without quorum devices and without nodes that nobody has listed."""
+    file = Path(__file__).parents[2] / "vectors" / "quorum" / "sequences.json"
+    known = re.compile(r"start all|(split|join|up|down|wait) .*")
+    return {
+        sequence["name"]: sequence
+        for sequence in json.loads(file.read_text())
+        if all(known.fullmatch(step) for step, _, _ in sequence["steps"])
+        and not any(
+            int(step.split()[1]) > len(sequence["votes"])
+            for step, _, _ in sequence["steps"]
+            if step.startswith("up ")
+        )
+    }
+
+
+RECORDED = recorded()
+
+
+@pytest.mark.parametrize("name", one_in(4, RECORDED))
+def test_sequence_when_repeated_then_the_nodes_that_were_recorded_are_quorate(
+    name: str,
+) -> None:
+    sequence = RECORDED[name]
+    text = configuration(*sequence["votes"]).removesuffix("}\n")
+    commands = QuorumCommands("\n".join([text, *sequence["options"], "}", ""]), "f")
+    for step, quorate, others in sequence["steps"]:
+        if step != "start all":
+            commands.do(step.removesuffix("s") if step.startswith("wait") else step)
+        seen = commands.quorate()
+        assert all(seen[node] for node in quorate), step
+        assert not any(seen[node] for node in others), step
+        if others and sequence.get("is_late"):  # what follows was recorded too early
+            break
+
+
+@pytest.mark.parametrize(
+    ("votes", "steps"),
+    [
+        ((1, 1, 1, 1), [("split 1:3,4", []), ("join 0 1", [1, 2, 3, 4]), ("down 4", [1, 2, 3])]),
+        ((1, 1, 1, 1, 1), [("split 1:4,5", [1, 2, 3]), ("down 3", []), ("up 3", [1, 2, 3])]),
+        ((3, 1, 1, 1), [("split 1:2,3,4", []), ("move 0:2", [1, 2]), ("split 1:2 2:3", [])]),
+    ],
+)
+def test_partitions_when_they_change_then_those_with_the_majority_are_quorate(
+    votes: tuple[int, ...], steps: list[tuple[str, list[int]]]
+) -> None:
+    commands = QuorumCommands(configuration(*votes), "f")
+    assert all(commands.quorate().values())
+    for step, quorate in steps:
+        commands.do(step)
+        assert [node for node, is_so in commands.quorate().items() if is_so] == quorate, step
+
+
+def test_inquorate_nodes_when_autofence_is_on_then_they_quit() -> None:
+    commands = QuorumCommands(configuration(1, 1, 1), "f")
+    assert commands.do("autofence on") == ["#autofence: on"]
+    gone, first, *_ = commands.do("split 1:3")
+    assert gone == "1:3: Quit (autofenced)"
+    assert first.startswith("0:1: q=1 ring=[1.")
+    assert first.endswith("nodes=[1 2]")
+
+
+def test_node_when_it_is_down_already_then_it_cannot_quit() -> None:
+    commands = QuorumCommands(configuration(1, 1, 1), "f")
+    commands.do("down 3")
+    with pytest.raises(Refused, match="node 3 does not run"):
+        commands.do("down 3")
+
+
+@pytest.mark.parametrize("line", ["frobnicate", "up 9", "up 1", "split", "split x", "qdevice on 1"])
+def test_command_when_it_cannot_be_done_then_it_is_refused_and_nothing_changes(line: str) -> None:
+    commands = QuorumCommands(configuration(1, 1), "f")
+    before = commands.show()
+    with pytest.raises(Refused):
+        commands.do(line)
+    assert commands.show() == before
+
+
+def test_configuration_when_a_node_has_no_id_then_its_place_is_named() -> None:
+    with pytest.raises(ConfigError, match=r"f:2: the node has no nodeid"):
+        QuorumCommands("nodelist {\nnode {\nring0_addr: a\n}\n}\n", "f")
+
+
+def test_program_when_commands_are_piped_then_each_has_its_answer(tmp_path: Path) -> None:
+    file = tmp_path / "corosync.conf"
+    file.write_text(configuration(1, 1, 1))
+
+    def answer(commands: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        script = (
+            "from unisono._cli.corosync.vote_simulator import run; import sys; run(sys.argv[1:])"
+        )
+        command = [sys.executable, "-c", script, "-c", str(file), *arguments]
+        return subprocess.run(command, input=commands, capture_output=True, text=True)
+
+    done = answer("split 1:3\nexit\n")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "#vqsim> split 1:3\n0:1: q=1 " in done.stdout
+    refused = answer("up 7\n", "--json")
+    assert (refused.returncode, refused.stderr) == (1, "ERR: node 7 is not in the nodelist\n")
+    assert [node["quorate"] for node in json.loads(refused.stdout.splitlines()[0])] == [True] * 3

@@ -1,0 +1,48 @@
+"""Quorum under all fault profiles: runs in which nobody sends and only the verdicts are judged."""
+
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+
+from tests.testing.simulator.quorum_runs import run_votes, voting_plan
+from unisono.testing._simulator.plan import SERVICES, draw_plan
+from unisono.testing._simulator.quorum_options import is_exclusive
+from unisono.testing._simulator.run import Request
+
+FIRST_SEED = 10_000
+SHORT_SEEDS = 12
+LONG_SEEDS = 5_000
+
+
+def judge(first: int, runs: int, record: Callable[[str, object], None]) -> None:
+    profiles: Counter[str] = Counter()
+    for seed in range(first, first + runs):
+        outcome = run_votes(voting_plan(seed))
+        assert outcome.ok, f"seed {seed}: {outcome.text}"
+        profiles[outcome.profile] += 1
+    record("runs", runs)
+    record("profiles", len(profiles))
+
+
+@pytest.mark.long
+def test_quorum_when_faults_are_any_then_one_partition_has_it_at_most(
+    record_property: Callable[[str, object], None],
+) -> None:
+    judge(FIRST_SEED, SHORT_SEEDS, record_property)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7_200)
+def test_quorum_when_many_seeds_are_run_then_one_partition_has_it_at_most(
+    record_property: Callable[[str, object], None],
+) -> None:
+    judge(FIRST_SEED + SHORT_SEEDS, LONG_SEEDS, record_property)
+
+
+def test_options_when_drawn_then_all_kinds_are_there() -> None:
+    drawn = [draw_plan(Request(seed, stack=SERVICES)).quorum for seed in range(100)]
+    for name in ("wait_for_all", "last_man_standing", "auto_tie_breaker", "allow_downscale"):
+        assert {getattr(options, name) for options in drawn} == {False, True}
+    assert len({options.auto_tie_breaker_node for options in drawn}) > 3
+    assert {is_exclusive(options) for options in drawn} == {False, True}

@@ -1,0 +1,262 @@
+"""Whole runs: repeatable to the byte, without a violation, fast enough to be run often."""
+
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from unisono._engine.net.ust.machine import SecureTransport
+from unisono.testing._simulator import run
+from unisono.testing._simulator.main import main
+from unisono.testing._simulator.plan import SECURE, draw_plan
+from unisono.testing._simulator.report import explain
+from unisono.testing._simulator.run import Request, run_seed
+
+WAYS_MAX = 12
+"""Links times pairs of nodes in a run of `make test`."""
+SEEDS = int(os.environ.get("UNISONO_SIM_SEEDS", "2000"))
+"""Of the run by hand."""
+
+REGRESSIONS = [
+    line
+    for line in (Path(__file__).parent / "regressions.txt").read_text().splitlines()
+    if line and not line.startswith("#")
+]
+
+_DIGESTS = """
+from unisono.testing._simulator.report import explain
+from unisono.testing._simulator.run import Request, run_seed
+for seed in (3, 7, 11, 24):
+    for stack in ("ring", "services", "secure"):
+        print(run_seed(Request(seed, stack=stack)).digest)
+"""
+
+
+def digests(hash_seed: str) -> str:
+    environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
+    done = subprocess.run(
+        [sys.executable, "-c", _DIGESTS],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    return done.stdout
+
+
+@pytest.mark.long
+def test_run_when_hash_seeds_differ_then_the_trace_is_the_same() -> None:
+    first, second = digests("1"), digests("2")
+    assert first == second
+    assert len(set(first.split())) == 12
+
+
+@pytest.mark.long
+def test_run_when_datagrams_take_either_way_then_the_trace_is_the_same(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    found, taken = set(), Counter[str]()
+
+    def count(method: str, name: str, do: Any) -> None:
+        def counted(*given: Any) -> Any:
+            answer = do(*given)
+            taken[name] += answer is not None
+            return answer
+
+        monkeypatch.setattr(SecureTransport, method, counted)
+
+    count("send_alone", "sent", SecureTransport.send_alone)
+    count("receive_alone", "received", SecureTransport.receive_alone)
+    # In run 4 a node crashes in the instant in which it sends: it may hear itself before or not.
+    seeds = 0, 1, 2, 3, 5, 6
+    for way in (True, False):
+        monkeypatch.setattr(run, "draw_way", lambda _seed, way=way: lambda: way)
+        found.add(tuple(run_seed(Request(seed, 3, stack="secure")).digest for seed in seeds))
+    assert len(found) == 1
+    assert min(taken["sent"], taken["received"]) > 100
+
+
+def test_run_when_seeds_differ_then_traces_differ() -> None:
+    assert run_seed(Request(5, 3)).digest != run_seed(Request(6, 3)).digest
+
+
+def run_seeds(seeds: Iterable[int]) -> Counter[str]:
+    """Run them all; what they logged. Fails with the command that repeats each that failed."""
+    log_events: Counter[str] = Counter()
+    failed = []
+    for seed in seeds:
+        outcome = run_seed(Request(seed))
+        log_events.update(outcome.log_events)
+        if not outcome.ok:
+            failed.append(explain(outcome, f"unisono-sim --seed {seed} --trace"))
+    assert not failed, "\n".join(failed)
+    return log_events
+
+
+def has_many_ways(seed: int) -> bool:
+    """Whether so many links are asked for a sign of life that the run takes a second or more."""
+    plan = draw_plan(Request(seed))
+    nodes = len(plan.nodes)
+    return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > WAYS_MAX
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "first",
+    [
+        *range(1, 21, 5),
+        *(pytest.param(first, marks=pytest.mark.long) for first in range(21, 101, 5)),
+    ],
+)
+def test_run_when_a_hundred_seeds_then_no_property_is_broken(first: int) -> None:
+    run_seeds(seed for seed in range(first, first + 5) if not has_many_ways(seed))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_run_when_the_other_seeds_of_the_hundred_then_no_property_is_broken() -> None:
+    others = list(filter(has_many_ways, range(1, 101)))
+    assert others
+    run_seeds(others)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "first",
+    [101, 126, *(pytest.param(first, marks=pytest.mark.slow) for first in (151, 176))],
+)
+def test_run_when_two_hundred_seeds_then_no_property_is_broken(first: int) -> None:
+    log_events = run_seeds(range(first, first + 25))
+    # There must have been faults: tokens were lost, rings broken, messages sent again.
+    assert log_events.keys() >= {
+        "TOKEN_LOST",
+        "CONSENSUS_TIMEOUT",
+        "RECOVERY_STARTED",
+        "MESSAGE_RETRANSMITTED",
+    }
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(7200)
+def test_run_when_thousands_of_seeds_then_no_property_is_broken(
+    record_property: Callable[[str, object], None],
+) -> None:
+    command = [
+        sys.executable,
+        "-m",
+        "unisono.testing._simulator.main",
+        "--seed",
+        "201",
+        "--seeds",
+        str(SEEDS),
+    ]
+    done = subprocess.run(command, capture_output=True, text=True)
+    failed = [line for line in done.stdout.splitlines() if "FAILED" in line or "again:" in line]
+    assert done.returncode == 0, "\n".join(failed) + done.stderr
+    assert f"{SEEDS} seeds, 0 failed" in done.stdout
+    record_property("seeds", SEEDS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("line", REGRESSIONS)
+def test_run_when_its_seed_found_a_fault_once_then_finds_none(line: str) -> None:
+    seed, profile, stack, nodes, what = line.split(maxsplit=4)
+    outcome = run_seed(Request(int(seed), int(nodes), stack.strip("-"), profile.strip("-")))
+    assert outcome.ok, f"{what}: {outcome.text}"
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 5])
+def test_run_when_the_number_of_nodes_is_given_then_it_is_used(nodes: int) -> None:
+    assert run_seed(Request(2, nodes)).nodes == nodes
+
+
+@pytest.mark.parametrize("option", ["--nodes=-1", "--nodes=99", "--seeds=0"])
+def test_main_when_a_number_is_out_of_bounds_then_exits_2(
+    option: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit) as ended:
+        main([option])
+    assert ended.value.code == 2
+    assert "allowed: " in capsys.readouterr().err
+
+
+def test_main_when_the_page_cannot_be_written_then_says_so_in_one_line(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    page = tmp_path / "missing" / "run.html"
+    assert main(["--seed", "1", "--html", str(page)]) == 1
+    assert capsys.readouterr().err == f"unisono-sim: {page}: No such file or directory\n"
+
+
+def test_main_when_all_is_well_then_prints_one_line_and_exits_0(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert main(["--seed", "3", "--nodes", "2"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) == 1
+    assert re.match(r"seed 3 \w+ nodes 2: ok,", lines[0])
+
+
+@pytest.mark.long
+def test_main_when_many_seeds_then_the_speed_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--seed", "3", "--seeds", "2", "--profile", "calm", "--jobs", "1"]) == 0
+    *seeds, speed, verdict = capsys.readouterr().out.splitlines()
+    assert [line.split()[2] for line in seeds] == ["calm", "calm"]
+    assert "events/s" in speed
+    assert "simulated hours a minute" in speed
+    assert verdict == "2 seeds, 0 failed"
+
+
+@pytest.mark.long
+def test_main_when_a_picture_is_asked_for_then_one_file_and_the_same_run(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    page = tmp_path / "run.html"
+    assert main(["--seed", "3", "--nodes", "2", "--html", str(page)]) == 0
+    digest = run_seed(Request(3, 2)).digest[:16]
+    assert digest in capsys.readouterr().out
+    assert "token moves were not recorded" not in page.read_text()
+
+
+@pytest.mark.long
+def test_main_when_a_failing_seed_is_shrunk_then_the_scenario_is_written(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
+    scenario = tmp_path / "small.txt"
+    arguments = ["--seed", "4", "--nodes", "2", "--profile", "calm", "--seconds", "3"]
+    assert main([*arguments, "--shrink", str(scenario)]) == 1
+    failed = re.search(r"FAILED ([a-z ]+),", capsys.readouterr().out)
+    assert failed
+    assert failed[1] in scenario.read_text()
+
+
+def test_main_when_a_seed_fails_then_says_how_to_repeat_it_and_exits_1(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
+    assert main(["--seed", "4", "--nodes", "3", "--commit", "abc"]) == 1
+    printed = capsys.readouterr().out
+    assert "FAILED" in printed
+    assert "again: unisono-sim --seed 4 --nodes 3 --trace   (commit abc)" in printed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seeds", [16, pytest.param(40, marks=pytest.mark.slow)])
+def test_profile_of_reloads_when_run_then_settings_change_and_sometimes_not(seeds: int) -> None:
+    log_events: Counter[str] = Counter()
+    for seed in range(1, seeds + 1):
+        outcome = run_seed(Request(seed, profile="reloads"))
+        assert outcome.ok, outcome.text
+        log_events.update(outcome.log_events)
+        log_events["taken"] += outcome.counts.get("Reconfigured", 0)
+    assert log_events["RELOAD_ORDERED"] > 2.5 * seeds
+    assert log_events["RELOAD_DROPPED"] > seeds / 4
+    assert log_events["taken"] > 2.5 * seeds
