@@ -1,9 +1,9 @@
-/* Keeps a value in the cluster, in C and without a library: writes it, and reads it again.
+/* Write a value to an AIS checkpoint and read it back, without a client library.
  *
  *     cc -o ais_client examples/ais_client.c
  *     ./ais_client /run/unisono-aisd/ais.sock greeting "hello"
  *
- * docs/reference/ais-protocol.md describes the frames.
+ * See docs/reference/ais-protocol.md for the frame format.
  */
 #define _GNU_SOURCE /* for struct ucred */
 #include <stdint.h>
@@ -20,7 +20,7 @@ enum { OPENED = 8, OPEN_CHECKPOINT = 200, OVERWRITE = 208, READ = 209 };        
 enum { HEADER = 16, OK = 1, READ_WRITE_CREATE = 7, ALL_REPLICAS = 1, SIZE = 1000 };
 
 static const uint64_t NEVER = INT64_MAX;
-static uint8_t out[4096], in[1 << 21]; /* a frame of the daemon is never larger */
+static uint8_t out[4096], in[1 << 21]; /* fits the largest frame the daemon sends */
 static size_t used;
 static int stream;
 
@@ -45,7 +45,7 @@ static uint64_t get(const uint8_t *at, int bytes) {
 }
 
 static void begin(int kind, uint64_t sequence) {
-    used = 4; /* the length comes last */
+    used = 4; /* reserve the length field; ask() fills it in */
     put((uint64_t)kind, 4);
     put(sequence, 8);
 }
@@ -58,7 +58,7 @@ static void read_all(uint8_t *into, size_t size) {
     }
 }
 
-static const uint8_t *ask(int wanted) { /* send the frame; the body of the answer */
+static const uint8_t *ask(int wanted) { /* send the frame and return the response body */
     size_t size = used;
     used = 0, put(size, 4);
     if (write(stream, out, size) != (ssize_t)size) fail("the daemon does not read");
@@ -69,14 +69,14 @@ static const uint8_t *ask(int wanted) { /* send the frame; the body of the answe
         read_all(in + HEADER, length - HEADER);
         in[length] = 0;
         if (in[4] == wanted) return in + HEADER;
-        if (in[4] == GOODBYE) fail((char *)in + HEADER + 12); /* code, length of the reason */
-    }                                                         /* notices are passed over */
+        if (in[4] == GOODBYE) fail((char *)in + HEADER + 12); /* skip code and reason length */
+    }                                                         /* ignore notifications */
 }
 
-static const uint8_t *ask_for_result(void) { /* code, length of reason, part, length of body */
+static const uint8_t *ask_for_result(void) { /* header: code, reason size, part, body size */
     const uint8_t *answer = ask(RESULT);
     if (get(answer, 8) != OK) fail((char *)answer + 24);
-    return answer + 24 + get(answer + 8, 4) + 2; /* behind the reason and the message's number */
+    return answer + 24 + get(answer + 8, 4) + 2; /* skip the reason and the message type */
 }
 
 int main(int count, char **words) {
@@ -85,8 +85,8 @@ int main(int count, char **words) {
     strncpy(address.sun_path, words[1], sizeof address.sun_path - 1);
     stream = socket(AF_UNIX, SOCK_STREAM, 0);
     if (connect(stream, (struct sockaddr *)&address, sizeof address)) fail("no daemon there");
-    struct ucred daemon; /* anybody could listen there */
-    struct stat home;    /* root has given it to the daemon's user */
+    struct ucred daemon; /* any process could be listening, so check its UID */
+    struct stat home;    /* root makes the daemon's user the owner of this directory */
     socklen_t size = sizeof daemon;
     uid_t user = stat("/run/unisono-aisd", &home) ? 0 : home.st_uid;
     if (getsockopt(stream, SOL_SOCKET, SO_PEERCRED, &daemon, &size)) fail("who is the daemon?");
@@ -96,17 +96,17 @@ int main(int count, char **words) {
     ask(WELCOME);
     begin(REQUEST, 1), put(OPEN_CHECKPOINT, 2);
     put(strlen(words[2]), 4), put(READ_WRITE_CREATE, 8), put(NEVER, 8); /* name, flags, timeout */
-    put_text(words[2]), put(1, 4);                                      /* there are attributes: */
+    put_text(words[2]), put(1, 4);                                      /* attributes follow */
     put(ALL_REPLICAS, 8), put(SIZE, 8), put(NEVER, 8), put(1, 8), put(SIZE, 8), put(0, 8);
-    put(0, 4), put(0, 4); /* the usual policy; any owner */
+    put(0, 4), put(0, 4); /* default policy; accept any owner */
     uint64_t handle = get(ask_for_result(), 8);
 
-    begin(REQUEST, 2), put(OVERWRITE, 2); /* the only section has no name */
+    begin(REQUEST, 2), put(OVERWRITE, 2); /* the only section has an empty ID */
     put(handle, 8), put(0, 4), put(strlen(words[3]), 4), put_text(words[3]);
     ask_for_result();
     begin(REQUEST, 3), put(READ, 2), put(handle, 8);
     put(1, 4), put(0, 4), put(0, 8), put(NEVER, 8); /* one range: section, offset, size */
-    const uint8_t *data = ask_for_result();          /* how many, length, data */
+    const uint8_t *data = ask_for_result();          /* count, length, data */
     printf("%.*s\n", (int)get(data + 4, 4), data + 8);
     return 0;
 }

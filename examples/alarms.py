@@ -1,7 +1,7 @@
-"""Alarms that only root can send, and everybody hears, on all nodes.
+"""Broadcast cluster-wide alarms that only root can send and any user can receive.
 
 python examples/alarms.py send disk "/var is full" [--instance DIR]     as root
-python examples/alarms.py hear disk [--instance DIR]                    as anybody
+python examples/alarms.py hear disk [--instance DIR]                    as any user
 """
 
 import argparse
@@ -11,18 +11,18 @@ import sys
 from unisono import ClusterError, ais
 
 CHANNEL = "system/alarms"
-"""Only root can create what is below `system/`."""
+"""Only root can create objects whose names start with `system/`."""
 ROOT = (ais.Entry(0, uid=0),)
 
 
 async def send(session: ais.Session, topic: str, text: str) -> None:
-    """Tell everybody, also those who begin to listen within the next minute."""
+    """Publish an alarm and retain it for one minute for late subscribers."""
     async with session.channel(CHANNEL, policy=ais.EVERYBODY_RECEIVES) as alarms:
         await alarms.publish(text.encode(), topic, priority=0, keep=60)
 
 
 async def hear(session: ais.Session, topic: str) -> None:
-    """Print what root says."""
+    """Print the alarms that root publishes on `topic`."""
     async with (
         session.channel(CHANNEL, create=False, publishes=False, expect=ROOT) as alarms,
         alarms.subscribe(topic, senders=ROOT) as events,

@@ -1,9 +1,9 @@
-"""A chat: everybody sees the same lines in the same order, and who joins and leaves.
+"""Run a chat in which all participants see messages, joins and leaves in the same order.
 
     python examples/chat.py NAME [INSTANCE]
 
-A group knows its members as NODE:PID. So that all know the names as well, everybody says his own
-whenever somebody joins.
+Group members are identified by NODE:PID. Every participant announces its name whenever a member
+joins, so that new members learn the names too.
 """
 
 import argparse
@@ -15,7 +15,7 @@ from unisono import ClusterError, Member, Message, UsageError, View, blocking
 
 
 def listen(group: blocking.Group, name: str) -> None:
-    """Print what happens until the group is left."""
+    """Print messages and membership changes until this process leaves the group."""
     names: dict[Member, str] = {}
     for event in group:
         match event:
@@ -23,7 +23,7 @@ def listen(group: blocking.Group, name: str) -> None:
                 for member in left:
                     print(f"* {names.pop(member, member)} left", flush=True)
                 if joined:
-                    with suppress(UsageError):  # the group was left a moment ago
+                    with suppress(UsageError):  # the main thread may have just left the group
                         group.send(f"name {name}".encode())
             case Message(sender, data):
                 kind, _, text = data.decode(errors="replace").partition(" ")

@@ -1,11 +1,11 @@
-"""A scheduler on several machines that runs each job once, whichever of them are there.
+"""Run a periodic job on one of several hosts, with automatic failover.
 
     python examples/job_scheduler.py --listen 127.0.0.1:7001 --every 10 ./backup.sh
     python examples/job_scheduler.py --listen 127.0.0.1:7002 --every 10 ./backup.sh
     python examples/job_scheduler.py --listen 127.0.0.1:7003 --every 10 ./backup.sh
 
-Every ten seconds one of them runs the command. If its machine dies meanwhile, another one runs it
-again: a job that was not finished is not done.
+Every ten seconds, one of the schedulers runs the command. If its host fails before the job is
+recorded as complete, another scheduler runs the job again (at-least-once execution).
 """
 
 import argparse
@@ -20,7 +20,7 @@ PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 
 
 async def run(command: list[str]) -> int:
-    """Run the command; it is killed when this task is cancelled."""
+    """Run the command and return its exit status. Kill it if this task is cancelled."""
     process = await asyncio.create_subprocess_exec(*command)
     try:
         return await process.wait()
@@ -31,9 +31,9 @@ async def run(command: list[str]) -> int:
 
 
 async def schedule(node: unisono.Node, command: list[str], every: float) -> None:
-    """Run the command whenever its time comes, unless another process has done so."""
+    """Run the command once per interval, unless another scheduler has already run it."""
     job = " ".join(command)
-    done = await node.replicated("done", Dict)  # the last turn of each job
+    done = await node.replicated("done", Dict)  # last completed interval of each job
     print("ready", flush=True)
     while True:
         turn = int(time.time() / every)
@@ -43,7 +43,7 @@ async def schedule(node: unisono.Node, command: list[str], every: float) -> None
                     status = await run(command)
                     await done.set(job, turn)
                     print(f"turn {turn}: exit status {status}", flush=True)
-        except LockLost as reason:  # and the command was killed
+        except LockLost as reason:  # cancellation has already killed the command
             print(reason, flush=True)
         await asyncio.sleep(max(0, (turn + 1) * every - time.time()))
 

@@ -1,10 +1,10 @@
-"""A replicated key-value store: every process that runs this holds the same dictionary.
+"""Run one replica of a key-value store. All replicas hold the same dictionary.
 
     python examples/kv_store.py [INSTANCE]     then type commands; `help` lists them
 
-A command is done when `replica.commit` returns: by then every other member has it as well, and no
-crash or broken network can take it back while one member with quorum lives on. Alone is not the
-cluster, so corosync.conf needs `quorum { provider: corosync_votequorum }`.
+When `replica.commit` returns, every member has the write. It survives crashes and partitions as
+long as one member with quorum keeps running. To stop an isolated node from accepting writes,
+corosync.conf needs `quorum { provider: corosync_votequorum }`.
 """
 
 import argparse
@@ -21,7 +21,7 @@ def say(*words: object) -> None:
 
 
 class Store:
-    """The state: what commands do to it, and how it travels to a new member."""
+    """The replicated state machine, with snapshots for state transfer to new replicas."""
 
     def __init__(self) -> None:
         self.data: dict[str, str] = {}
@@ -47,7 +47,7 @@ async def type_commands(store: Store, replica: unisono.Replica) -> None:
     async for line in reader:
         match line.decode().strip().split(maxsplit=2):
             case ["get", key]:
-                await replica.commit()  # nothing: so the newest state is here
+                await replica.commit()  # an empty commit prevents a stale read
                 say(key, "=", store.data.get(key, "(nothing)"))
             case ["all"]:
                 await replica.commit()

@@ -1,9 +1,9 @@
-"""Leader election: of all processes that run this, exactly one leads (in each partition).
+"""Elect exactly one leader per partition among the processes that run this script.
 
     python examples/leader_election.py [INSTANCE]
 
-No votes are needed: everybody sees the same views in the same order. The one who joined first
-leads; who was there before me is known from my first view, and when all of those are gone, I lead.
+No voting is needed, because all members see the same views in the same order. The oldest member
+leads: a candidate notes the other members in its first view and takes over once all have left.
 """
 
 import argparse
@@ -14,19 +14,19 @@ import unisono
 
 
 class Candidate:
-    """One candidate: `elders` were there before it."""
+    """A candidate for leadership. `elders` holds the members that joined before it."""
 
     def __init__(self, me: unisono.Member) -> None:
         self.me = me
         self.elders: set[unisono.Member] | None = None
 
     def on_view(self, view: unisono.View) -> bool:
-        """Whether I lead from this view on."""
+        """Process a view and return True if this candidate is now the leader."""
         if self.elders is None:
             self.elders = set(view.members) - {self.me}
         self.elders -= view.left.keys()
         if view.joined.get(min(view.members)) is unisono.Reason.NODEUP:
-            self.elders |= view.joined.keys()  # partitions met: the smallest member's side is older
+            self.elders |= view.joined.keys()  # on a merge, the lowest member's side is senior
         return not self.elders
 
 
@@ -38,7 +38,7 @@ async def main(instance: str | None = None) -> None:
                 case unisono.View():
                     print("members:", *event.members, flush=True)
                     if candidate.on_view(event):
-                        await group.send(b"I lead")  # in every view: new members learn it, too
+                        await group.send(b"I lead")  # repeat in every view for new members
                 case unisono.Message(sender) if sender != leader:
                     leader = sender
                     print(sender, "leads" + (" (that is me)" if sender == group.me else ""))

@@ -1,8 +1,8 @@
-"""A service that runs on one node at a time, and moves to another one when that fails.
+"""Run a service on one node at a time, and fail over to another node if that one fails.
 
     python examples/one_at_a_time.py [--instance DIR]
 
-Start it on every node.
+Start this script on every node.
 """
 
 import argparse
@@ -13,13 +13,13 @@ from unisono import ClusterError, ais
 
 
 async def serve() -> None:
-    """The service itself; it can be cancelled at any time."""
+    """Run the service. This task may be cancelled at any time."""
     print("serving", flush=True)
     await asyncio.Event().wait()
 
 
 async def serve_alone(session: ais.Session) -> None:
-    """Wait until this node's turn comes; serve as long as it is certain that nobody else does."""
+    """Acquire the lock, then run the service until the lock may have been lost."""
     async with session.lock("master"):
         service = asyncio.create_task(serve())
         lost = asyncio.create_task(session.wait_lost())

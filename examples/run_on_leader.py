@@ -1,12 +1,12 @@
-"""Run any program on one machine at a time, and on another one when that fails.
+"""Run a program on one host at a time, and fail over to another host if that one fails.
 
     python examples/run_on_leader.py --listen 127.0.0.1:7001 python3 -m http.server 8000
     python examples/run_on_leader.py --listen 127.0.0.1:7002 python3 -m http.server 8000
     python examples/run_on_leader.py --listen 127.0.0.1:7003 python3 -m http.server 8000
 
-The program finds a number in the environment variable LEADER_TOKEN, which is larger for every new
-leader. A storage that refuses smaller numbers than it has seen is safe even from a leader that was
-suspended and does not know yet that it was replaced.
+The environment variable LEADER_TOKEN holds a fencing token, which increases with every new leader.
+Storage that rejects tokens lower than the highest it has seen is protected even against a leader
+that was suspended and has not yet noticed that it was replaced.
 """
 
 import argparse
@@ -22,7 +22,7 @@ PATIENCE_SECONDS = 5
 
 
 async def run(command: list[str], token: int) -> int:
-    """Run the program; when this task is cancelled, it is told to end, and killed if need be."""
+    """Run the program. On cancellation, send SIGTERM, then SIGKILL after a grace period."""
     environment = {**os.environ, "LEADER_TOKEN": str(token)}
     process = await asyncio.create_subprocess_exec(*command, env=environment)
     try:
@@ -47,7 +47,7 @@ async def main(given: argparse.Namespace) -> int:
                 async with node.lock("leader") as lock:
                     print(f"leading, token {lock.token}", flush=True)
                     return await run(given.command, lock.token)
-            except LockLost as reason:  # another machine goes on
+            except LockLost as reason:  # another host takes over
                 print(reason, flush=True)
 
 

@@ -1,4 +1,4 @@
-"""A web service whose sessions are in all of its processes: any of them answers, any may end.
+"""Run a web service with replicated sessions, so that any process can serve any request.
 
     python examples/session_service.py --listen 127.0.0.1:7001 --http 8001
     python examples/session_service.py --listen 127.0.0.1:7002 --http 8002
@@ -7,7 +7,8 @@
     curl -c jar -d name=ann http://127.0.0.1:8001/login
     curl -b jar http://127.0.0.1:8002/
 
-It needs aiohttp. The processes are a cluster by themselves: there is no daemon and no database.
+Requires aiohttp. The processes form their own cluster, without a daemon or a database, and
+sessions survive the failure of any one of them.
 """
 
 import argparse
@@ -25,7 +26,7 @@ COOKIE = "session"
 
 
 class Service:
-    """What the browser asks for; `sessions` maps each token to a name."""
+    """HTTP request handlers. `sessions` maps session tokens to user names."""
 
     def __init__(self, sessions: Dict) -> None:
         self.sessions = sessions
@@ -35,13 +36,13 @@ class Service:
         if not name:
             raise web.HTTPBadRequest(text="name is missing\n")
         token = secrets.token_urlsafe()
-        await self.sessions.set(token, name)  # most of the processes have it from here on
+        await self.sessions.set(token, name)  # returns once a majority has the write
         response = web.Response(text=f"hello {name}\n")
         response.set_cookie(COOKIE, token, httponly=True, samesite="Lax")
         return response
 
     async def show(self, request: web.Request) -> web.Response:
-        # `latest`: somebody has perhaps logged out at another process a moment ago.
+        # Avoid a stale read: the user may have just logged out through another process.
         sessions = await self.sessions.latest()
         name = sessions.get(request.cookies.get(COOKIE))
         if name is None:

@@ -1,9 +1,9 @@
-"""Sessions of a shop: the login service writes them, the shop reads them as another user.
+"""Share sessions between a login service and a shop that run as different users.
 
     python examples/session_table.py login --shop USER [--instance DIR]
     python examples/session_table.py shop --login USER [--instance DIR]
 
-Type `NAME TOKEN` to the login service, and `NAME` to the shop, on any nodes.
+Enter `NAME TOKEN` in the login service and `NAME` in the shop. They can run on any nodes.
 """
 
 import argparse
@@ -14,12 +14,12 @@ from unisono import ClusterError, ais
 
 
 def number(user: str) -> int:
-    """The number of a user."""
+    """Return the UID for a user name or a numeric ID."""
     return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
 
 
 def login(session: ais.blocking.Session, shop: int) -> None:
-    """Write sessions, which end after an hour."""
+    """Store sessions that the shop can read and that expire after one hour."""
     may_read = ais.Entry(ais.Right.OPEN | ais.Right.READ, uid=shop)
     policy = (*ais.SAME_CREDENTIALS, may_read)
     with session.checkpoint("sessions", policy=policy) as sessions:
@@ -31,7 +31,7 @@ def login(session: ais.blocking.Session, shop: int) -> None:
 
 
 def shop(session: ais.blocking.Session, login: int) -> None:
-    """Read them, if it is the login service that has written them."""
+    """Look up sessions, after verifying that the login service owns the checkpoint."""
     is_login = (ais.Entry(0, uid=login),)
     with session.checkpoint("sessions", create=None, writes=False, expect=is_login) as sessions:
         print("ready", flush=True)

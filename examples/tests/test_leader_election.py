@@ -1,4 +1,4 @@
-"""leader_election.py, unchanged, on a simulated cluster: one leads, whatever breaks.
+"""Test the unmodified leader_election.py on a simulated cluster with crashes and partitions.
 
 pytest -p unisono.testing.plugin --cluster-seeds 20 examples/tests
 """
@@ -13,7 +13,7 @@ from unisono.testing import Cluster
 
 
 def leaders(capsys: pytest.CaptureFixture[str]) -> list[str]:
-    """Who said since the last call that it leads."""
+    """Return the members that have announced their leadership since the previous call."""
     lines = capsys.readouterr().out.splitlines()
     return [line.split()[0] for line in lines if line.endswith("leads (that is me)")]
 
@@ -33,11 +33,11 @@ def test_election_when_the_leaders_machine_goes_then_the_next_one_leads(
         assert leaders(capsys) == [str(first)]
 
         c.power_off(2)
-        await asyncio.sleep(20)  # virtual: the ring needs its token time-out to notice
+        await asyncio.sleep(20)  # virtual time; detection takes a token timeout
         assert leaders(capsys) == [str(second)]
 
         second.kill()
-        await asyncio.sleep(1)  # the local daemon notices at once
+        await asyncio.sleep(1)  # the local daemon detects the exit immediately
         assert leaders(capsys) == [str(third)]
 
     c.run(main())
@@ -61,7 +61,7 @@ def test_election_when_the_network_is_cut_then_each_side_has_a_leader(
 
         c.heal()
         await asyncio.sleep(20)
-        assert leaders(capsys) == []  # the side of the smallest member keeps its leader
+        assert leaders(capsys) == []  # the side with the lowest member keeps its leader
 
         candidates[1].kill()
         await asyncio.sleep(1)
