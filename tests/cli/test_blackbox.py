@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import UnisonoError
-from unisono._base.limits import BLACKBOX_LAST_WORDS_BYTES
 from unisono._cli.blackbox import describe, newest_dump, request_dump, run
 from unisono._linux.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.formatting import WITHOUT_A_WORD
@@ -27,6 +26,7 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
+from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "blackbox"
 CELLS = 64

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
 from unisono._cli import http_server as server_module
 from unisono._cli.http_server import Server
+from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
 from unisono._cli.metrics import status_cache as asking_module
 from unisono._cli.metrics.scrape import serve_scrapes
 from unisono._cli.metrics.status_cache import StatusCache

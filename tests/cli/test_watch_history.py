@@ -3,7 +3,7 @@
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono._base.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
+from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono._cli.watch.history import ALWAYS_SHOWN, History, Moment
 from unisono._cli.watch.picture import Link
 from unisono._cli.watch.read_status import read_daemon

@@ -12,8 +12,8 @@ import pytest
 import unisono
 from tests.client.fake_daemon import FakeDaemon, daemon_in_thread
 from unisono import CommitUnknown, ConnectionLost, Gap, Message, UsageError, View, blocking
-from unisono._base.limits import CLIENT_INBOX_BYTES_MAX
 from unisono._base.wire import stream_protocol
+from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
 
 SECONDS_MAX = 60
 

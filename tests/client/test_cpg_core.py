@@ -8,11 +8,7 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._base.limits import (
-    CLIENT_UNSENT_BYTES_MAX,
-    CPG_ATOMIC_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
-)
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch, Member, Reason, Ring, View
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.core import Added, State

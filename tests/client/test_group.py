@@ -11,14 +11,11 @@ import unisono
 from tests.client.fake_daemon import FakeDaemon
 from unisono import Gap, Member, Message, Reason, Ring, View
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono._base.limits import (
-    CLIENT_INBOX_BYTES_MAX,
-    CLIENT_UNSENT_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
-)
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import encode_batch
+from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
 from unisono._client.stream import StreamCore
 
 

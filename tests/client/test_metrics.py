@@ -11,9 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
-from unisono._base import limits
 from unisono._base.errors import WireError
+from unisono._base.limits import LINKS_MAX, NODES_MAX
 from unisono._base.log_events import LogEvent
+from unisono._client.limits import METRIC_SAMPLES_MAX
 from unisono._client.metrics import metrics
 from unisono._client.metrics.metric_table import (
     FAMILIES,
@@ -222,7 +223,7 @@ def test_samples_when_more_than_the_bound_then_refused(monkeypatch: pytest.Monke
 
 
 def test_bound_when_compared_with_the_largest_ring_then_every_link_fits() -> None:
-    assert limits.METRIC_SAMPLES_MAX >= limits.NODES_MAX * limits.LINKS_MAX
+    assert METRIC_SAMPLES_MAX >= NODES_MAX * LINKS_MAX
 
 
 def test_text_when_it_could_upset_a_reader_then_it_is_made_harmless() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.client.test_stream_core import ME, OTHER, RING
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.values import Batch, View
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
@@ -18,6 +18,7 @@ from unisono._client.aio.stream import StreamConnection
 from unisono._client.aio.waiters import Waiters
 from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.core import State
+from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
 
 Ends: TypeAlias = tuple[StreamConnection, socket.socket]
 LARGE = bytes(range(256)) * 400

@@ -6,11 +6,12 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_ANSWERS_MAX, MESSAGE_BYTES_MAX
+from unisono._base.limits import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch, Gap, Member, Reason, Ring, View
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._client.core import Added, OutgoingBatch, State
+from unisono._client.limits import CLIENT_ANSWERS_MAX
 from unisono._client.stream import StreamCore
 
 RING = RingId(NodeId(1), RingSeq(4))

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono.sam._limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
 from unisono.sam.machine import (
     Event,
     Exited,

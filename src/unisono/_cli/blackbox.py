@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError, UnisonoError, WireError
 from unisono._base.event import event
-from unisono._base.limits import LIBQB_DUMP_BYTES_MAX
 from unisono._base.wire import stream_protocol
 from unisono._cli.configured import state_directory
 from unisono._client.core import cs_error
@@ -31,6 +30,7 @@ from unisono._runtime.blackbox.wire.dump_file import DIED
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, refuse
+from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
 
 STATUS_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",

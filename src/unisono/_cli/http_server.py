@@ -12,11 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
-from unisono._base.limits import (
-    HTTP_REQUEST_BYTES_MAX,
-    HTTP_REQUEST_SECONDS_MAX,
-    HTTP_REQUESTS_MAX,
-)
+from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
 
 PLAIN: Final = "text/plain; charset=utf-8"
 ACCEPT_PAUSE_SECONDS: Final = 0.5

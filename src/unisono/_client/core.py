@@ -27,18 +27,17 @@ from unisono._base.errors import (
 )
 from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid
-from unisono._base.limits import (
-    CLIENT_ANSWERS_MAX,
-    CLIENT_INBOX_BYTES_MAX,
-    CLIENT_SENDERS_MAX,
-    CLIENT_UNREAD_SECONDS_MAX,
-    GROUP_NAME_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
-)
+from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._base.wire.batch import count_batch, decode_batch, sole_payload
 from unisono._client.commits import Commit, Commits
+from unisono._client.limits import (
+    CLIENT_ANSWERS_MAX,
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_SENDERS_MAX,
+    CLIENT_UNREAD_SECONDS_MAX,
+)
 
 _ENTRY_BYTES: Final = 64
 """What a waiting entry of the inbox counts beside its bytes."""

@@ -15,18 +15,13 @@ from typing import Final
 from unisono._base.errors import ClusterError, CsError, WireError
 from unisono._base.event import event
 from unisono._base.ids import Pid
-from unisono._base.limits import (
-    CLIENT_UNSENT_BYTES_MAX,
-    CPG_ATOMIC_BYTES_MAX,
-    MESSAGE_BYTES_MAX,
-    PARTIAL_MESSAGE_BYTES_MAX,
-    PARTIAL_SENDERS_MAX,
-)
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import Batch, Member, Ring
 from unisono._base.wire.ipc import cpg, qb
 from unisono._base.wire.ipc.fragments import Assembler
 from unisono._client.core import Added, Core, Entry, State, as_bytes, too_big
+from unisono._client.limits import PARTIAL_MESSAGE_BYTES_MAX, PARTIAL_SENDERS_MAX
 
 _GUARANTEES: Final = {False: cpg.GUARANTEE_AGREED, True: cpg.GUARANTEE_SAFE}
 _REPLY_HEADER_BYTES: Final = qb.RESPONSE_HEADER.size

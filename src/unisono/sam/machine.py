@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias, assert_never
 
 from unisono._base.event import event
 from unisono._base.ids import Nanos
-from unisono._base.limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono.sam._limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
 
 
 class Restart(Enum):

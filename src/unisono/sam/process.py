@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 import unisono._linux
-from unisono._base.limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
+from unisono.sam._limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
 from unisono.sam.messages import DESCRIPTOR, VARIABLE
 
 _LAUNCHER: Final = Path(unisono._linux.__file__).with_name("bound_process.py")

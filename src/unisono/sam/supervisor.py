@@ -22,8 +22,8 @@ from weakref import finalize
 
 from unisono._base.errors import ClusterError, UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.limits import SAM_DATA_BYTES_MAX
 from unisono.sam import call, machine, messages
+from unisono.sam._limits import SAM_DATA_BYTES_MAX
 from unisono.sam.machine import Machine, Outcome, Policy, Restart
 from unisono.sam.process import Process
 

@@ -16,8 +16,8 @@ from threading import Thread
 from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono._base.limits import SAM_DATA_BYTES_MAX
 from unisono.sam import messages
+from unisono.sam._limits import SAM_DATA_BYTES_MAX
 
 REPORTS_PER_INTERVAL: Final = 4
 """Of a check that is called for the program; as in libsam."""

@@ -12,9 +12,9 @@ import pytest
 from tests.ais.client.cluster import Threaded, in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.limits import AIS_SECTION_BYTES_MAX
 from unisono.ais import sa
 from unisono.ais._client.values import nanoseconds
+from unisono.ais._limits import AIS_SECTION_BYTES_MAX
 from unisono.ais._wire.msg import MessageArrived
 from unisono.ais._wire.objects import END
 from unisono.ais.sa.service import DISPATCH_BLOCKING, Opening, find_service

@@ -10,8 +10,8 @@ import pytest
 from tests.ais.client.cluster import Cluster, in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_RETAINED_EVENTS_PER_USER_MAX
 from unisono.ais._client.inbox import Inbox
+from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_RETAINED_EVENTS_PER_USER_MAX
 from unisono.ais._wire.evt import Event, EventDelivered
 from unisono.ais._wire.identity import Principal
 from unisono.ais._wire.msg import Get, OpenQueue, QueueFlag

@@ -13,13 +13,13 @@ from tests.ais.client.cluster import in_thread
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
+from unisono.ais import sa
+from unisono.ais._limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
     AIS_NOTICES_UNREAD_MAX,
 )
-from unisono.ais import sa
 from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.objects import END, LIMITS, Quota
 from unisono.ais.sa import timers

@@ -16,7 +16,7 @@ import pytest
 
 from tests.ais.daemon.serving import Program, Services
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_GUESSES_MAX
+from unisono.ais._limits import AIS_GUESSES_MAX
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire import ckpt, evt, lck, msg
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read

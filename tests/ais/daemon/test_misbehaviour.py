@@ -10,8 +10,9 @@ from tests.ais.daemon.serving import Program, Services, request_frame
 from tests.ais.services.samples import mutated, sample
 from unisono import ais
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_ROOT_SHARE, AIS_UNREAD_BYTES_SLOW, MIB
+from unisono._base.limits import MIB
 from unisono.ais._daemon import program as program_module
+from unisono.ais._limits import AIS_ROOT_SHARE, AIS_UNREAD_BYTES_SLOW
 from unisono.ais._services import delivery_queue
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe

@@ -14,8 +14,8 @@ import pytest
 from tests.ais.daemon.serving import Program, Services
 from tests.ais.services.samples import mutated, sample
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_AUDIT_LINES_MAX, AIS_OPENINGS_PER_CONNECTION_MAX
 from unisono.ais._daemon import service
+from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_OPENINGS_PER_CONNECTION_MAX
 from unisono.ais._wire import ckpt, evt, lck, msg
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,

@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono._base.limits import AIS_NONCES_MAX
 from unisono.ais._daemon.proven_members import ProvenMembers, ProvenView, name_phase
+from unisono.ais._limits import AIS_NONCES_MAX
 
 Member = tuple[int, int]
 A, B, C, X = (1, 1), (2, 1), (3, 1), (4, 666)

@@ -7,8 +7,8 @@ import pytest
 
 from tests.ais.daemon.serving import Services, Users
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_REQUEST_BYTES_MAX
 from unisono.ais._daemon import program as program_module
+from unisono.ais._limits import AIS_REQUEST_BYTES_MAX
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
     CreateSection,

@@ -1,12 +1,8 @@
 """The audit log."""
 
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
-    AIS_AUDIT_LINES_MAX,
-    AIS_AUDIT_OBJECTS_MAX,
-    AIS_AUDIT_USERS_MAX,
-    LOG_TEXT_CHARACTERS_MAX,
-)
+from unisono._runtime.limits import LOG_TEXT_CHARACTERS_MAX
+from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_AUDIT_OBJECTS_MAX, AIS_AUDIT_USERS_MAX
 from unisono.ais._services.audit import AuditLog
 from unisono.ais._wire.identity import Principal
 from unisono.ais._wire.objects import Audit, Kind

@@ -8,7 +8,7 @@ import pytest
 from tests.ais.services.cluster import Cluster, Program
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
+from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
 from unisono.ais._services.checkpoint import Section, free_name
 from unisono.ais._services.context import Refused
 from unisono.ais._wire.ckpt import (

@@ -3,7 +3,7 @@
 from itertools import count
 
 from tests.ais.services.cluster import BEGIN, Cluster
-from unisono._base.limits import AIS_COMPARED_BYTES
+from unisono.ais._limits import AIS_COMPARED_BYTES
 from unisono.ais._services.comparison import Comparison
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite

@@ -9,7 +9,7 @@ import pytest
 from tests.ais.services.cluster import Cluster, Program
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_EVENT_BYTES_MAX,
     AIS_EVENT_BYTES_WAITING_MAX,
     AIS_RETENTION_NS_MAX,

@@ -1,7 +1,7 @@
 """Lists of objects: nobody sees more than his rights allow, and no list is too long."""
 
 from tests.ais.services.cluster import Cluster
-from unisono._base.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LISTED_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LISTED_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._wire.evt import OpenChannel
 from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais._wire.msg import CreateGroup

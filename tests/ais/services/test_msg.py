@@ -8,7 +8,7 @@ import pytest
 from tests.ais.services.cluster import Cluster, Program
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
+from unisono.ais._limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
 from unisono.ais._wire.msg import (
     AreaStatus,

@@ -7,7 +7,8 @@ import pytest
 from tests.ais.services.cluster import Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_GROUPS_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono._base.limits import AIS_GROUPS_MAX
+from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.policy import decide, may_create, satisfies
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe

@@ -12,7 +12,7 @@ from tests.replicated.core.group import Group, Replica
 from tests.support.cases import one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_ROOT_SHARE
+from unisono.ais._limits import AIS_ROOT_SHARE
 from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire import ckpt, evt, lck, msg, objects

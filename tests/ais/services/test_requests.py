@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from unisono._base.errors import CsError
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
     AIS_OPERATION_OVERHEAD_BYTES,

@@ -9,7 +9,7 @@ from tests.ais.services.cluster import BEGIN, copied
 from tests.ais.services.samples import mutated
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
+from unisono.ais._limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.state import FAULT, State
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,

@@ -10,7 +10,7 @@ from tests.ais.services.cluster import BEGIN, Cluster, copied
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_FORMER_NS,
     AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from unisono._base.errors import ClusterError, CsError
-from unisono._base.limits import AIS_TIMERS_MAX
+from unisono.ais._limits import AIS_TIMERS_MAX
 from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 
 

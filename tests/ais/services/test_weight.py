@@ -7,12 +7,12 @@ import pytest
 
 from tests.ais.services.cluster import Cluster
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
+from unisono._base.limits import MIB
+from unisono.ais._limits import (
     AIS_COMPARISON_BYTES,
     AIS_CROWD,
     AIS_FILLED_BYTES,
     AIS_SECTION_BYTES_MAX,
-    MIB,
 )
 from unisono.ais._services import collection
 from unisono.ais._services.policy import Decision, decide

@@ -6,7 +6,7 @@ import pytest
 
 from tests.ais.services.samples import sample
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import AIS_RUN_BYTES_MAX
+from unisono.ais._limits import AIS_RUN_BYTES_MAX
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import DONE_ANSWER, encode_message

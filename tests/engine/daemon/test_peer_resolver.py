@@ -11,9 +11,9 @@ import pytest
 
 from unisono._base.config.settings import UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.ids import NodeId
-from unisono._base.limits import LOOK_UPS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._engine.driver.peer_resolver import PeerResolver, look_up
+from unisono._engine.limits import LOOK_UPS_MAX
 
 SECONDS_MAX = 30
 QUICK = 0.002

@@ -21,9 +21,9 @@ from unisono._base.config.load import Loaded
 from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
 from unisono._base.config.settings import AccessSettings, RingSettings, Settings
 from unisono._base.ids import MS, NodeId
-from unisono._base.limits import RELOADS_WAITING_MAX
 from unisono._base.log_events import LogEvent
 from unisono._engine.driver.config_reloader import ConfigReloader
+from unisono._engine.limits import RELOADS_WAITING_MAX
 
 FASTER = RingSettings(
     token_timeout_ns=200 * MS,

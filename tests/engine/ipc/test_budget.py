@@ -1,7 +1,7 @@
 """The descriptors of all clients together, and each user's part."""
 
-from unisono._base.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
 from unisono._engine.ipc.budget import REFUSED, Budget
+from unisono._engine.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
 
 
 class Peer:

@@ -7,10 +7,10 @@ import pytest
 
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import Credentials, Service
-from unisono._base.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
 from unisono._base.log_events import LogEvent
 from unisono._engine.ipc.connection import Connection, Owner
 from unisono._engine.ipc.stream import StreamServer
+from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
 from unisono._linux.qb.endpoint import instance_endpoint
 
 

@@ -15,10 +15,10 @@ from unisono._base.ipc_interface import (
     Credentials,
     Service,
 )
-from unisono._base.limits import IN_PROCESS_BYTES_MAX
 from unisono._base.wire import stream_protocol
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
+from unisono._engine.limits import IN_PROCESS_BYTES_MAX
 
 FRAME = stream_protocol.encode_send(bytes(range(256)) * 40)
 

@@ -21,10 +21,10 @@ from tests.engine.ipc.peers import Served, receive_reply, serving, shake_hands
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
-from unisono._base.limits import GREETINGS_REFUSED_MAX
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.qb_client import QbClient, ShmClient, connect
 from unisono._engine.ipc.directory import ConnectionDirectory, sweep
+from unisono._engine.limits import GREETINGS_REFUSED_MAX
 from unisono._linux.qb.endpoint import (
     Endpoint,
     abstract_address,

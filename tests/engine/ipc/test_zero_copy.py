@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import ZERO_COPY_BUFFERS_MAX
 from unisono._base.wire.ipc import cpg
 from unisono._base.wire.ipc.qb import decode_status
 from unisono._engine.ipc.budget import Budget
 from unisono._engine.ipc.directory import SHARED_MEMORY
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
+from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
 
 UID = os.geteuid()
 SIZE = 100 + cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES

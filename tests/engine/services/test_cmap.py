@@ -16,15 +16,15 @@ from unisono._base.config.settings import Texts
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.ipc_interface import Credentials, DumpAsked, DumpReport, KeysChanged, Service
-from unisono._base.limits import (
+from unisono._base.wire.ipc import cmap
+from unisono._base.wire.ipc.cmap import Change, Track, ValueType
+from unisono._base.wire.ipc.qb import decode_status
+from unisono._engine.limits import (
     CMAP_BYTES_PER_USER_MAX,
     CMAP_KEYS_PER_USER_MAX,
     CMAP_TRACKERS_PER_CLIENT_MAX,
     CMAP_TRACKERS_PER_USER_MAX,
 )
-from unisono._base.wire.ipc import cmap
-from unisono._base.wire.ipc.cmap import Change, Track, ValueType
-from unisono._base.wire.ipc.qb import decode_status
 from unisono._engine.services import Role, is_allowed
 
 EVERYTHING = Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX

@@ -6,18 +6,14 @@ from tests.engine.services.bus import Bus, LibcpgClient, Message, StreamClient, 
 from unisono._base.errors import CsError
 from unisono._base.ids import ClientId, NodeId, Pid
 from unisono._base.ipc_interface import ClientRequest
-from unisono._base.limits import (
-    CPG_MEMBERS_MAX,
-    CPG_PROCESSES_MAX,
-    IPC_MESSAGE_BYTES_MAX,
-    ITERATIONS_PER_CLIENT_MAX,
-)
+from unisono._base.limits import CPG_MEMBERS_MAX, IPC_MESSAGE_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
 from unisono._base.wire.ipc import cpg as ipc
 from unisono._base.wire.ipc.qb import decode_status, encode_request
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._engine.limits import CPG_PROCESSES_MAX, ITERATIONS_PER_CLIENT_MAX
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.cpg import Cpg
 

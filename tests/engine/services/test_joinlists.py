@@ -4,11 +4,11 @@ import pytest
 
 from tests.engine.services.bus import cluster
 from unisono._base.ids import NodeId, Pid
-from unisono._base.limits import CPG_PROCESSES_MAX
 from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service.cpg import Process
 from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._engine.limits import CPG_PROCESSES_MAX
 from unisono._engine.services.cpg.joinlists import Joinlists
 
 NODE = NodeId(2)

@@ -14,7 +14,6 @@ from unisono._base.config.settings import AccessSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.ipc_interface import Credentials, Service, ShutDown
-from unisono._base.limits import ITERATIONS_PER_CLIENT_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
 from unisono._base.wire.ipc import cfg as cfg_ipc
@@ -23,6 +22,7 @@ from unisono._base.wire.ipc.qb import decode_status, encode_request
 from unisono._base.wire.service import cfg as wire
 from unisono._base.wire.service import cmap as cmap_wire
 from unisono._base.wire.service.header import GROUP_SERVICES
+from unisono._engine.limits import ITERATIONS_PER_CLIENT_MAX
 from unisono._engine.services import Role, ServiceManager, is_allowed
 from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap import Cmap

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from unisono._base.ids import ClientId
-from unisono._base.limits import PACE_LEVELS
+from unisono._engine.limits import PACE_LEVELS
 from unisono._engine.services.readers import Bounds, Readers
 
 BOUNDS = Bounds(

@@ -17,7 +17,7 @@ from unisono._base.ipc_interface import (
     ReopenLogs,
     Service,
 )
-from unisono._base.limits import RELOAD_REPORT_BYTES_MAX, RELOAD_TRIES_MAX
+from unisono._base.limits import RELOAD_REPORT_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
 from unisono._base.wire import stream_protocol as stream
@@ -33,6 +33,7 @@ from unisono._base.wire.service.reload import (
     encode_proposal,
     encode_report,
 )
+from unisono._engine.limits import RELOAD_TRIES_MAX
 from unisono._engine.services.votequorum import Votequorum
 
 QUESTION = stream.encode_query(5, stream.What.RELOAD)

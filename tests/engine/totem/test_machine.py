@@ -12,13 +12,6 @@ from hypothesis import strategies as st
 from tests.engine.totem.ring import SETTINGS, Ring
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
-from unisono._base.limits import (
-    MULTICAST_BYTES_MAX,
-    PACE_LEVELS,
-    RING_SEQ_STEP_MAX,
-    RING_SEQ_TRUSTED_MAX,
-    STORED_MESSAGES_MAX,
-)
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -37,6 +30,13 @@ from unisono._base.ring_interface import (
     Submitted,
     SyncFinished,
     Throttle,
+)
+from unisono._engine.limits import (
+    MULTICAST_BYTES_MAX,
+    PACE_LEVELS,
+    RING_SEQ_STEP_MAX,
+    RING_SEQ_TRUSTED_MAX,
+    STORED_MESSAGES_MAX,
 )
 from unisono._engine.totem import TABLE, Input, Start, State, Totem
 from unisono._engine.totem.recovery import Recovery

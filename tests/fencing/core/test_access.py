@@ -4,13 +4,13 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND
-from unisono._base.limits import FENCING_REPEATED_SECONDS
 from unisono._fencing.core import replays
 from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono._fencing.core.configuration import load
 from unisono._fencing.core.rates import SourceRates
 from unisono._fencing.core.replays import CurrentRequests, ServedRequests
+from unisono._fencing.limits import FENCING_REPEATED_SECONDS
 from unisono._fencing.wire.protocol import OFF, STATUS
 
 UUID = "11111111-1111-4111-8111-111111111111"

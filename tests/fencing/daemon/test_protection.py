@@ -13,7 +13,6 @@ import pytest
 from tests.fencing.daemon.serving import KEY, TEST, UUID, Machines, Serving
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.ids import SECOND
-from unisono._base.limits import FENCING_AGE_SECONDS_MAX
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.core.configuration import load
 from unisono._fencing.core.proof import Key, KeyRing
@@ -24,6 +23,7 @@ from unisono._fencing.daemon import agent_stream, local_backend, responder
 from unisono._fencing.daemon.config_file import read_configuration
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
 from unisono._fencing.daemon.stream_listener import StreamListener
+from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX
 from unisono._fencing.wire import protocol
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,

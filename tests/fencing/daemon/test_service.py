@@ -13,7 +13,6 @@ from tests.fencing.daemon.serving import KEY
 from tests.fencing.daemon.test_protection import ask_tcp
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConnectionLost
-from unisono._base.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
 from unisono._cli.metrics.status_cache import measure_fenced
 from unisono._client.discovery import fenced_endpoint
 from unisono._client.metrics.metrics import Sample
@@ -23,6 +22,7 @@ from unisono._fencing.daemon.config_file import read_configuration
 from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_marks
 from unisono._fencing.daemon.service import FencingService
 from unisono._fencing.daemon.sessions import Sessions
+from unisono._fencing.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
     OFF,

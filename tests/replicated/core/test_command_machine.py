@@ -6,13 +6,13 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError
-from unisono._base.limits import PLAIN_DEPTH_MAX
 from unisono.replicated import Dict, Replicated, command
 from unisono.replicated._core import command_machine
 from unisono.replicated._core.command_batch import CommandBatch
 from unisono.replicated._core.command_machine import CommandMachine, Failure, encode_writer
 from unisono.replicated._core.coordination import Coordination
 from unisono.replicated._core.plain_values import decode, encode
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 
 class SoldOut(Exception):

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono._base.limits import PLAIN_DEPTH_MAX
 from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ATOMS = (
     st.none()

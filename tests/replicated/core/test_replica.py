@@ -7,9 +7,10 @@ import pytest
 from tests.replicated.core.group import Group, Replica, start, write
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, UsageError, WireError
-from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, OPERATIONS_BYTES_MAX
+from unisono._base.limits import CPG_ATOMIC_BYTES_MAX
 from unisono.replicated._core import history, replica, snapshot
 from unisono.replicated._core.state import Waiting
+from unisono.replicated._limits import OPERATIONS_BYTES_MAX
 
 
 @pytest.fixture(autouse=True)

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from unisono._base.errors import UsageError
-from unisono._base.limits import PLAIN_DEPTH_MAX
 from unisono.replicated._core.plain_values import copy_plain, decode, encode, pack
 from unisono.replicated._core.tracked_values import DictImage, Journal, TrackedDict
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 KEYS = st.sampled_from("abc")
 VALUES = st.integers(0, 3) | st.lists(st.integers(0, 3), max_size=3) | st.just({"x": [1]})

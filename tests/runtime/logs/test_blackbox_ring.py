@@ -7,12 +7,6 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono._base.limits import (
-    BLACKBOX_LAST_LINES_MAX,
-    BLACKBOX_LAST_WORDS_BYTES,
-    BLACKBOX_NAME_BYTES_MAX,
-    BLACKBOX_TEXT_BYTES_MAX,
-)
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
 from unisono._runtime.blackbox.wire.dump_file import (
     ABOUT_BYTES,
@@ -33,6 +27,12 @@ from unisono._runtime.blackbox.wire.ring import (
     decode_header,
     encode_header,
     encode_record,
+)
+from unisono._runtime.limits import (
+    BLACKBOX_LAST_LINES_MAX,
+    BLACKBOX_LAST_WORDS_BYTES,
+    BLACKBOX_NAME_BYTES_MAX,
+    BLACKBOX_TEXT_BYTES_MAX,
 )
 
 CELLS = 160

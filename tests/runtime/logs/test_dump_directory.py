@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.limits import BLACKBOX_DUMPS_MAX
 from unisono._runtime.blackbox import dump_directory
 from unisono._runtime.blackbox.dump_directory import (
     list_dumps,
@@ -16,6 +15,7 @@ from unisono._runtime.blackbox.dump_directory import (
     write_dump,
     write_for_libqb,
 )
+from unisono._runtime.limits import BLACKBOX_DUMPS_MAX
 
 
 @pytest.fixture

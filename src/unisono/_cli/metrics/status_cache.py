@@ -11,11 +11,8 @@ from pathlib import Path
 from typing import TypeAlias
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, WireError
-from unisono._base.limits import (
-    METRICS_ANSWER_SECONDS_MAX,
-    METRICS_ASK_SECONDS_MIN,
-    STREAM_FRAME_BYTES_MAX,
-)
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._cli.limits import METRICS_ANSWER_SECONDS_MAX, METRICS_ASK_SECONDS_MIN
 from unisono._client import aio
 from unisono._client.discovery import connect_stream, fenced_endpoint
 from unisono._client.metrics.metric_table import measure_silence, measure_status

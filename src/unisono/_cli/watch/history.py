@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from unisono._base.limits import WATCH_EVENTS_MAX
+from unisono._cli.limits import WATCH_EVENTS_MAX
 from unisono._cli.rates import rates
 from unisono._cli.watch.picture import Daemon, Event, Picture
 from unisono._cli.watch.read_status import read_daemon

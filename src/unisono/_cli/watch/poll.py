@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono._base.limits import WATCH_ANSWER_SECONDS_MAX
+from unisono._cli.limits import WATCH_ANSWER_SECONDS_MAX
 from unisono._cli.watch.history import History, Moment
 from unisono._client import aio
 

@@ -6,7 +6,7 @@ Invariants:  pure; a key that an older or newer daemon does not have is no error
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from unisono._base.limits import WATCH_GROUPS_MAX
+from unisono._cli.limits import WATCH_GROUPS_MAX
 from unisono._cli.peers import KNET, SECURE, complaint_text
 from unisono._cli.watch.picture import Daemon, Group, Link, Node
 

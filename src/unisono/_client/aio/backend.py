@@ -17,11 +17,6 @@ from contextvars import ContextVar
 from typing import Final, TypeAlias, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
-from unisono._base.limits import (
-    CLIENT_INBOX_BYTES_MAX,
-    CLIENT_INBOX_BYTES_RESUME,
-    CLIENT_UNREAD_SECONDS_MAX,
-)
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.stream import StreamConnection
@@ -32,6 +27,11 @@ from unisono._client.commits import Commit
 from unisono._client.core import Added, State
 from unisono._client.cpg import CpgCore
 from unisono._client.discovery import connect_stream
+from unisono._client.limits import (
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_INBOX_BYTES_RESUME,
+    CLIENT_UNREAD_SECONDS_MAX,
+)
 from unisono._linux import forks
 from unisono._linux.qb.endpoint import Endpoint
 

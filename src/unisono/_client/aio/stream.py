@@ -15,18 +15,18 @@ from functools import partial
 from typing import TypeVar
 
 from unisono._base.errors import WireError
-from unisono._base.limits import (
-    CLIENT_INBOX_BYTES_MAX,
-    CLIENT_INBOX_BYTES_RESUME,
-    CLIENT_UNREAD_SECONDS_MAX,
-    CLIENT_UNSENT_BYTES_MAX,
-)
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._client.aio.waiters import Waiters
 from unisono._client.aio.watch import call, end_forgotten
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.commits import Commit
 from unisono._client.core import Added
+from unisono._client.limits import (
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_INBOX_BYTES_RESUME,
+    CLIENT_UNREAD_SECONDS_MAX,
+)
 from unisono._client.stream import StreamCore
 from unisono._linux import forks
 

@@ -12,7 +12,7 @@ from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.limits import METRIC_SAMPLES_MAX
+from unisono._client.limits import METRIC_SAMPLES_MAX
 
 Labels: TypeAlias = tuple[str, ...]
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")

@@ -25,13 +25,13 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._base.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.commits import Commit
 from unisono._client.core import Added, Core, State
 from unisono._client.cpg import CpgCore
 from unisono._client.discovery import connect_stream
+from unisono._client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS_MAX
 from unisono._client.stream import StreamCore
 from unisono._linux import forks
 from unisono._linux.qb.endpoint import Endpoint

@@ -27,12 +27,7 @@ from unisono._base.ipc_interface import (
     ReadersBehind,
     ResumeClients,
 )
-from unisono._base.limits import (
-    CLIENTS_OUTPUT_BYTES_MAX,
-    MIB,
-    REFUSED_MULTICASTS_MAX,
-    TURN_ROUNDS_MAX,
-)
+from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
@@ -50,6 +45,7 @@ from unisono._base.ring_interface import (
     Throttle,
 )
 from unisono._engine.core.membership_log import members_text, membership_text
+from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX, REFUSED_MULTICASTS_MAX, TURN_ROUNDS_MAX
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
 
 QUEUE_CRITICAL: Final = 0.75

@@ -31,7 +31,7 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.limits import LEAVE_SECONDS_MAX, MIB
+from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, StoreRingSeq
 from unisono._base.version import VERSION
@@ -48,6 +48,7 @@ from unisono._engine.driver.config_reloader import ConfigReloader, Load, nothing
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.member_services import MemberServices
 from unisono._engine.driver.network import Network
+from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
 from unisono._engine.totem import Reconfigure, Start, Totem

@@ -18,9 +18,9 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
-from unisono._base.limits import RING_SEQ_STORED_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._engine.limits import RING_SEQ_STORED_MAX
 from unisono._runtime.errno_hints import errno_hint
 
 RING_SEQ_LAYOUT: Final = struct.Struct("=Q")

@@ -21,7 +21,7 @@ from unisono._base.config.running_nodes import conflicts
 from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
-from unisono._base.limits import RELOADS_WAITING_MAX
+from unisono._engine.limits import RELOADS_WAITING_MAX
 
 PATIENCE_SECONDS: Final = 10.0
 """A file, or a name in it, that takes longer has failed, whatever it says later."""

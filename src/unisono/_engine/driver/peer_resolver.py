@@ -17,9 +17,9 @@ from typing import Final, TypeAlias
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
-from unisono._base.limits import LOOK_UPS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._engine.limits import LOOK_UPS_MAX
 from unisono._linux.sockets import family_of
 
 RESOLVE_SECONDS: Final = 60.0

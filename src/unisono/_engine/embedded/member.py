@@ -26,7 +26,6 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.limits import LEAVE_SECONDS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
@@ -39,6 +38,7 @@ from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
 from unisono._engine.embedded.program_log import ProgramLog
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
+from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.totem import Start, Totem
 from unisono._linux import forks

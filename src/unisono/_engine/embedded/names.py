@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from unisono._base.config.hosts import is_loopback
-from unisono._base.limits import LOOK_UPS_MAX
 from unisono._engine.driver.peer_resolver import look_up
 from unisono._engine.embedded.addresses import Addresses, Peer
+from unisono._engine.limits import LOOK_UPS_MAX
 from unisono._linux.sockets import family_of, source_of
 from unisono._runtime.blocking_calls import BlockingCalls
 

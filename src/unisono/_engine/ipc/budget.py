@@ -10,12 +10,8 @@ import resource
 from collections import Counter
 from typing import Final, Protocol
 
-from unisono._base.limits import (
-    CLIENT_DESCRIPTORS_MAX,
-    DESCRIPTORS_RESERVED,
-    GREETINGS_PER_UID_MAX,
-    GREETINGS_REFUSED_MAX,
-)
+from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
+from unisono._engine.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
 
 REFUSED: Final = -1
 """The holder of all peers that will be refused as soon as they speak: no user has this uid."""

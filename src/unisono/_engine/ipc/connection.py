@@ -22,12 +22,12 @@ from unisono._base.ipc_interface import (
     Credentials,
     Service,
 )
-from unisono._base.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import cpg, qb
 from unisono._engine.ipc.handler import Handler
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
+from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
 from unisono._linux.qb.ring import Message
 
 COPIED_BYTES_MAX: Final = 16 * 1024

@@ -25,13 +25,13 @@ from unisono._base.ipc_interface import (
     Credentials,
     Service,
 )
-from unisono._base.limits import IN_PROCESS_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection
 from unisono._engine.ipc.handler import Handler
 from unisono._engine.ipc.stream import FrameDecoder
+from unisono._engine.limits import IN_PROCESS_BYTES_MAX
 
 Watcher: TypeAlias = Callable[[], object] | None
 _ROOM_BYTES: Final = IN_PROCESS_BYTES_MAX // 4

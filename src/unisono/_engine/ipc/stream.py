@@ -18,12 +18,13 @@ from typing import Final
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import ClientRequest, Credentials
-from unisono._base.limits import BUSY_READ_BYTES, STREAM_FRAME_BYTES_MAX
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
 from unisono._engine.ipc.connection import Owner, SocketConnection
 from unisono._engine.ipc.server import Greeting, Server
+from unisono._engine.limits import BUSY_READ_BYTES
 from unisono._linux.credentials import peer_credentials
 
 FRAME: Final = Struct("<IBBH")

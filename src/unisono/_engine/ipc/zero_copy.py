@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import ZERO_COPY_BUFFERS_MAX
 from unisono._base.wire.ipc import cpg
 from unisono._base.wire.ipc.qb import encode_status
 from unisono._engine.ipc.budget import Budget
 from unisono._engine.ipc.directory import SHARED_MEMORY
+from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
 
 _FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
 _REPLY: Final = 0

@@ -12,7 +12,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple, Protocol
 
 from unisono._base.ids import SECOND, ClientId, Nanos
-from unisono._base.limits import (
+from unisono._engine.limits import (
     CLIENT_ASLEEP_SECONDS,
     CLIENT_AWAKE_BYTES,
     CLIENT_OUTPUT_BYTES_FAR,

@@ -10,9 +10,9 @@ from typing import Final
 
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import seq_distance
-from unisono._base.limits import PACE_LEVELS, STORED_MESSAGES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._engine.limits import PACE_LEVELS, STORED_MESSAGES_MAX
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Token
 

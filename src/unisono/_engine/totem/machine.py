@@ -11,11 +11,6 @@ from unisono._base.config.settings import RingSettings
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
-from unisono._base.limits import (
-    MULTICAST_BYTES_MAX,
-    SELF_DELIVERY_ROUNDS_MAX,
-    SEND_QUEUE_BYTES_MAX,
-)
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     Buffer,
@@ -27,6 +22,11 @@ from unisono._base.ring_interface import (
     Submitted,
     SyncFinished,
     Throttle,
+)
+from unisono._engine.limits import (
+    MULTICAST_BYTES_MAX,
+    SELF_DELIVERY_ROUNDS_MAX,
+    SEND_QUEUE_BYTES_MAX,
 )
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery

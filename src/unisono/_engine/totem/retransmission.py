@@ -9,9 +9,9 @@ Invariants:  who lacks a message holds the ring's aru down until it has it, or f
 from typing import Final
 
 from unisono._base.ids import MS, Nanos, seq_less
-from unisono._base.limits import RTR_ENTRIES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, SendAll
+from unisono._engine.limits import RTR_ENTRIES_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Rtr, Token

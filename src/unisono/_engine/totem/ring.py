@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeAlias
 
 from unisono._base.ids import MS, NO_NODE, NO_RING, Nanos, NodeId, RingId, RingSeq, seq_less
-from unisono._base.limits import NODES_MAX, RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
+from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationKind,
@@ -22,6 +22,7 @@ from unisono._base.ring_interface import (
     SendTo,
     StoreRingSeq,
 )
+from unisono._engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.doubts import Doubts

@@ -7,7 +7,7 @@ Invariants:  aru is the last sequence below which nothing is missing; nothing ab
 """
 
 from unisono._base.ids import SEQ_MASK, RingId, seq_add, seq_distance, seq_less, seq_min
-from unisono._base.limits import STORED_MESSAGES_MAX
+from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.wire.srp import Mcast
 
 

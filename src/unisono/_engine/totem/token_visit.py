@@ -24,9 +24,9 @@ from unisono._base.ids import (
     seq_less,
     seq_min,
 )
-from unisono._base.limits import PACE_LEVELS, STORED_MESSAGES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Log, SendAll, SendTo
+from unisono._engine.limits import PACE_LEVELS, STORED_MESSAGES_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.flow_control import FlowControl

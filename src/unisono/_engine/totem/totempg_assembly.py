@@ -5,7 +5,7 @@ Invariants:  at most one unfinished message per origin, bounded in bytes.
 """
 
 from unisono._base.ids import NodeId
-from unisono._base.limits import MULTICAST_BYTES_MAX
+from unisono._engine.limits import MULTICAST_BYTES_MAX
 from unisono._engine.totem.wire.pg import decode_packet
 
 

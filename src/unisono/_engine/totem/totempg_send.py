@@ -9,8 +9,8 @@ Must not:    a sequence number, a ring.
 from collections import deque
 from typing import Final
 
-from unisono._base.limits import SEND_QUEUE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
 from unisono._engine.totem.wire.pg import (
     LENGTH_BYTES,
     PACKET_HEADER_BYTES,

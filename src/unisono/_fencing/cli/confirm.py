@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._base.limits import FENCING_CONFIRMATION_SECONDS_MAX
 from unisono._client.discovery import confirmation_endpoint
+from unisono._fencing.limits import FENCING_CONFIRMATION_SECONDS_MAX
 from unisono._runtime.printable import printable
 
 _ANSWER_BYTES_MAX: Final = 1 << 20

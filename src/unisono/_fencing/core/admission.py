@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
-from unisono._base.limits import FENCING_SPARE_HASHES
 from unisono._fencing.core.access import Source
 from unisono._fencing.core.proof import Key, KeyRing
 from unisono._fencing.core.rates import SourceRates
 from unisono._fencing.core.replays import CurrentRequests, Repeated, ServedRequests
 from unisono._fencing.core.settings import Network
+from unisono._fencing.limits import FENCING_SPARE_HASHES
 from unisono._fencing.wire.protocol import (
     FAMILY_IPV4,
     FAMILY_IPV6,

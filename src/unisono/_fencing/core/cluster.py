@@ -14,7 +14,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.limits import FENCING_QUESTIONS_MAX
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.life_signs import LifeSigns
 from unisono._fencing.core.operations import (
@@ -29,6 +28,7 @@ from unisono._fencing.core.operations import (
     decode_operation,
 )
 from unisono._fencing.core.records import HostRecord, Records
+from unisono._fencing.limits import FENCING_QUESTIONS_MAX
 
 ORDER_NS_MAX: Final = 5 * SECOND
 """An order that comes later after its question is too late."""

@@ -17,7 +17,6 @@ from unisono._base.config.grammar import Entry, Parsed, Place, Section, shown
 from unisono._base.config.key_map import nearest, read_key_map
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
-from unisono._base.limits import FENCING_KEYS_MAX
 from unisono._fencing.core.grammar import Node, Value, parse
 from unisono._fencing.core.schema import (
     BACKENDS,
@@ -41,6 +40,7 @@ from unisono._fencing.core.settings import (
     TcpSettings,
     VsockSettings,
 )
+from unisono._fencing.limits import FENCING_KEYS_MAX
 from unisono._fencing.wire.protocol import HASH_NAMES
 
 _PORTS: Final = range(1, 65_536)

@@ -13,7 +13,8 @@ from typing import Final, NamedTuple
 
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.grammar import Place, shown
-from unisono._base.limits import CONFIG_BYTES_MAX, FENCING_SECTIONS_DEEP_MAX
+from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._fencing.limits import FENCING_SECTIONS_DEEP_MAX
 
 _TOKEN: Final = re.compile(
     r"""(?P<skipped>[ \t\n]+|\#[^\n]*)|(?P<value>"[^"]+")|(?P<mark>[{};=])"""

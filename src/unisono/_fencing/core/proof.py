@@ -9,7 +9,7 @@ Invariants:  a challenge that was issued here is not answered here: nobody can h
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from unisono._base.limits import FENCING_CHALLENGES_MAX
+from unisono._fencing.limits import FENCING_CHALLENGES_MAX
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
     answer_challenge,

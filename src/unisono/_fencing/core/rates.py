@@ -6,7 +6,7 @@ Invariants:  memory is bounded: whoever was heard longest ago is forgotten, and 
 from typing import Final
 
 from unisono._base.ids import SECOND
-from unisono._base.limits import FENCING_SOURCES_MAX
+from unisono._fencing.limits import FENCING_SOURCES_MAX
 
 BURST_SECONDS: Final = 4
 """An agent may send the requests of so many seconds at once."""

@@ -14,14 +14,14 @@ from typing import Final
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.limits import (
+from unisono._fencing.core.backend import Machine
+from unisono._fencing.core.decision import Host, Word
+from unisono._fencing.core.operations import Ask, Fenced, Gone, Here, Leaving, Operation, Pass, Say
+from unisono._fencing.limits import (
     FENCING_HOSTS_MAX,
     FENCING_MACHINES_MAX,
     FENCING_REQUESTS_REMEMBERED_MAX,
 )
-from unisono._fencing.core.backend import Machine
-from unisono._fencing.core.decision import Host, Word
-from unisono._fencing.core.operations import Ask, Fenced, Gone, Here, Leaving, Operation, Pass, Say
 
 
 @event

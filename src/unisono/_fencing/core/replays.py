@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final, TypeAlias
 
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
+from unisono._fencing.limits import (
     FENCING_ADDRESSES_MAX,
     FENCING_QUESTIONS_REMEMBERED_MAX,
     FENCING_REPEATED_SECONDS,

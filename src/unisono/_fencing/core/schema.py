@@ -17,7 +17,8 @@ from unisono._base.config.directive import (
     text,
     word,
 )
-from unisono._base.limits import FENCING_REQUESTS_MAX, NODES_MAX
+from unisono._base.limits import NODES_MAX
+from unisono._fencing.limits import FENCING_REQUESTS_MAX
 
 PORT: Final = 1229
 DEFAULT_KEY_FILE: Final = "/etc/cluster/fence_xvm.key"

@@ -7,7 +7,7 @@ Invariants:  at most one request is held; what came before a pause is no part of
 from collections.abc import Iterator
 
 from unisono._base.ids import SECOND
-from unisono._base.limits import FENCING_SERIAL_GAP_SECONDS_MAX
+from unisono._fencing.limits import FENCING_SERIAL_GAP_SECONDS_MAX
 from unisono._fencing.wire.protocol import SERIAL_MAGIC, SERIAL_REQUEST_BYTES
 
 

@@ -14,8 +14,8 @@ from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
-from unisono._base.limits import FENCING_HOST_MACHINES_MAX, FENCING_QUESTIONS_MAX
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX, FENCING_QUESTIONS_MAX
 from unisono._fencing.wire.cpg_messages import Order, Store, decode_message, encode_message
 from unisono._fencing.wire.protocol import DENIED, FAIL, ON, STATUS_OFF, SUCCESS
 

@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hmac import compare_digest
 
-from unisono._base.limits import FENCING_HANDSHAKE_SECONDS_MAX, FENCING_SEND_SECONDS_MAX
 from unisono._fencing.core.proof import Challenges, Key
 from unisono._fencing.daemon.responder import Answer
+from unisono._fencing.limits import FENCING_HANDSHAKE_SECONDS_MAX, FENCING_SEND_SECONDS_MAX
 from unisono._fencing.wire.protocol import BLOCK_BYTES, SUCCESS, answer_challenge
 
 

@@ -13,13 +13,13 @@ from typing import Final
 
 from unisono._base.config.grammar import shown
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.limits import FENCING_REQUESTS_REMEMBERED_MAX
 from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result
 from unisono._fencing.core.decision import Decision, Step
 from unisono._fencing.core.inquiry import Inquiry
 from unisono._fencing.core.operations import Pass
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
+from unisono._fencing.limits import FENCING_REQUESTS_REMEMBERED_MAX
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 SAY_SECONDS_MAX: Final = 3.0

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.limits import FENCING_CONFIRMATION_BYTES_MAX, FENCING_CONFIRMATION_SECONDS_MAX
 from unisono._fencing.daemon.confirmation import Confirmer
+from unisono._fencing.limits import FENCING_CONFIRMATION_BYTES_MAX, FENCING_CONFIRMATION_SECONDS_MAX
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.listen_socket import Listener
 

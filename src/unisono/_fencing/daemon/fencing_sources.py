@@ -16,7 +16,7 @@ from shutil import which
 from typing import Final
 from xml.etree import ElementTree
 
-from unisono._base.limits import FENCING_SOURCE_BYTES_MAX, FENCING_SOURCE_SECONDS_MAX
+from unisono._fencing.limits import FENCING_SOURCE_BYTES_MAX, FENCING_SOURCE_SECONDS_MAX
 
 STONITH_ADMIN: Final = "stonith_admin"
 _SWITCHED_OFF: Final = ("off", "reboot")

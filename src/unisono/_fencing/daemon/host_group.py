@@ -16,7 +16,6 @@ from typing import Any, Final
 import unisono
 from unisono._base.errors import ClusterError, CommitUnknown, UsageError, WireError
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.limits import FENCING_HOST_MACHINES_MAX
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result, find
@@ -33,6 +32,7 @@ from unisono._fencing.core.operations import (
 )
 from unisono._fencing.core.records import Records
 from unisono._fencing.core.settings import ClusterSettings
+from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 
 ALIVE_SECONDS: Final = 1.0

@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from unisono._base.limits import (
+from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor, HypervisorError, Stopped
+from unisono._fencing.limits import (
     FENCING_ANSWER_SECONDS_MAX,
     FENCING_MACHINES_MAX,
     FENCING_OFF_SECONDS_MAX,
 )
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
-from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor, HypervisorError, Stopped
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 MOVED: Final = "it has moved to another host: only that one can answer"

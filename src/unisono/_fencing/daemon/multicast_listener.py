@@ -16,12 +16,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from unisono._base.limits import (
-    FENCING_CONNECT_SECONDS_MAX,
-    FENCING_SOURCES_MAX,
-    READS_PER_WAKE_UP_MAX,
-    SOCKET_BUFFER_BYTES,
-)
+from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._fencing.core.admission import Admitted, Rules, Why, callback_fault
@@ -30,6 +25,7 @@ from unisono._fencing.core.replays import Repeated
 from unisono._fencing.core.settings import MulticastSettings
 from unisono._fencing.daemon.interfaces import Interfaces
 from unisono._fencing.daemon.listener import Shared, SignedListener
+from unisono._fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX
 from unisono._fencing.wire.protocol import REQUEST_BYTES
 from unisono._linux.sockets import family_of, grow_buffers, join_group, open_udp
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from unisono._base.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
 from unisono._fencing.core.replays import MARK_BYTES
+from unisono._fencing.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
 from unisono._runtime.blocking_calls import BlockingCalls
 
 FILE_NAME: Final = "served-requests"

@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 
 from unisono._base.config.grammar import shown
 from unisono._base.ids import SECOND
-from unisono._base.limits import FENCING_AGE_SECONDS_MAX, FENCING_ANSWERING_SECONDS_MAX
 from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.answers import encode_machines, encode_result
 from unisono._fencing.core.backend import Backend, Machine, Outcome, Result, find
 from unisono._fencing.core.replays import SWITCHING
 from unisono._fencing.daemon.statistics import Statistics
+from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_ANSWERING_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
     DEVSTATUS,
     HOST_LIST,

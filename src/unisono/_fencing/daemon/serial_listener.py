@@ -12,7 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from unisono._base.limits import FENCING_SEND_SECONDS_MAX
 from unisono._fencing.core.access import Source
 from unisono._fencing.core.admission import Why
 from unisono._fencing.core.proof import KeyRing
@@ -22,6 +21,7 @@ from unisono._fencing.core.settings import SerialSettings
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 from unisono._fencing.daemon.listener import Shared
+from unisono._fencing.limits import FENCING_SEND_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
     SUCCESS,
     Request,

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import AddressUnavailable, ConfigError
-from unisono._base.limits import FENCING_ANSWER_SECONDS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._base.version import VERSION
@@ -46,6 +45,7 @@ from unisono._fencing.daemon.serial_listener import SerialListener
 from unisono._fencing.daemon.sessions import Sessions
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.daemon.stream_listener import StreamListener
+from unisono._fencing.limits import FENCING_ANSWER_SECONDS_MAX
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.daemon_log import DaemonLog

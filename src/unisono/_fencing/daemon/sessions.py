@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeAlias
 
-from unisono._base.limits import FENCING_SLOW_SECONDS
+from unisono._fencing.limits import FENCING_SLOW_SECONDS
 
 Work: TypeAlias = Callable[[], Coroutine[Any, Any, bool]]
 """Serves one request; whether its agent has the answer."""

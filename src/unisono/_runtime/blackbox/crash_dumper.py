@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.event import event
-from unisono._base.limits import BLACKBOX_REQUEST_SECONDS_MIN
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.spawn import end_child, spawn_module
@@ -28,6 +27,7 @@ from unisono._runtime.blackbox.crash_dumper_process import (
     ORDER_END,
 )
 from unisono._runtime.blackbox.recorder import Blackbox
+from unisono._runtime.limits import BLACKBOX_REQUEST_SECONDS_MIN
 from unisono._runtime.logs.forks import close_in_children
 
 PATIENCE_SECONDS: Final = 2.0

@@ -15,7 +15,6 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX
 from unisono._runtime.blackbox.dump_directory import prune_dumps, write_dump, write_for_libqb
 from unisono._runtime.blackbox.wire.dump_file import (
     CELL_BYTES,
@@ -24,6 +23,7 @@ from unisono._runtime.blackbox.wire.dump_file import (
     RING_HEADER_BYTES,
     encode_dump,
 )
+from unisono._runtime.limits import BLACKBOX_FOR_LIBQB_BYTES_MAX
 
 RING: Final = 3
 SOCKET: Final = 4

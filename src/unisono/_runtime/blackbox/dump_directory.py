@@ -16,7 +16,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
+from unisono._runtime.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
 
 MODE: Final = 0o600
 _NAME: Final = re.compile(r"blackbox-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}\.dump")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Container
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.errors import UsageError
-from unisono._base.limits import BLACKBOX_CELLS, BLACKBOX_CELLS_MAX, BLACKBOX_LAST_WORDS_BYTES
+from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.process_identity import boot_id, start_ticks
@@ -33,6 +33,7 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
+from unisono._runtime.limits import BLACKBOX_CELLS, BLACKBOX_LAST_WORDS_BYTES
 from unisono._runtime.logs.forks import close_in_children
 
 Listener: TypeAlias = Callable[[Log], None]

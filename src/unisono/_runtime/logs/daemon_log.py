@@ -17,9 +17,9 @@ from logging import Logger, LogRecord
 from typing import Final
 
 from unisono._base.config.settings import LoggingSettings
-from unisono._base.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
 from unisono._runtime.logs.formats import format_of_file, format_of_stream, format_of_syslog
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level, LogMessage
 from unisono._runtime.logs.rate_limit import RateLimit

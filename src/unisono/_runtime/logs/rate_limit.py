@@ -7,9 +7,10 @@ Invariants:  one window per log event, and LOG_SUBJECTS_MAX more for those that 
 from collections.abc import Callable, Hashable, Iterator
 from typing import Final
 
-from unisono._base.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX, LOG_WINDOW_SECONDS
+from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._runtime.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX
 from unisono._runtime.logs.log_messages import LOG_MESSAGES
 
 _EACH: Final = frozenset(event for event, line in LOG_MESSAGES.items() if line.is_each)

@@ -19,7 +19,8 @@ from queue import Queue
 from socket import SOCK_DGRAM
 from typing import Any, Final
 
-from unisono._base.limits import LOG_ORDERS_MAX, LOG_QUEUE_LINES_MAX, LOG_WINDOW_SECONDS
+from unisono._base.limits import LOG_WINDOW_SECONDS
+from unisono._runtime.limits import LOG_ORDERS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.formats import LEVEL_NAMES
 from unisono._runtime.logs.log_messages import Level
 

@@ -10,10 +10,10 @@ from collections import deque
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
-from unisono._base.limits import AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono._client.core import cs_error
 from unisono.ais._client.holdings import LASTING, Holdings, handle_of
 from unisono.ais._client.inbox import CLUSTER, Inbox, Key
+from unisono.ais._limits import AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.delivery_queue import lost_event
 from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.clm import ClusterView

@@ -9,7 +9,7 @@ from collections import deque
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CsError
-from unisono._base.limits import AIS_NOTICES_UNREAD_MAX, AIS_RETAINED_EVENTS_MAX
+from unisono.ais._limits import AIS_NOTICES_UNREAD_MAX, AIS_RETAINED_EVENTS_MAX
 from unisono.ais._services.delivery_queue import DeliveryQueue
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.msg import MessageArrived

@@ -17,15 +17,11 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import CsError
-from unisono._base.limits import (
-    AIS_GROUPS_MAX,
-    AIS_ROOT_SHARE,
-    CLIENT_DESCRIPTORS_MAX,
-    DESCRIPTORS_RESERVED,
-)
+from unisono._base.limits import AIS_GROUPS_MAX, CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
 from unisono._linux.credentials import pass_credentials
 from unisono._linux.listen_socket import Listener
 from unisono._linux.peer import NOBODY, Peer, describe_peer
+from unisono.ais._limits import AIS_ROOT_SHARE
 from unisono.ais._services.policy import admits
 from unisono.ais._wire.identity import Doubt, Entry, Principal
 from unisono.ais._wire.stream import FrameKind, Goodbye, encode_frame

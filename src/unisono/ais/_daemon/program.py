@@ -16,16 +16,15 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import (
+from unisono._base.limits import HANDSHAKE_SECONDS_MAX, STREAM_FRAME_BYTES_MAX
+from unisono._linux.credentials import receive_with_credentials
+from unisono.ais._limits import (
     AIS_GUESSES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
     AIS_UNREAD_BYTES_MAX,
     AIS_UNREAD_BYTES_PER_USER_MAX,
     AIS_UNREAD_BYTES_SLOW,
-    HANDSHAKE_SECONDS_MAX,
-    STREAM_FRAME_BYTES_MAX,
 )
-from unisono._linux.credentials import receive_with_credentials
 from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
 from unisono.ais._services.requests import TOGETHER
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe

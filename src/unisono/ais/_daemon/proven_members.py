@@ -24,7 +24,7 @@ from hashlib import sha256
 from struct import Struct
 from typing import Final, NamedTuple
 
-from unisono._base.limits import AIS_NONCES_MAX
+from unisono.ais._limits import AIS_NONCES_MAX
 from unisono.replicated._core.state import Member
 
 _MEMBER: Final = Struct("<II")

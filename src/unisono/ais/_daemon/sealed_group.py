@@ -18,12 +18,12 @@ from typing import Any, Final, Self
 import unisono
 from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.limits import AIS_STRANGER_SECONDS
 from unisono._base.values import Batch, BatchEvent, Gap, Member, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
+from unisono.ais._limits import AIS_STRANGER_SECONDS
 
 HALVINGS_MAX: Final = 6
 """Of the time that members have: then it is 16 ms, in which the ring carries some messages."""

@@ -17,11 +17,7 @@ from weakref import WeakValueDictionary
 import unisono
 from unisono._base.crypto.hashing import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
-from unisono._base.limits import (
-    AIS_QUEUED_BYTES_PER_USER_MAX,
-    AIS_REQUESTS_PER_CONNECTION_MAX,
-    LOG_WINDOW_SECONDS,
-)
+from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
 from unisono._linux.peer import sees_all_users
 from unisono._linux.wall_clock import wall_time
@@ -34,6 +30,7 @@ from unisono.ais._daemon.program import Program
 from unisono.ais._daemon.sealed_group import SealedNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._daemon.user_names import UserNames
+from unisono.ais._limits import AIS_QUEUED_BYTES_PER_USER_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais._services.audit import AuditLog
 from unisono.ais._services.delivery_queue import Backlog
 from unisono.ais._services.nodes import find_rule

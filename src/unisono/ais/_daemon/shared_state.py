@@ -14,10 +14,10 @@ from typing import Final, cast
 import unisono
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIFFERENCES_MAX
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.sealed_group import SealedNode
+from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIFFERENCES_MAX
 from unisono.ais._services.clock import AgreedClock
 from unisono.ais._services.comparison import Comparison
 from unisono.ais._services.nodes import find_rule

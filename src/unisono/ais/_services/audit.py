@@ -10,12 +10,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from unisono._base.ids import SECOND
-from unisono._base.limits import (
-    AIS_AUDIT_LINES_MAX,
-    AIS_AUDIT_OBJECTS_MAX,
-    AIS_AUDIT_USERS_MAX,
-    LOG_WINDOW_SECONDS,
-)
+from unisono._base.limits import LOG_WINDOW_SECONDS
+from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_AUDIT_OBJECTS_MAX, AIS_AUDIT_USERS_MAX
 from unisono.ais._wire.objects import Audit
 
 _PLAIN: Final = frozenset(b"-./:_@+%") | frozenset(

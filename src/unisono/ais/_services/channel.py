@@ -5,7 +5,7 @@ Interface:   `Channel`, `Subscription`, `Retained`; `passes`, `check_patterns`.
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import AIS_PATTERN_BYTES_MAX, AIS_PATTERNS_MAX
+from unisono.ais._limits import AIS_PATTERN_BYTES_MAX, AIS_PATTERNS_MAX
 from unisono.ais._services.collection import Object
 from unisono.ais._services.context import Refused
 from unisono.ais._wire.evt import Event, Filter, FilterKind

@@ -8,7 +8,7 @@ from typing import Final, assert_never
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_NAME_BYTES_MAX,
     AIS_REQUEST_BYTES_MAX,
     AIS_SECTION_BYTES_MAX,

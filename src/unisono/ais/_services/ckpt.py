@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX
+from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX
 from unisono.ais._services.checkpoint import (
     Checkpoint,
     Section,

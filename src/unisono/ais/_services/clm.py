@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_NODE_FACTS_NS_MAX
+from unisono.ais._limits import AIS_NODE_FACTS_NS_MAX
 from unisono.ais._services.context import Refused
 from unisono.ais._wire.clm import (
     ANY_NUMBER,

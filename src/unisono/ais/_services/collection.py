@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_LISTED_MAX,
     AIS_NAME_BYTES_MAX,
     AIS_OPENINGS_PER_CONNECTION_MAX,

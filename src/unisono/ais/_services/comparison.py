@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from hashlib import sha256
 
-from unisono._base.limits import AIS_COMPARED_BYTES
+from unisono.ais._limits import AIS_COMPARED_BYTES
 from unisono.ais._services.state import State
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import Digest, Operation, Part

@@ -12,7 +12,7 @@ from unisono._base.config.grammar import Parsed, Place, Section, parse, shown
 from unisono._base.config.key_map import nearest, read_key_map
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
-from unisono._base.limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.entry_text import Accounts, read_entry, read_who
 from unisono.ais._services.schema import SECTIONS
 from unisono.ais._services.settings import DaemonSettings

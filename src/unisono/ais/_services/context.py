@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_ANSWER_BYTES_FREE,
     AIS_MESSAGE_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,

@@ -10,7 +10,7 @@ Invariants:  within a priority events keep their order. When there is no space, 
 
 from collections import deque
 
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_DELIVERY_QUEUE_EVENTS_MAX,
     AIS_EVENT_BYTES_WAITING_MAX,
     AIS_EVENT_OVERHEAD_BYTES,

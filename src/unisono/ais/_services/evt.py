@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias
 
 from unisono._base.errors import CsError
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_EVENT_BYTES_MAX,
     AIS_PATTERN_BYTES_MAX,
     AIS_PATTERNS_MAX,

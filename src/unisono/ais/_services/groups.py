@@ -8,7 +8,7 @@ Invariants:  a queue that goes leaves its groups in the same step; whoever got a
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import AIS_QUEUES_PER_GROUP_MAX
+from unisono.ais._limits import AIS_QUEUES_PER_GROUP_MAX
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Refused
 from unisono.ais._services.message_queue import Queue

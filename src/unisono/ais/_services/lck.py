@@ -12,7 +12,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import AIS_DEADLOCK_STEPS_MAX
+from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais._services.collection import Collection, Handlers, Object
 from unisono.ais._services.context import Context, Pending, Refused
 from unisono.ais._services.policy import is_same

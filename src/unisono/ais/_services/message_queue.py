@@ -8,7 +8,7 @@ from collections import deque
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
-from unisono._base.limits import AIS_AREA_BYTES_MAX
+from unisono.ais._limits import AIS_AREA_BYTES_MAX
 from unisono.ais._services.collection import Object
 from unisono.ais._services.context import Refused
 from unisono.ais._wire import msg as wire

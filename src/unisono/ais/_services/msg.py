@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_MESSAGE_BYTES_MAX, AIS_NAME_BYTES_MAX
+from unisono.ais._limits import AIS_MESSAGE_BYTES_MAX, AIS_NAME_BYTES_MAX
 from unisono.ais._services.collection import Collection, Handlers
 from unisono.ais._services.context import Context, Pending, Refused
 from unisono.ais._services.message_queue import (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from struct import Struct
 from typing import Final, TypeAlias
 
-from unisono._base.limits import AIS_BATCH_BYTES_MAX, AIS_OPERATION_OVERHEAD_BYTES
+from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_OPERATION_OVERHEAD_BYTES
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import Input, Operation
 

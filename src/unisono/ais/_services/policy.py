@@ -8,7 +8,7 @@ Invariants:  the first entry that names the caller and the right decides; withou
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError
-from unisono._base.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.context import Refused
 from unisono.ais._wire.identity import ALL_RIGHTS, ANY, Doubt, Entry, Policy, Principal, Right
 from unisono.ais._wire.messages import MESSAGES

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_OPERATION_OVERHEAD_BYTES,
     AIS_QUESTION_BYTES,

@@ -15,11 +15,11 @@ from traceback import format_exc
 from typing import Any, Final, NamedTuple, cast
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.limits import (
+from unisono._base.limits import AIS_GROUPS_MAX
+from unisono.ais._limits import (
     AIS_FAULTS_MAX,
     AIS_FORMER_CONNECTIONS_MAX,
     AIS_FORMER_NS,
-    AIS_GROUPS_MAX,
     AIS_REQUEST_BYTES_MAX,
 )
 from unisono.ais._services.ckpt import Checkpoints

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.event import event
-from unisono._base.limits import AIS_TIMERS_MAX
+from unisono.ais._limits import AIS_TIMERS_MAX
 
 _NEVER: Final = (1 << 63) - 1
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final, cast
 
 from unisono._base.errors import WireError
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_COMPARISON_BYTES,
     AIS_CROWD,
     AIS_FILLED_BYTES,

@@ -8,7 +8,7 @@ Invariants:  times are nanoseconds; `END` is never.
 from enum import IntEnum
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_ANSWER_BYTES_MAX,
     AIS_ANSWER_BYTES_PER_USER_MAX,
     AIS_BYTES_MAX,

@@ -17,12 +17,8 @@ from struct import Struct
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.limits import (
-    AIS_EVENT_BYTES_SMALL,
-    AIS_EVENTS_ENCODED_MAX,
-    AIS_RUN_BYTES_MAX,
-    STREAM_FRAME_BYTES_MAX,
-)
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono.ais._limits import AIS_EVENT_BYTES_SMALL, AIS_EVENTS_ENCODED_MAX, AIS_RUN_BYTES_MAX
 from unisono.ais._wire.evt import Event, EventDelivered
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import NUMBERS, decode_message, encode_message

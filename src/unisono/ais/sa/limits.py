@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono._base.limits import (
+from unisono.ais._limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,

@@ -20,12 +20,12 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import SECOND
-from unisono._base.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTICES_UNREAD_MAX
 from unisono.ais._client.core import Refusal, result_of
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
 from unisono.ais._client.sync.link import TIMEOUT_SECONDS
 from unisono.ais._client.sync.session import Session
+from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTICES_UNREAD_MAX
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.lck import Locked, Unlock
 from unisono.ais._wire.msg import OpenQueue

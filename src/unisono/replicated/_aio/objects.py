@@ -21,14 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypeAlias,
 from weakref import WeakSet
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, UsageError
-from unisono._base.limits import (
-    BATCH_BYTES,
-    BATCHES_UNCERTAIN_MAX,
-    CHANGES_UNREAD_MAX,
-    COMMANDS_PER_BATCH_MAX,
-    COMMANDS_WAITING_MAX,
-    NODES_MAX,
-)
+from unisono._base.limits import NODES_MAX
 from unisono._linux import forks
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
@@ -41,6 +34,13 @@ from unisono.replicated._core.replica import ReplicaCore
 from unisono.replicated._core.replicated_object import Change, Replicated
 from unisono.replicated._core.round_messages import NAME_BYTES
 from unisono.replicated._core.state import Synced, Waiting
+from unisono.replicated._limits import (
+    BATCH_BYTES,
+    BATCHES_UNCERTAIN_MAX,
+    CHANGES_UNREAD_MAX,
+    COMMANDS_PER_BATCH_MAX,
+    COMMANDS_WAITING_MAX,
+)
 
 if TYPE_CHECKING:
     from unisono._client.aio.node import Node

@@ -20,7 +20,6 @@ from zlib import crc32
 
 from unisono._base import errors
 from unisono._base.errors import CommitUnknown, Diverged, UnisonoError, UsageError, WireError
-from unisono._base.limits import HISTORY_BATCHES_MAX, WRITERS_REMEMBERED_MAX
 from unisono.replicated._core.command_batch import Run, check_runs, split_run, split_runs
 from unisono.replicated._core.plain_values import ATOMS, copy_plain, decode, encode, pack
 from unisono.replicated._core.program import (
@@ -36,6 +35,7 @@ from unisono.replicated._core.replicated_object import (
     Replicated,
 )
 from unisono.replicated._core.tracked_values import DictImage, Journal, TrackedDict
+from unisono.replicated._limits import HISTORY_BATCHES_MAX, WRITERS_REMEMBERED_MAX
 
 S = TypeVar("S", bound=Replicated)
 MARSHAL_VERSION: Final = 2

@@ -6,7 +6,7 @@ Invariants:  an operation counts once, however often its writer had to send it.
 from collections.abc import Iterable
 from hashlib import sha256
 
-from unisono._base.limits import WRITERS_REMEMBERED_MAX
+from unisono.replicated._limits import WRITERS_REMEMBERED_MAX
 
 
 class History:

@@ -10,11 +10,11 @@ from collections import deque
 from typing import Final
 
 from unisono._base.errors import UsageError
-from unisono._base.limits import SNAPSHOT_BYTES_MAX
 from unisono.replicated._core.history import History
 from unisono.replicated._core.receipts import Operation
 from unisono.replicated._core.snapshot import RecordReader
 from unisono.replicated._core.state import StateCopy
+from unisono.replicated._limits import SNAPSHOT_BYTES_MAX
 
 CLOSE_OPERATIONS: Final = 16
 """Who lacks no more can come into step: all others wait while it applies them."""

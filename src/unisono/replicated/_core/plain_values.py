@@ -13,7 +13,7 @@ from types import NoneType
 from typing import Any, Final
 
 from unisono._base.errors import UsageError, WireError
-from unisono._base.limits import PLAIN_DEPTH_MAX
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 """Values of these types never change."""

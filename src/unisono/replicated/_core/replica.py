@@ -42,13 +42,7 @@ from itertools import islice
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
-from unisono._base.limits import (
-    CPG_ATOMIC_BYTES_MAX,
-    NODES_MAX,
-    OPERATIONS_BYTES_MAX,
-    OPERATIONS_UNSTORED_MAX,
-    SNAPSHOT_BYTES_MAX,
-)
+from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, NODES_MAX
 from unisono.replicated._core.history import History
 from unisono.replicated._core.learner import Learner
 from unisono.replicated._core.receipts import Operation, Receipts
@@ -86,6 +80,11 @@ from unisono.replicated._core.state import (
     State,
     Synced,
     Waiting,
+)
+from unisono.replicated._limits import (
+    OPERATIONS_BYTES_MAX,
+    OPERATIONS_UNSTORED_MAX,
+    SNAPSHOT_BYTES_MAX,
 )
 
 NOBODY: Final = bytes(NAME_BYTES)

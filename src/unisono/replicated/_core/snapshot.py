@@ -6,7 +6,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.limits import SNAPSHOT_PIECE_BYTES
+from unisono.replicated._limits import SNAPSHOT_PIECE_BYTES
 
 LENGTH_LAYOUT: Final = Struct("<I")
 

@@ -12,8 +12,8 @@ from itertools import repeat
 from typing import Any, Final, NoReturn, Self, SupportsIndex, TypeAlias
 
 from unisono._base.errors import UsageError
-from unisono._base.limits import PLAIN_DEPTH_MAX
 from unisono.replicated._core.plain_values import ATOMS, PlainDict, PlainList, copy_plain, pack
+from unisono.replicated._limits import PLAIN_DEPTH_MAX
 
 ABSENT: Final = object()
 """Where there was no value."""

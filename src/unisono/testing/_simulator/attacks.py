@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from unisono._base.ids import MS
-from unisono._base.limits import SECURE_PAYLOAD_BYTES_MIN
+from unisono._engine.limits import SECURE_PAYLOAD_BYTES_MIN
 from unisono.testing._simulator.attacker import FORGERIES
 from unisono.testing._simulator.fault import (
     Fault,

@@ -36,7 +36,6 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.limits import SEND_QUEUE_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -57,6 +56,7 @@ from unisono._base.ring_interface import (
 )
 from unisono._engine.core import NodeCore
 from unisono._engine.core.node_core import SHORT_WAY, Services, ShortWay
+from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue
 from unisono._engine.totem import Reconfigure, Start, State, Totem

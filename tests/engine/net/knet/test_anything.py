@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from tests.engine.net.knet.wires import CLEAR, Wires
 from unisono._base.ids import NodeId
-from unisono._base.limits import SECURE_PARTIAL_BYTES_MAX
+from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX
 from unisono._engine.net.knet.wire.packets import Data, MtuProbe, MtuReply, Ping, encode_packet
 
 HOST = st.sampled_from([NodeId(1), NodeId(1), NodeId(1), NodeId(3)])

@@ -8,7 +8,7 @@ from tests.engine.net.knet.wires import CLEAR, KEY
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
-from unisono._base.limits import KNET_CRYPTO_SLOTS_MAX
+from unisono._engine.limits import KNET_CRYPTO_SLOTS_MAX
 from unisono._engine.net.knet.key_slots import KeySlots
 from unisono._engine.net.knet.packet_seal import PacketCrypto, make_seal
 from unisono._engine.net.knet.wire.packets import Data, encode_packet

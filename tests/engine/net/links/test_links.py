@@ -12,7 +12,7 @@ from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import examples
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.limits import (
+from unisono._engine.limits import (
     LINK_CHANGES_MAX,
     PINGS_OUTSTANDING_MAX,
     PONGS_NEEDED_MAX,

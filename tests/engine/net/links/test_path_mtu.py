@@ -7,11 +7,8 @@ from hypothesis import strategies as st
 from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.limits import (
-    SECURE_PAYLOAD_BYTES_LEAST,
-    SECURE_PAYLOAD_BYTES_MIN,
-    UDP_PAYLOAD_BYTES_MAX,
-)
+from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.path_mtu import STEP_BYTES, PathMtu
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
-from unisono._base.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
+from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
 from unisono._engine.net.links.rejected_packets import (
     REPEAT_NS,

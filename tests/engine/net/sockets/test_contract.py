@@ -16,9 +16,9 @@ from tests.engine.net.sockets.conftest import make_device
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
-from unisono._base.limits import GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
+from unisono._engine.limits import GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._engine.net.sockets.factory import open_transport
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.net.sockets.reader import Sources

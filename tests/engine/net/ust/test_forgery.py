@@ -13,8 +13,8 @@ from tests.engine.net.ust.wires import KEYS, Wires
 from unisono._base.crypto.noise import Handshake
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.limits import COMPLAINT_LINES_MAX
 from unisono._base.log_events import LogEvent
+from unisono._engine.limits import COMPLAINT_LINES_MAX
 from unisono._engine.net.ust.cookies import CookieJar, open_cookie
 from unisono._engine.net.ust.wire.handshake import (
     MAC_BYTES,

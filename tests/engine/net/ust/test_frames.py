@@ -10,11 +10,8 @@ from tests.engine.net.ust.line import LINGER_NS, MAX_PAYLOAD, READER, SENDER, Li
 from tests.support.cases import examples
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.limits import (
-    SECURE_FRAME_BYTES_MAX,
-    SECURE_PARTIAL_FRAMES_MAX,
-    SECURE_PAYLOAD_BYTES_MIN,
-)
+from unisono._base.limits import SECURE_FRAME_BYTES_MAX
+from unisono._engine.limits import SECURE_PARTIAL_FRAMES_MAX, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.assembly import PARTIAL_NS
 from unisono._engine.net.ust.frames import EACH_NS
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from tests.engine.net.ust.line import LEAD_BYTES, SENDER, Line
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 from unisono._engine.net.ust.frames import PATIENCE_NS
 from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType

@@ -6,7 +6,8 @@ from collections.abc import Collection
 import pytest
 
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.limits import HEARING_BYTES_MAX, NODES_MAX
+from unisono._base.limits import NODES_MAX
+from unisono._engine.limits import HEARING_BYTES_MAX
 from unisono._engine.net.ust.reachability import FORGET_TIMES, NEWCOMER_TIMES, Reachability
 from unisono._engine.net.ust.wire.records import UNHEARD_VERSION_MAX, Unheard, encode_records
 

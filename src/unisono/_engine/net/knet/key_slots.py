@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
-from unisono._base.limits import KNET_CRYPTO_SLOTS_MAX
+from unisono._engine.limits import KNET_CRYPTO_SLOTS_MAX
 from unisono._engine.net.knet.context import Entropy
 from unisono._engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
 from unisono._engine.net.knet.wire.packets import is_packet

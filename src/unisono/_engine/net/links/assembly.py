@@ -10,8 +10,8 @@ from collections.abc import Hashable, Iterable
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 
 PARTIAL_NS: Final = SECOND
 """A frame whose pieces have not come by then is lost; the ring has asked for it again long ago."""

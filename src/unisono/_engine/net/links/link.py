@@ -11,7 +11,7 @@ from typing import Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
+from unisono._engine.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
 from unisono._engine.net.links.path_mtu import PathMtu
 
 SOON_NS: Final = 50 * MS

@@ -16,12 +16,8 @@ from typing import Final, NamedTuple
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos
-from unisono._base.limits import (
-    LINK_CHANGES_MAX,
-    LINKS_MAX,
-    PROBES_WAITING_MAX,
-    SECURE_PAYLOAD_BYTES_MIN,
-)
+from unisono._base.limits import LINKS_MAX
+from unisono._engine.limits import LINK_CHANGES_MAX, PROBES_WAITING_MAX, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.link import Link
 
 SUSPECT_PINGS: Final = 4

@@ -11,11 +11,8 @@ Must not:    clocks, pings themselves (links.link), sockets.
 from typing import Final
 
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.limits import (
-    SECURE_PAYLOAD_BYTES_LEAST,
-    SECURE_PAYLOAD_BYTES_MIN,
-    UDP_PAYLOAD_BYTES_MAX,
-)
+from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
+from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
 
 STEP_BYTES: Final = 16
 """The search ends when what fits and what does not are so close."""

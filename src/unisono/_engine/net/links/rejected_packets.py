@@ -12,8 +12,8 @@ from enum import Enum
 from typing import Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._engine.net.ust.wire import header as ust
 from unisono._engine.totem.wire import srp
 

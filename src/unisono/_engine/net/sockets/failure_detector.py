@@ -16,7 +16,7 @@ from itertools import chain
 from typing import Final
 
 from unisono._base.ids import NodeId
-from unisono._base.limits import CONNECTIONS_PER_LOOK_MAX
+from unisono._engine.limits import CONNECTIONS_PER_LOOK_MAX
 from unisono._engine.net.sockets.peer_addresses import PeerAddresses
 from unisono._engine.net.sockets.port_probe import Hint, PortProbe
 from unisono._linux.sockets import connect_from, listen_tcp, socket_address

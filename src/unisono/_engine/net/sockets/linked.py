@@ -18,9 +18,9 @@ from typing import Any, Final, Protocol, TypeAlias
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.limits import ROUTES_REMEMBERED_MAX, TURN_ROUNDS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
+from unisono._engine.limits import ROUTES_REMEMBERED_MAX, TURN_ROUNDS_MAX
 from unisono._engine.net.links.events import (
     EVERYBODY,
     Begin,

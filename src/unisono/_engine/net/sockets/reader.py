@@ -14,14 +14,10 @@ from typing import Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import NodeId
-from unisono._base.limits import (
-    COMPLAINTS_MAX,
-    DATAGRAM_BYTES_MAX,
-    DISCARD_READS_MAX,
-    READS_PER_WAKE_UP_MAX,
-)
+from unisono._base.limits import READS_PER_WAKE_UP_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._engine.limits import COMPLAINTS_MAX, DATAGRAM_BYTES_MAX, DISCARD_READS_MAX
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._linux.sockets import (
     GRO_ANCILLARY_BYTES,

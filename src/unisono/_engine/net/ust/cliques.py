@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final, TypeAlias
 
 from unisono._base.ids import NodeId
-from unisono._base.limits import CLIQUE_STEPS_MAX
+from unisono._engine.limits import CLIQUE_STEPS_MAX
 
 Broken: TypeAlias = Mapping[NodeId, Collection[NodeId]]
 """For each node those with which it cannot talk; it holds in both directions."""

@@ -11,12 +11,13 @@ from typing import Final
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringAsked
-from unisono._base.limits import KEYRING_COMMANDS_MAX, KEYRING_SECONDS_MAX
+from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service.extension import encode_keyring
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.keyring import Order, Ordered, encode_ordered
 from unisono._base.wire.stream_protocol import Verb
+from unisono._engine.limits import KEYRING_COMMANDS_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.checks import Checks, Refusal, show
 from unisono._engine.net.ust.keyring_messages import Answered, Effect, Progress

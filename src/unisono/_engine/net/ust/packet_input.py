@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.limits import COMPLAINTS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
+from unisono._engine.limits import COMPLAINTS_MAX
 from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
 from unisono._engine.net.ust.channel import Channel

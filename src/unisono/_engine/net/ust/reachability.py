@@ -14,9 +14,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.limits import HEARING_BYTES_MAX, NODES_MAX, UNHEARD_NODES_MAX
+from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._engine.limits import HEARING_BYTES_MAX, UNHEARD_NODES_MAX
 from unisono._engine.net.ust.cliques import Broken, clique_of, within_reach
 from unisono._engine.net.ust.wire.records import (
     UNHEARD_VERSION_MAX,

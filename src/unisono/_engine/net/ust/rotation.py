@@ -15,12 +15,12 @@ from typing import Final
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringAsked, KeyringView
-from unisono._base.limits import KEY_TRANSFERS_MAX, KEY_TRANSFERS_OUTSIDE_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, Multicast
 from unisono._base.wire.service.extension import encode_keyring
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.keyring import Held, Order, Ordered, decode_keyring, encode_held
+from unisono._engine.limits import KEY_TRANSFERS_MAX, KEY_TRANSFERS_OUTSIDE_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.checks import Checks, install_problem
 from unisono._engine.net.ust.context import Context

@@ -23,7 +23,6 @@ from unisono._base.config.reload_interface import (
 from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
-from unisono._base.limits import RELOAD_TRIES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered, Guarantee, Multicast
 from unisono._base.wire.service import extension
@@ -31,6 +30,7 @@ from unisono._base.wire.service.cfg import encode_crypto_reconfig, encode_reload
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
 from unisono._engine.agreement import Agreement, prevailing
+from unisono._engine.limits import RELOAD_TRIES_MAX
 from unisono._engine.services.service import ServiceContext
 
 LONE_READINGS_MAX: Final = 2

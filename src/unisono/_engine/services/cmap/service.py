@@ -16,16 +16,13 @@ from unisono._base.config.key_map import written_row
 from unisono._base.config.settings import AccessSettings
 from unisono._base.errors import CsError, WireError
 from unisono._base.ipc_interface import DumpAsked, DumpReport
-from unisono._base.limits import (
-    CMAP_LISTED_KEYS_PER_USER_MAX,
-    CMAP_VALUE_BYTES_MAX,
-    ITERATIONS_PER_CLIENT_MAX,
-)
+from unisono._base.limits import CMAP_VALUE_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import FormAnew
 from unisono._base.wire.ipc import cmap as ipc
 from unisono._base.wire.ipc.cmap import Map, Request, Response, Track, ValueType
 from unisono._base.wire.ipc.qb import encode_status
+from unisono._engine.limits import CMAP_LISTED_KEYS_PER_USER_MAX, ITERATIONS_PER_CLIENT_MAX
 from unisono._engine.services.access import Role
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.cmap.client import CmapClient

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 from typing import Final, NamedTuple
 
-from unisono._base.limits import CMAP_TRACKERS_PER_CLIENT_MAX, CMAP_TRACKERS_PER_USER_MAX
 from unisono._base.wire.ipc.cmap import Change, Track, encode_notify, encode_value
+from unisono._engine.limits import CMAP_TRACKERS_PER_CLIENT_MAX, CMAP_TRACKERS_PER_USER_MAX
 from unisono._engine.services.cmap.client import CmapClient
 from unisono._engine.services.cmap.written import Value
 

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from unisono._base.ids import ClientId, NodeId, Pid
-from unisono._base.limits import CPG_PROCESSES_MAX, GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
+from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.wire.ipc.cpg import DeliverHeaders, Member, decode_name
 from unisono._base.wire.ipc.fragments import Assembler
+from unisono._engine.limits import CPG_PROCESSES_MAX
 
 _FIELDS_MAX: Final = 4_096
 """Raw name fields remembered; beyond that the memory starts anew."""

@@ -7,8 +7,8 @@ Invariants:  lists count only between the beginning of the phase and its end or 
 """
 
 from unisono._base.ids import NodeId
-from unisono._base.limits import CPG_PROCESSES_MAX
 from unisono._base.wire.service.cpg import Process
+from unisono._engine.limits import CPG_PROCESSES_MAX
 
 
 class Joinlists:

@@ -17,11 +17,6 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.ipc_interface import Notify, ReadersBehind
 from unisono._base.ipc_interface import Service as ServiceId
-from unisono._base.limits import (
-    CPG_LISTED_PER_USER_MAX,
-    CPG_PROCESSES_MAX,
-    ITERATIONS_PER_CLIENT_MAX,
-)
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
 from unisono._base.wire.batch import encode_batch
@@ -32,6 +27,11 @@ from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service import extension
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._base.wire.stream_protocol import batch_header
+from unisono._engine.limits import (
+    CPG_LISTED_PER_USER_MAX,
+    CPG_PROCESSES_MAX,
+    ITERATIONS_PER_CLIENT_MAX,
+)
 from unisono._engine.services.access import Role
 from unisono._engine.services.cpg.client import CpgClient
 from unisono._engine.services.cpg.groups import Group, Groups

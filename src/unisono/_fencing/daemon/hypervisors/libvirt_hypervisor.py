@@ -12,14 +12,14 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, Final, TypeVar
 
-from unisono._base.limits import (
+from unisono._fencing.core.backend import Inventory, Machine
+from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
+from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
+from unisono._fencing.limits import (
     FENCING_ANSWER_SECONDS_MAX,
     FENCING_OFF_SECONDS_MAX,
     FENCING_SWITCHINGS_MAX,
 )
-from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
-from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
 PAUSE_SECONDS_MIN: Final = 0.5

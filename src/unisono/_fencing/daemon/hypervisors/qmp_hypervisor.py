@@ -15,10 +15,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._base.limits import FENCING_MACHINES_MAX
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qmp import NobodyListens, Qmp
+from unisono._fencing.limits import FENCING_MACHINES_MAX
 
 RETRY_SECONDS: Final = 2.0
 """Before a socket that did not answer is asked again."""

@@ -8,7 +8,6 @@ from zlib import crc32
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.limits import BLACKBOX_LAST_WORDS_BYTES
 from unisono._runtime.blackbox.wire.dump_file import (
     ABOUT_BYTES,
     ABOUT_LAYOUT,
@@ -29,6 +28,7 @@ from unisono._runtime.blackbox.wire.ring import (
     decode_cells,
     decode_header,
 )
+from unisono._runtime.limits import BLACKBOX_LAST_WORDS_BYTES
 
 
 @event

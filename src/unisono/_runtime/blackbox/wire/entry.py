@@ -6,7 +6,7 @@ Corosync:    libqb include/qb/qblog.h, struct qb_log_callsite and the priorities
 from typing import Final
 
 from unisono._base.event import event
-from unisono._base.limits import BLACKBOX_DAMAGES_MAX
+from unisono._runtime.limits import BLACKBOX_DAMAGES_MAX
 
 PRIORITIES: Final = (
     "emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace",

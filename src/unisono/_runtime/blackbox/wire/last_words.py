@@ -7,7 +7,7 @@ Invariants:  a bounded number of lines; names of files and functions, never a va
 
 from typing import Final
 
-from unisono._base.limits import BLACKBOX_LAST_LINES_MAX
+from unisono._runtime.limits import BLACKBOX_LAST_LINES_MAX
 
 _HEAD: Final = "Fatal Python error: "
 _SIGNALS: Final = {

@@ -11,13 +11,13 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.limits import (
+from unisono._runtime.blackbox.wire.entry import PRIORITIES, Damage, Entry
+from unisono._runtime.blackbox.wire.printf import render
+from unisono._runtime.limits import (
     LIBQB_DUMP_BYTES_MAX,
     LIBQB_ENTRY_BYTES_MAX,
     LIBQB_MESSAGE_BYTES_MAX,
 )
-from unisono._runtime.blackbox.wire.entry import PRIORITIES, Damage, Entry
-from unisono._runtime.blackbox.wire.printf import render
 
 MARKER_LAYOUT: Final = Struct("<5I")
 HEADER_LAYOUT: Final = Struct("<5I")

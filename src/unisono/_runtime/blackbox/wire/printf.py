@@ -14,7 +14,7 @@ from struct import error as StructError
 from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.limits import PRINTF_WIDTH_MAX
+from unisono._runtime.limits import PRINTF_WIDTH_MAX
 
 _CONVERSION: Final = re.compile(
     r"%(?P<flags>[-+ #0']*)(?P<width>\*|\d+)?(?:\.(?P<precision>\*|\d*))?"

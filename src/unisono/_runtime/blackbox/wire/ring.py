@@ -13,14 +13,14 @@ from zlib import crc32
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.limits import (
-    BLACKBOX_CELLS_MAX,
+from unisono._base.limits import BLACKBOX_CELLS_MAX
+from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, RING_HEADER_BYTES
+from unisono._runtime.blackbox.wire.entry import Damage
+from unisono._runtime.limits import (
     BLACKBOX_LAST_WORDS_BYTES,
     BLACKBOX_NAME_BYTES_MAX,
     BLACKBOX_TEXT_BYTES_MAX,
 )
-from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, RING_HEADER_BYTES
-from unisono._runtime.blackbox.wire.entry import Damage
 
 MAGIC: Final = b"UNIFLT\r\n"
 VERSION: Final = 1

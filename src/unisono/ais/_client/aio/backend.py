@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.limits import AIS_REQUESTS_AT_ONCE, CLIENT_UNSENT_BYTES_MAX
+from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._client.aio.waiters import Waiters, now
 from unisono._client.aio.watch import call
 from unisono._client.discovery import connect_ais
 from unisono._linux import forks
 from unisono.ais._client.core import Core
+from unisono.ais._limits import AIS_REQUESTS_AT_ONCE
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 

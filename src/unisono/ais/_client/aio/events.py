@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from unisono._base.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX
 from unisono.ais._client.aio.notices import Notices
 from unisono.ais._client.aio.opening import Opening
 from unisono.ais._client.values import Name, encoded, nanoseconds
+from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX
 from unisono.ais._wire.evt import (
     LOWEST_PRIORITY,
     SAME_SENDER,

@@ -20,10 +20,10 @@ from time import sleep
 from typing import Final, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.limits import AIS_REQUESTS_AT_ONCE
 from unisono._client.discovery import connect_ais
 from unisono._linux import forks
 from unisono.ais._client.core import Core
+from unisono.ais._limits import AIS_REQUESTS_AT_ONCE
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 

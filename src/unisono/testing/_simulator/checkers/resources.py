@@ -7,7 +7,7 @@ Corosync:    exec/totemsrp.c (QUEUE_RTR_ITEMS_SIZE_MAX, RETRANSMIT_ENTRIES_MAX, 
 from typing import Final
 
 from unisono._base.ids import seq_distance
-from unisono._base.limits import RTR_ENTRIES_MAX, STORED_MESSAGES_MAX
+from unisono._engine.limits import RTR_ENTRIES_MAX, STORED_MESSAGES_MAX
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     Booted,

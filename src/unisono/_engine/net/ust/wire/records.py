@@ -11,8 +11,8 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.limits import UNHEARD_NODES_MAX
 from unisono._base.ring_interface import Buffer
+from unisono._engine.limits import UNHEARD_NODES_MAX
 
 _HEAD: Final = Struct(">BBH")
 assert _HEAD.size == 4
