@@ -21,7 +21,6 @@ import pytest
 
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
-from unisono import ais
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import SECOND
 from unisono.ais._client.aio import backend
