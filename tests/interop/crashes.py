@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from tests.interop.cpg_client import CpgClient
 from tests.interop.lab import Lab
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
 
 CLIENT: Final = str(Path(__file__).with_name("crash_client.py"))
@@ -58,9 +59,9 @@ def await_end(watch: int) -> int:
 
 def signal_and_watch(pid: int, how: signal.Signals) -> tuple[int, int]:
     """Send a signal that kills; when it was sent, and when the process was dead."""
-    watch = os.pidfd_open(pid)
+    watch = pidfd_open(pid)
     killed_ns = time.monotonic_ns()
-    signal.pidfd_send_signal(watch, how)
+    pidfd_send_signal(watch, how)
     return killed_ns, await_end(watch)
 
 
@@ -68,7 +69,7 @@ def kill(lab: Lab, n: int, how: signal.Signals) -> Death:
     """Kill the daemon of host `n` by `how`, and wait for the dump that its crash dumper writes."""
     daemon = lab.daemons.pop(n)
     (dumper,) = children(daemon.pid)
-    dumper_watch = os.pidfd_open(dumper)
+    dumper_watch = pidfd_open(dumper)
     killed_ns, died_ns = signal_and_watch(daemon.pid, how)
     assert daemon.wait(SECONDS_MAX) == -how
     await_end(dumper_watch)

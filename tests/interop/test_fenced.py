@@ -18,6 +18,7 @@ from tests.interop.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.netns import Network
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._fencing.core.grammar import parse
+from unisono._linux.syscalls import pidfd_open
 
 TOOLS = ("fence_xvm", "fence_virtd", "qemu-system-x86_64", "libvirtd", "virsh")
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "{kind}"; }}
@@ -59,7 +60,7 @@ def test_qemu_guest_when_it_has_no_libvirt_then_its_process_ends_and_no_other(
             assert host.agent(*ASK, "list").stdout.split()[::3] == ["web1", "web2"]
             assert host.agent(*ASK, "reboot", "-n", "web1").returncode == 0
             assert guests["web1"].poll() is None
-            watch = os.pidfd_open(guests["web1"].pid)
+            watch = pidfd_open(guests["web1"].pid)
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
             assert await_end(watch)
             assert host.agent(*ASK, "status", "-n", "web1").returncode == 2

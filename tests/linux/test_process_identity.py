@@ -11,6 +11,7 @@ import pytest
 
 from unisono._linux.process_identity import BOOT_ID_BYTES, boot_id, start_ticks
 from unisono._linux.spawn import end_child
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 
 def test_boot_id_when_asked_twice_then_the_same_and_not_empty() -> None:
@@ -59,9 +60,9 @@ def test_child_when_it_is_a_stranger_s_then_left_alone() -> None:
     script = "sleep 60 >/dev/null 2>&1 & echo $!"
     told = subprocess.run(["sh", "-c", script], capture_output=True, check=True, text=True)
     stranger = int(told.stdout)
-    watch = os.pidfd_open(stranger)
+    watch = pidfd_open(stranger)
     end_child(stranger, 0.0)
     ended = select.select([watch], [], [], 0.2)[0]
-    signal.pidfd_send_signal(watch, signal.SIGKILL)
+    pidfd_send_signal(watch, signal.SIGKILL)
     os.close(watch)
     assert not ended

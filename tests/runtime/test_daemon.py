@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
+
 SECONDS_MAX = 60
 DAEMON = """
 import asyncio, sys
@@ -45,14 +47,14 @@ def test_daemon_when_started_then_ready_alone_and_gone_without_a_trace(
     assert (starter.returncode, starter.stderr) == (0, "")
     pid_file = tmp_path / "there" / "tiny.pid"
     pid = int(pid_file.read_text())
-    watch = os.pidfd_open(pid)
+    watch = pidfd_open(pid)
     try:
         assert os.readlink(f"/proc/{pid}/cwd") == str(pid_file.parent)
         second = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
         assert second.returncode == 18
         assert second.stderr.startswith("tiny: ") and f"(pid {pid})" in second.stderr
         for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGTERM):
-            signal.pidfd_send_signal(watch, number)
+            pidfd_send_signal(watch, number)
         assert select.select([watch], [], [], SECONDS_MAX)[0]
     finally:
         os.close(watch)

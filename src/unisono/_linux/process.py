@@ -22,6 +22,7 @@ from collections.abc import Iterable
 from typing import Final, NoReturn
 
 from unisono._base.errors import UnisonoError
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640
 NICE_WANTED: Final = -15
@@ -123,7 +124,7 @@ def daemonise(directory: str) -> ReadyPipe:
     if (daemon := os.fork()) != 0:
         # The number is the daemon's as long as we, its parent, live; the descriptor is for ever.
         with contextlib.suppress(OSError):  # without it the starter cannot stop the daemon
-            socket.send_fds(theirs, [b"d"], [os.pidfd_open(daemon)])
+            socket.send_fds(theirs, [b"d"], [pidfd_open(daemon)])
         os._exit(0)  # the session leader ends: the daemon can never get a terminal again
     theirs.close()
     os.chdir(directory)
@@ -158,7 +159,7 @@ def _hear(read_end: int, daemon: list[int]) -> tuple[bytes, bool]:
             is_interrupted = True
             with contextlib.suppress(ProcessLookupError):
                 for each in daemon:
-                    signal.pidfd_send_signal(each, signal.SIGTERM)
+                    pidfd_send_signal(each, signal.SIGTERM)
             continue
         if not chunk:
             break

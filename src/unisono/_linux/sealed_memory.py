@@ -10,7 +10,17 @@ import mmap
 import os
 from typing import Final
 
-SEALS: Final = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
+from unisono._linux.syscalls import (
+    F_ADD_SEALS,
+    F_SEAL_GROW,
+    F_SEAL_SEAL,
+    F_SEAL_SHRINK,
+    MFD_ALLOW_SEALING,
+    MFD_CLOEXEC,
+    memfd_create,
+)
+
+SEALS: Final = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL
 
 
 class SealedMemory:
@@ -20,10 +30,10 @@ class SealedMemory:
 
     def __init__(self, label: str, size: int) -> None:
         """`label` is seen in /proc/PID/fd only. OSError when the memory is refused."""
-        self.descriptor = os.memfd_create(label, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        self.descriptor = memfd_create(label, MFD_CLOEXEC | MFD_ALLOW_SEALING)
         try:
             os.posix_fallocate(self.descriptor, 0, size)
-            fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, SEALS)
+            fcntl.fcntl(self.descriptor, F_ADD_SEALS, SEALS)
             self._mapping = mmap.mmap(self.descriptor, size, flags=mmap.MAP_SHARED)
         except BaseException:
             os.close(self.descriptor)

@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from unisono._linux.syscalls import P_PIDFD, pidfd_open, pidfd_send_signal
+
 FIRST: Final = 3
 """Where the given descriptors begin in the new process."""
 _OUT_OF_THE_WAY: Final = 64
@@ -62,14 +64,14 @@ def end_child(pid: int, patience_seconds: float) -> None:
     Without a free descriptor it is left alone.
     """
     with suppress(OSError):
-        watch = os.pidfd_open(pid)
+        watch = pidfd_open(pid)
         try:
             # Somebody else may have waited for it, and its number be a stranger's by now.
-            os.waitid(os.P_PIDFD, watch, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            os.waitid(P_PIDFD, watch, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             poll = select.poll()
             poll.register(watch, select.POLLIN)
             if not poll.poll(patience_seconds * 1000):
-                signal.pidfd_send_signal(watch, signal.SIGKILL)
-            os.waitid(os.P_PIDFD, watch, os.WEXITED)
+                pidfd_send_signal(watch, signal.SIGKILL)
+            os.waitid(P_PIDFD, watch, os.WEXITED)
         finally:
             os.close(watch)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 import unisono._linux
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.sam._limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
 from unisono.sam.messages import DESCRIPTOR, VARIABLE
 
@@ -41,7 +42,7 @@ class Process:
                 env={**os.environ, VARIABLE: str(DESCRIPTOR)},
                 process_group=0,
             )
-            self._watch = os.pidfd_open(self._process.pid)
+            self._watch = pidfd_open(self._process.pid)
         except OSError:
             self._socket.close()
             raise
@@ -79,7 +80,7 @@ class Process:
             if number == signal.SIGKILL:
                 os.killpg(self._process.pid, number)
             else:
-                signal.pidfd_send_signal(self._watch, number)
+                pidfd_send_signal(self._watch, number)
 
     def collect(self) -> int:
         """Wait for its end, and end what it has left; its exit status, or minus a signal."""

@@ -29,6 +29,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.daemon.node import Node
 from unisono._engine.driver.config_reloader import Load, nothing_to_read
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog
 
@@ -205,12 +206,12 @@ class Host:
         """Kill what still runs; wait until its ports are free and its crash dumper has written."""
         for pid in self.started:
             try:
-                watches = [os.pidfd_open(pid)]
+                watches = [pidfd_open(pid)]
             except ProcessLookupError:
                 continue
             with suppress(OSError):  # it has just ended
-                watches.extend(map(os.pidfd_open, children(pid)))
-            signal.pidfd_send_signal(watches[0], signal.SIGKILL)
+                watches.extend(map(pidfd_open, children(pid)))
+            pidfd_send_signal(watches[0], signal.SIGKILL)
             for watch in watches:
                 select.select([watch], [], [], SECONDS_MAX)
                 os.close(watch)

@@ -22,6 +22,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._cli.blackbox import run
 from unisono._engine.daemon.blackbox_control import BlackboxControl
+from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
 UMBRELLA = [sys.executable, "-m", "unisono._cli.main", "blackbox"]
@@ -44,7 +45,7 @@ def start():
             ends.callback(process.kill)
             for line in process.stderr:
                 if "ready to provide service" in line:
-                    dumpers.extend(map(os.pidfd_open, children(process.pid)))
+                    dumpers.extend(map(pidfd_open, children(process.pid)))
                     return process
             pytest.fail("the daemon ended early")
 
@@ -118,7 +119,7 @@ def test_daemon_when_it_ends_cleanly_then_nothing_is_left(host, start):
     process = start(host)
     dumpers = children(process.pid)
     assert len(dumpers) == 1
-    watch = os.pidfd_open(dumpers[0])
+    watch = pidfd_open(dumpers[0])
     process.terminate()
     assert process.wait(SECONDS_MAX) == 0
     assert select.select([watch], [], [], SECONDS_MAX)[0]

@@ -15,6 +15,7 @@ import pytest
 
 from tests.engine.daemon.places import LOOP
 from tests.support import forked
+from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
 TERMINATIONS = [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT]
@@ -236,7 +237,7 @@ def test_daemon_when_it_comes_up_detaches_and_the_starter_exits_0(host):
     assert status[4] == "0"  # no terminal
     assert os.readlink(f"/proc/{pid}/cwd") == str(host.instance)
     assert {os.readlink(f"/proc/{pid}/fd/{number}") for number in (0, 1, 2)} == {os.devnull}
-    watch = os.pidfd_open(pid)
+    watch = pidfd_open(pid)
     try:
         os.kill(pid, signal.SIGTERM)
         assert select.select([watch], [], [], SECONDS_MAX)[0]

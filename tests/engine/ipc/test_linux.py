@@ -18,6 +18,7 @@ from unisono._linux.credentials import (
 )
 from unisono._linux.futex import ADD_MAX, SharedWords
 from unisono._linux.semaphore import Semaphore, initial_semaphore
+from unisono._linux.syscalls import memfd_create
 
 
 @pytest.fixture
@@ -66,7 +67,7 @@ def test_peer_credentials_when_asked_then_who_connected(
 
 @pytest.fixture
 def words() -> SharedWords:
-    fd = os.memfd_create("words")
+    fd = memfd_create("words")
     os.ftruncate(fd, mmap.PAGESIZE)
     os.pwrite(fd, initial_semaphore(), 64)
     shared = SharedWords(fd, mmap.PAGESIZE)
@@ -130,7 +131,7 @@ def test_words_when_the_plain_way_would_die_then_ours_does_not() -> None:
     script = """
 import ctypes, mmap, os, sys
 from unisono._linux.futex import SharedWords
-fd = os.memfd_create("page")
+fd = memfd_create("page")
 os.ftruncate(fd, mmap.PAGESIZE)
 words = SharedWords(fd, mmap.PAGESIZE)
 os.ftruncate(fd, 0)

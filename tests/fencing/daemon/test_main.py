@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from unisono._fencing.daemon.main import main
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 SECONDS_MAX = 60
 
@@ -58,9 +59,9 @@ def test_daemon_when_started_in_the_background_then_ready_and_stopped_by_a_signa
         program, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS_MAX
     )
     assert started.returncode == 0, started.stderr
-    watch = os.pidfd_open(int((tmp_path / "i" / "unisono-fenced.pid").read_text()))
+    watch = pidfd_open(int((tmp_path / "i" / "unisono-fenced.pid").read_text()))
     try:
-        signal.pidfd_send_signal(watch, signal.SIGTERM)
+        pidfd_send_signal(watch, signal.SIGTERM)
         assert select.select([watch], [], [], SECONDS_MAX)[0]
     finally:
         os.close(watch)

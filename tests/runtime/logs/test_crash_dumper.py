@@ -17,6 +17,7 @@ import unisono
 from tests.runtime.logs import dying_daemon
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox import crash_dumper_process
 from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpMade
 from unisono._runtime.blackbox.formatting import format_records
@@ -68,7 +69,7 @@ def answers(dumper: CrashDumper) -> list[DumpMade | DumpFailed]:
 def await_end(pid: int) -> None:
     """Until a process that is not ours has ended."""
     try:
-        watch = os.pidfd_open(pid)
+        watch = pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
@@ -257,7 +258,7 @@ def test_dumper_when_it_ends_while_it_writes_for_libqb_then_no_process_is_left(
     end = time.monotonic() + SECONDS_MAX
     while not (pids := children.read_text().split()):
         assert time.monotonic() < end
-    renderer = os.pidfd_open(int(pids[0]))
+    renderer = pidfd_open(int(pids[0]))
     try:
         assert not select.select([renderer], [], [], 0)[0]
         dumper.finish()

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, NoReturn
 import unisono.blocking
 from unisono._cli.main import main as umbrella
 from unisono._engine.daemon.main import main as unisonod
+from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 SECONDS_MAX = 30.0
 STATUS_BROKEN = 70
@@ -207,7 +208,7 @@ class Daemon:
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._watch = os.pidfd_open(pid)
+        self._watch = pidfd_open(pid)
 
     @property
     def is_alive(self) -> bool:
@@ -219,7 +220,7 @@ class Daemon:
             return [int(number) for number in file.read().split()]
 
     def send(self, number: int) -> None:
-        signal.pidfd_send_signal(self._watch, number)
+        pidfd_send_signal(self._watch, number)
 
     def wait(self, seconds: float = SECONDS_MAX) -> int:
         """Exit status, or the negative signal; the process is buried."""

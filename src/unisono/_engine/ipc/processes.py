@@ -15,6 +15,7 @@ from contextlib import suppress
 from unisono._base.ids import Pid
 from unisono._engine.ipc.budget import Budget
 from unisono._engine.ipc.connection import Connection, SocketConnection
+from unisono._linux.syscalls import pidfd_open
 
 
 class ClientProcesses:
@@ -41,7 +42,7 @@ class ClientProcesses:
         if pid in self._descriptors or not self._budget.take(uid, 1):
             return
         try:
-            descriptor = os.pidfd_open(pid)
+            descriptor = pidfd_open(pid)
         except OSError as reason:  # an older kernel, a sandbox, another pid namespace
             self._budget.give_back(uid, 1)
             if isinstance(reason, ProcessLookupError):

@@ -18,6 +18,7 @@ from unisono._base.event import event
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.spawn import end_child, spawn_module
+from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox.crash_dumper_process import (
     ANSWER_FAILED,
     ANSWER_MADE,
@@ -93,7 +94,7 @@ class CrashDumper:
         return True
 
     def _spawn(self, ring: int) -> None:
-        daemon = os.pidfd_open(os.getpid())
+        daemon = pidfd_open(os.getpid())
         try:
             directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:

@@ -165,7 +165,7 @@ class CommandMachine(Generic[S]):
             link.context = link.random = None
         effect = marshal.dumps(trace, MARSHAL_VERSION)
         self._position += 1
-        self._digest = _LONG | crc32(effect, self._digest)
+        self._digest = _LONG | crc32(effect, self._digest & ~_LONG)
         self._history.append(
             Effect(self._position, writer, number, self._digest, effect, ends, operation)
         )
@@ -347,7 +347,7 @@ class CommandMachine(Generic[S]):
         finally:
             self._journal.close()
         self._position += 1
-        self._digest = _LONG | crc32(copy.digest.to_bytes(8, "little"), self._digest)
+        self._digest = _LONG | crc32(copy.digest.to_bytes(8, "little"), self._digest & ~_LONG)
         self._history.clear()
         for writer, kept in copy.results:
             own = self._results.setdefault(writer, {})

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
+from unisono._linux.syscalls import pidfd_open
 
 LINE_BYTES_MAX: Final = 64 * 1024
 ANSWER_SECONDS_MAX: Final = 2.0
@@ -132,6 +133,6 @@ class Qmp:
                     f"{self._path} was made by {text} (pid {pid}), not by QEMU itself: then nobody "
                     "can see whether the machine is off"
                 )
-            return os.pidfd_open(pid)
+            return pidfd_open(pid)
         except OSError as error:
             raise HypervisorError(f"{self._path}: process {pid}: {error.strerror}") from error

@@ -19,6 +19,7 @@ from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.qmp import NobodyListens, Qmp
 from unisono._fencing.limits import FENCING_MACHINES_MAX
+from unisono._linux.syscalls import pidfd_send_signal
 
 RETRY_SECONDS: Final = 2.0
 """Before a socket that did not answer is asked again."""
@@ -85,7 +86,7 @@ class QmpHypervisor:
                 await monitor.execute("quit")
         if not await self._has_ended(process):
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(process.descriptor, signal.SIGKILL)
+                pidfd_send_signal(process.descriptor, signal.SIGKILL)
         return Stopped(has_ended and not has_left, has_left)
 
     async def has_left(self, machine: Machine) -> bool:
