@@ -5,12 +5,16 @@ Invariants:  the cause comes before what follows from it; each finding says what
              is said that the daemon did not say.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.quorum import STOCK_CLUSTER_NAMES
 
-Status = Mapping[str, Any]
+if TYPE_CHECKING:
+    from unisono._base.status import DaemonStatus, RejectionStatus, Status, TransportStatus
+
 _WAITS: Final = "wait_for_all"
 CLOCKS_APART_MS: Final = 1_000
 """More than a packet takes on its way: from here on, lines of two nodes' logs seem swapped."""
@@ -26,8 +30,8 @@ class Finding(NamedTuple):
 
 def examine(status: Status) -> Iterator[Finding]:
     """What is wrong, causes first."""
-    daemon: Status = status.get("daemon", {})
-    transport: Status = daemon.get("transport", {})
+    daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
     yield from _about_files(status)
     yield from _about_absent(status)
     yield from _about_links(transport)
@@ -64,8 +68,8 @@ def _about_files(status: Status) -> Iterator[Finding]:
 
 def _about_absent(status: Status) -> Iterator[Finding]:
     """Nodes of the list that are not in the ring."""
-    daemon: Status = status.get("daemon", {})
-    transport: Status = daemon.get("transport", {})
+    daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
     ports = ", ".join(map(str, daemon.get("ports", ())))
     members = set(status.get("members", ()))
     peers = {peer["node"]: peer for peer in transport.get("peers", ())}
@@ -104,17 +108,17 @@ def _about_absent(status: Status) -> Iterator[Finding]:
             )
 
 
-def _nodes(daemon: Status) -> dict[int, list[str]]:
+def _nodes(daemon: DaemonStatus) -> dict[int, list[str]]:
     """The nodelist that the daemon goes by: addresses by node id."""
     return {int(node): addresses for node, addresses in daemon.get("nodelist", {}).items()}
 
 
-def _is_from(complaint: Status, node: int, addresses: Sequence[str]) -> bool:
-    address = str(complaint["source"]).rpartition(":")[0].strip("[]")
+def _is_from(complaint: RejectionStatus, node: int, addresses: Sequence[str]) -> bool:
+    address = complaint["source"].rpartition(":")[0].strip("[]")
     return complaint.get("node") == node or address in addresses
 
 
-def _about_links(transport: Status) -> Iterator[Finding]:
+def _about_links(transport: TransportStatus) -> Iterator[Finding]:
     """Links that are down beside others that work, and paths that carry less than the device."""
     devices = {int(link): size for link, size in transport.get("device_bytes", {}).items()}
     for peer in transport.get("peers", ()):
@@ -135,7 +139,7 @@ def _about_links(transport: Status) -> Iterator[Finding]:
                 )
 
 
-def _about_clocks(transport: Status) -> Iterator[Finding]:
+def _about_clocks(transport: TransportStatus) -> Iterator[Finding]:
     """Wall clocks that differ: the ring does not mind, but people and Pacemaker read them."""
     apart = {
         peer["node"]: ahead
@@ -173,7 +177,7 @@ def _about_device(status: Status) -> Iterator[Finding]:
             "A quorum device is configured, but its program does not speak to this daemon",
             "`systemctl restart corosync-qdevice`; then `corosync-qdevice-tool -s` says more",
         )
-    daemon: Status = status.get("daemon", {})
+    daemon = status.get("daemon", {})
     if status.get("quorum_device") == "abstains" and _nodes(daemon).keys() <= {*status["members"]}:
         yield Finding(
             "The quorum device gives no vote, though all nodes are there",

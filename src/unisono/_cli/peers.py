@@ -3,8 +3,13 @@
 Invariants:  fingerprints of keys only; everything here is said by the daemon.
 """
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from unisono._base.status import LinkStatus, PeerStatus, RejectionStatus, TransportStatus
 
 SECURE: Final = "ust"
 KNET: Final = "knet"
@@ -14,29 +19,28 @@ _PLAIN: Final = {
     "udpu": "udp unicast, unauthenticated: for rings with Corosync members",
 }
 
-Transport = Mapping[str, Any]
 
-
-def describe_transport(transport: Transport) -> str:
+def describe_transport(transport: TransportStatus) -> str:
     """Kind and keys, in one line, and why it is that kind unless the configuration names it."""
     reason = transport.get("reason", _USUAL_REASON)
     return _kind_text(transport) + (f" ({reason})" if reason != _USUAL_REASON else "")
 
 
-def _kind_text(transport: Transport) -> str:
+def _kind_text(transport: TransportStatus) -> str:
     kind = str(transport.get("kind"))
     if kind == KNET:
         return f"{kind}, crypto {transport.get('crypto')}: for rings with Corosync members"
     if kind != SECURE:
         return _PLAIN.get(kind, kind)
     text = f"{kind}, key {transport.get('key')}"
-    for name, meaning in (("key_next", "next"), ("key_previous", "previous")):
-        if transport.get(name):
-            text += f", {meaning} {transport[name]}"
+    if next_key := transport.get("key_next"):
+        text += f", next {next_key}"
+    if previous_key := transport.get("key_previous"):
+        text += f", previous {previous_key}"
     return text
 
 
-def describe_peers(transport: Transport) -> Iterator[str]:
+def describe_peers(transport: TransportStatus) -> Iterator[str]:
     """Every peer with its links, then the complaints of the last minute, line by line."""
     if "peers" not in transport:
         return
@@ -59,13 +63,13 @@ def describe_peers(transport: Transport) -> Iterator[str]:
         yield from (f"  {complaint_text(complaint)}" for complaint in complaints)
 
 
-def faults(transport: Transport) -> int:
+def faults(transport: TransportStatus) -> int:
     """How many things are wrong with keys: complaints, and live peers that have another key."""
     peers = [peer for peer in transport.get("peers", ()) if _is_other_key(transport, peer)]
     return len(peers) + len(transport.get("complaints", ()))
 
 
-def complaint_text(complaint: Mapping[str, Any]) -> str:
+def complaint_text(complaint: RejectionStatus) -> str:
     """A complaint in the words of the log."""
     node = complaint.get("node")
     text = (
@@ -77,16 +81,16 @@ def complaint_text(complaint: Mapping[str, Any]) -> str:
     return f"{text} packets={complaint['packets']} {complaint['seconds_ago']} s ago"
 
 
-def _link_text(link: Mapping[str, Any]) -> str:
+def _link_text(link: LinkStatus) -> str:
     state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
     latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
     text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
     return text + (f"  {link['losses']} pings lost" if link["losses"] else "")
 
 
-def _is_other_key(transport: Transport, peer: Mapping[str, Any]) -> bool:
+def _is_other_key(transport: TransportStatus, peer: PeerStatus) -> bool:
     """Whether a peer that is up has a session under a key that this node does not hold (ust)."""
-    ours = {transport.get(name) for name in ("key", "key_next", "key_previous")}
+    ours = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
     is_up = any(link["up"] for link in peer["links"])
     key = peer.get("key")
     return bool(is_up and key and key not in ours)

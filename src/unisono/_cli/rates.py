@@ -3,18 +3,15 @@
 Invariants:  pure; a counter that does not grow has no rate.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-Status = Mapping[str, Any]
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
-COUNTERS: Final = (
-    ("messages",),
-    ("daemon", "ring_counters"),
-    ("daemon", "transport"),
-    ("daemon", "transport", "dropped"),
-)
-"""Where the status has numbers that only grow."""
+
 _LABELS: Final = {
     "transport port probes": "keepalive probes",
     "transport unlisted": "packets from unknown peers dropped",
@@ -25,14 +22,19 @@ _LABELS: Final = {
 
 def counters(status: Status) -> dict[str, int]:
     """Every growing number of the status, by the last part of its place and its name."""
+    daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
+    sections: dict[str, Mapping[str, object]] = {
+        "messages": status.get("messages") or {},
+        "ring": daemon.get("ring_counters", {}),
+        "transport": transport,
+        "dropped": transport.get("dropped", {}),
+    }
     found = {}
-    for path in COUNTERS:
-        part: Any = status
-        for name in path:
-            part = part.get(name, {})
-        for name, value in part.items():
+    for prefix, section in sections.items():
+        for name, value in section.items():
             if isinstance(value, int):
-                label = f"{path[-1].removesuffix('_counters')} {name.replace('_', ' ')}"
+                label = f"{prefix} {name.replace('_', ' ')}"
                 found[_LABELS.get(label, label)] = value
     return found
 

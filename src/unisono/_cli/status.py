@@ -1,12 +1,14 @@
 """`unisono status`: what a daemon says of itself, for people or as JSON."""
 
+from __future__ import annotations
+
 import argparse
 import json
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, UnisonoError
@@ -16,13 +18,14 @@ from unisono._linux.command import EXIT_INTERRUPTED, between
 from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
 from unisono._runtime.printable import printable
 
+if TYPE_CHECKING:
+    from unisono._base.status import Status
+
 RATE_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 3600
 STATUS_NO_DAEMON: Final = 1
 STATUS_FAULTS: Final = 2
 LABEL_WIDTH: Final = 12
-
-Status = Mapping[str, Any]
 
 
 def parser() -> CommandParser:
@@ -55,21 +58,21 @@ def parser() -> CommandParser:
     return parser
 
 
-def sample(instance: Path | None, seconds: float) -> dict[str, Any]:
+def sample(instance: Path | None, seconds: float) -> Status:
     """The daemon's status, with `rates` over `seconds` if that is above 0. UnisonoError."""
     with blocking.connect(instance, protocol="stream") as node:
-        first = node.status()
+        first = cast("Status", node.status())
         if seconds <= 0:
             return first
         start = time.monotonic()
         time.sleep(seconds)
-        second = node.status()
+        second = cast("Status", node.status())
     return {**second, "rates": rates(first, second, time.monotonic() - start)}
 
 
 def describe(status: Status) -> Iterator[str]:
     """The status for a person, line by line."""
-    daemon: Status = status.get("daemon", {})
+    daemon = status.get("daemon", {})
 
     def line(label: str, text: object) -> str:
         return f"{label:<{LABEL_WIDTH}}{text}"
@@ -88,7 +91,7 @@ def describe(status: Status) -> Iterator[str]:
         yield line("votes", f"{votes['total']} of {votes['expected']}, quorum {votes['quorum']}")
     if device := status.get("quorum_device"):
         yield line("qdevice", device)
-    yield line("sync", status.get("sync", {}).get("state"))
+    yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if daemon.get("ring_slowed"):
         yield line("slowed", "yes: local clients read slower than messages come")
     for unread in daemon.get("unread", ()):
@@ -127,7 +130,7 @@ def _members(status: Status) -> str:
     return f"{len(members)} nodes: {_listed(members)} ({kind})"
 
 
-def _listed(values: Any) -> str:
+def _listed(values: Iterable[object]) -> str:
     return " ".join(map(str, values)) or "none"
 
 

@@ -15,11 +15,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from unisono import blocking
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.main import find_program
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 PORT: Final = 5405
 KEY_BYTES: Final = 256
@@ -169,13 +172,13 @@ def make_daemons(directory: Path, count: int) -> list[Daemon]:
     return [Daemon(directory / f"node{index + 1}", index, text) for index in range(count)]
 
 
-def member_status(daemon: Daemon) -> dict[str, Any] | None:
+def member_status(daemon: Daemon) -> "Status | None":
     """The status of a daemon, None while it does not answer. UnisonoError when it refuses us."""
     try:
         with blocking.connect(
             daemon.directory, protocol="stream", timeout=ANSWER_SECONDS_MAX
         ) as node:
-            return node.status()
+            return cast("Status", node.status())
     except ClusterError as reason:
         if reason.code in (CsError.ACCESS, CsError.SECURITY):
             raise UnisonoError(

@@ -5,14 +5,19 @@ Invariants:  pure: the time is passed in. Bounded. Between two replies only thos
              that last, or that a counter tells of.
 """
 
+from __future__ import annotations
+
 from collections import deque
-from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._cli.limits import WATCH_EVENTS_MAX
 from unisono._cli.rates import rates
 from unisono._cli.watch.picture import Daemon, Event, Picture
 from unisono._cli.watch.read_status import read_daemon
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 NOT_ASKED: Final = "not asked yet"
 RATE_REPLIES: Final = 5
@@ -32,8 +37,6 @@ NEVER_SHOWN: Final = frozenset(
     {"transport reads", "transport received", "transport sent", "transport batches sent"}
 )
 """How packets are read and written, which the bytes say, too."""
-
-Status = Mapping[str, Any]
 
 
 class Moment(NamedTuple):

@@ -3,15 +3,21 @@
 Invariants:  one connection and one question at a time; a daemon that is gone is looked for again.
 """
 
+from __future__ import annotations
+
 import asyncio
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import TYPE_CHECKING, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import WATCH_ANSWER_SECONDS_MAX
 from unisono._cli.watch.history import History, Moment
 from unisono._client import aio
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 
 def now() -> Moment:
@@ -36,10 +42,10 @@ async def poll(instance: Path | None, history: History, seconds: float) -> Async
         await asyncio.sleep(seconds)
 
 
-async def _ask(node: aio.Node) -> dict[str, object]:
+async def _ask(node: aio.Node) -> Status:
     try:
         async with asyncio.timeout(WATCH_ANSWER_SECONDS_MAX):
-            return await node.status()
+            return cast("Status", await node.status())
     except TimeoutError:
         text = f"it runs and has not replied for {WATCH_ANSWER_SECONDS_MAX} s"
         raise ClusterError(CsError.TIMEOUT, text) from None

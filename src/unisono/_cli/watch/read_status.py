@@ -3,20 +3,23 @@
 Invariants:  pure; a key that an older or newer daemon does not have is no error.
 """
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from unisono._cli.limits import WATCH_GROUPS_MAX
 from unisono._cli.peers import KNET, SECURE, complaint_text
 from unisono._cli.watch.picture import Daemon, Group, Link, Node
 
-Status = Mapping[str, Any]
+if TYPE_CHECKING:
+    from unisono._base.status import DaemonStatus, GroupMember, LinkStatus, PeerStatus, Status
 
 
 def read_daemon(status: Status) -> Daemon:
     """What `status` says."""
-    daemon: Status = status.get("daemon", {})
-    groups: Mapping[str, Any] = status.get("groups", {})
+    daemon = status.get("daemon", {})
+    groups = status.get("groups", {})
     shown = sorted(groups)[:WATCH_GROUPS_MAX]
     return Daemon(
         node_id=status.get("node_id", 0),
@@ -27,7 +30,7 @@ def read_daemon(status: Status) -> Daemon:
         ring=daemon.get("ring", ""),
         quorate=bool(status.get("quorate")),
         quorum_reason=_quorum_reason(status),
-        votes_needed=status.get("votes", {}).get("quorum"),
+        votes_needed=status["votes"]["quorum"] if "votes" in status else None,
         transport=daemon.get("transport", {}).get("kind", ""),
         nodes=tuple(_nodes(status)),
         groups=tuple(_group(name, groups[name]) for name in shown),
@@ -39,21 +42,21 @@ def read_daemon(status: Status) -> Daemon:
 def _quorum_reason(status: Status) -> str:
     reason = status.get("quorum_shortage") or status.get("quorum_reason")
     if reason:
-        return str(reason)
+        return reason
     return "" if status.get("votes") else "no quorum provider is configured"
 
 
-def _group(name: str, processes: Any) -> Group:
+def _group(name: str, processes: list[GroupMember]) -> Group:
     first = processes[:WATCH_GROUPS_MAX]
     return Group(name, len(processes), tuple(f"{who['node']}:{who['pid']}" for who in first))
 
 
 def _nodes(status: Status) -> Iterator[Node]:
     members = set(status.get("members", ()))
-    daemon: Status = status.get("daemon", {})
-    transport: Status = daemon.get("transport", {})
+    daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
     peers = {peer["node"]: peer for peer in transport.get("peers", ())}
-    addresses: Mapping[str, Any] = daemon.get("nodelist", {})
+    addresses = daemon.get("nodelist", {})
     for node in sorted({*status.get("nodes", ()), *members}):
         is_local = node == status.get("node_id")
         links: tuple[Link, ...] | None = None
@@ -63,11 +66,11 @@ def _nodes(status: Status) -> Iterator[Node]:
         elif not is_local:
             kind = transport.get("kind", "this transport")
             note = "" if kind in (SECURE, KNET) else f"{kind} does not measure links"
-        where = tuple(map(str, addresses.get(str(node), ())))
+        where = tuple(addresses.get(str(node), ()))
         yield Node(node, is_local, node in members, where, links, note)
 
 
-def _links(peer: Status) -> tuple[tuple[Link, ...], str]:
+def _links(peer: PeerStatus) -> tuple[tuple[Link, ...], str]:
     if peer.get("gone"):
         return (), "its daemon has ended"
     if not peer.get("session", True):  # knet has none
@@ -75,20 +78,20 @@ def _links(peer: Status) -> tuple[tuple[Link, ...], str]:
     return tuple(map(_link, peer["links"])), ""
 
 
-def _link(link: Status) -> Link:
+def _link(link: LinkStatus) -> Link:
     state = "up" if link["up"] else "one way" if link["one_way"] else "down"
     latency = link["latency_us"] / 1000 if link["up"] and link["latency_us"] else None
     return Link(link["link"], state, latency)
 
 
-def _warnings(daemon: Status) -> Iterator[str]:
+def _warnings(daemon: DaemonStatus) -> Iterator[str]:
     """What needs somebody's attention, though the cluster may work."""
-    transport: Status = daemon.get("transport", {})
+    transport = daemon.get("transport", {})
     if left_out := transport.get("left_out"):
         nodes = " ".join(map(str, left_out))
         yield f"no ring with node {nodes}: not all nodes hear each other"
     if daemon.get("ring_slowed"):
         yield "the cluster is slowed down: a local client reads slower than messages come"
     if trouble := daemon.get("ring_seq_trouble"):
-        yield str(trouble)
+        yield trouble
     yield from map(complaint_text, transport.get("complaints", ()))

@@ -10,7 +10,7 @@ import asyncio
 import os
 from collections.abc import Callable, Container
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.errors import CsError
@@ -23,6 +23,9 @@ from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES
 from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX
 from unisono._runtime.logs.log_messages import Level
+
+if TYPE_CHECKING:
+    from unisono._base.status import RecorderStatus
 
 DUMPER_AGAIN_SECONDS: Final = 10.0
 """After its end a crash dumper is started again; not more often than that."""
@@ -117,7 +120,7 @@ class BlackboxControl:
             self._dumper.finish()
         self._recorder.close()
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "RecorderStatus":
         """For people: plain values."""
         return {
             "on": self._recorder.descriptor >= 0,

@@ -13,7 +13,7 @@ import random
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.changes import RESTART_TOGETHER, must_agree
 from unisono._base.config.reload_interface import ReadConfiguration, ReloadAsked, SettingsChanged
@@ -56,6 +56,9 @@ from unisono._runtime.daemon import EXIT_FATAL_ERROR
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.counters import Counters
 from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
+
+if TYPE_CHECKING:
+    from unisono._base.status import ClientBacklog, DaemonStatus
 
 UNREAD_TOLD: Final = MIB
 """Unread bytes from which on the status names a client."""
@@ -349,7 +352,7 @@ class Node:
         if entry.event is not LogEvent.SOURCE_DIFFERS or self._absence.is_new(entry.a, entry.b):
             self._log.on_log(entry)
 
-    def facts(self) -> dict[str, object]:
+    def facts(self) -> "DaemonStatus":
         """What the daemon knows, for the status: plain values only."""
         totem = self._totem
         return {
@@ -359,7 +362,8 @@ class Node:
             "cluster_name": self._settings.cluster_name,
             "quorum_device": self._settings.quorum.device_model,
             "nodelist": {
-                node.node_id: list(filter(None, node.addresses)) for node in self._settings.nodes
+                str(node.node_id): list(filter(None, node.addresses))
+                for node in self._settings.nodes
             },
             "ports": self._ports(),
             "uptime_seconds": round(self.counters.uptime_seconds, 3),
@@ -393,7 +397,7 @@ class Node:
             return [transport.port]
         return sorted({link.port for link in transport.linked.links})
 
-    def _unread(self) -> list[dict[str, object]]:
+    def _unread(self) -> "list[ClientBacklog]":
         """The clients that leave much unread, the worst first."""
         behind = [
             each

@@ -22,6 +22,7 @@ from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap.statistics import Source
 
 if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
     from unisono._engine.driver.knet_network import KnetNetwork
     from unisono._engine.driver.secure_network import SecureNetwork
 
@@ -145,7 +146,7 @@ class Network:
             if part is not None:
                 part.close()
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "TransportStatus":
         """For people: plain values."""
         if self.transport is None:
             return {}

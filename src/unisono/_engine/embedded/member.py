@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.reload_interface import ReadConfiguration, SettingsChanged
 from unisono._base.config.settings import NodeSettings, Settings
@@ -43,6 +43,9 @@ from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.totem import Start, Totem
 from unisono._linux import forks
 from unisono._runtime.logs.daemon_log import failure_text
+
+if TYPE_CHECKING:
+    from unisono._base.status import DaemonStatus
 
 _MILLISECOND_NS: Final = 1_000_000
 
@@ -212,13 +215,13 @@ class Member:
         assert isinstance(transport, LinkedTransport)
         return transport
 
-    def _facts(self) -> dict[str, object]:
+    def _facts(self) -> "DaemonStatus":
         """For the status, by the names that they have in a daemon's."""
         return {
             "version": VERSION,
             "pid": os.getpid(),
             "node_id": self._settings.node_id,
-            "nodelist": {node.node_id: [node.name] for node in self._settings.nodes},
+            "nodelist": {str(node.node_id): [node.name] for node in self._settings.nodes},
             "uptime_seconds": round(time.monotonic() - self._made_at, 3),
             "state": self._totem.state.value,
             "ring_counters": dict(self._totem.counters),

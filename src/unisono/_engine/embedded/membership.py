@@ -11,7 +11,7 @@ from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from unisono._base.config.settings import Settings
 from unisono._base.errors import UsageError
@@ -94,7 +94,7 @@ class Membership:
 
     def _find_present(self) -> set[NodeId]:
         """Those that answer over any link."""
-        peers: Any = self._member.transport.status()["peers"]
+        peers = self._member.transport.status()["peers"]
         return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
 
     def _apply(self, addresses: Addresses | None = None) -> None:

@@ -7,6 +7,8 @@ Invariants:  a node checks its version when it first meets others, also when it 
              new version can be rolled out node by node (corosync.conf(5), config_version).
 """
 
+from typing import TYPE_CHECKING
+
 from unisono._base.event import event
 from unisono._base.ids import NodeId
 from unisono._base.ipc_interface import Service as ServiceId
@@ -15,6 +17,9 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Delivered
 from unisono._base.wire.service import cmap as wire
 from unisono._engine.services.service import EXIT_KILLED, Service, ServiceContext
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 
 @event
@@ -51,7 +56,7 @@ class ConfigVersion(Service):
             told = wire.encode_config_version(version, wire.REASON_NEW_CONFIG_VERSION)
             self.context.multicast(told)
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """Whether members have told other versions than this node has; 0 takes no part."""
         versions = {self._version, *self._told.values()} - {0}
         return {"config_versions_differ": bool(self._version) and len(versions) > 1}

@@ -8,7 +8,7 @@ Must not:    is given requests of clients while `accepting` is False; the ring r
 
 from collections.abc import Callable, Sequence
 from struct import error as StructError
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadAsked
 from unisono._base.config.settings import AccessSettings, Settings
@@ -41,6 +41,9 @@ from unisono._engine.services.service import Connection, Effect, SendAlone, Serv
 from unisono._engine.services.stream import Stream
 from unisono._engine.services.sync import Sync
 from unisono._engine.services.votequorum import Votequorum
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 SERVICES: Final[tuple[type[Service], ...]] = (Cmap, Cfg, Cpg, Quorum, Votequorum, Stream)
 """Every service, after those that it needs."""
@@ -246,10 +249,10 @@ class ServiceManager:
         connection = self._connections.get(client)
         return "gone" if connection is None else connection.describe()
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """What `unisono status` shows; plain values only."""
         context = self._context
-        status: dict[str, object] = {
+        status: Status = {
             "node_id": context.node_id,
             "ring": {"rep": context.ring.rep, "seq": context.ring.seq},
             "members": list(context.members),

@@ -9,7 +9,7 @@ Invariants:  effects stay in the order in which the services asked for them.
 
 from collections.abc import Callable, Mapping
 from struct import Struct
-from typing import Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from unisono._base.config.changes import fingerprint
 from unisono._base.config.reload_interface import CryptoStepDue, ReadConfiguration, SettingsChanged
@@ -46,6 +46,9 @@ from unisono._base.wire.service.extension import Hello, SettingsHeld
 from unisono._base.wire.service.header import GROUP_SERVICES
 from unisono._engine.agreement import Agreement
 from unisono._engine.services.access import Role, is_allowed
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 Effect: TypeAlias = (
     Multicast
@@ -141,7 +144,7 @@ class ServiceContext:
         """The value of a key of CMAP as it is now; None where there is none."""
         self.keys_changed: Callable[[str], None] = _nothing
         """Other values may stand under the keys of CMAP that begin so; for those who track them."""
-        self.status: Callable[[], dict[str, object]] = dict
+        self.status: Callable[[], Status] = lambda: {}  # noqa: PIE807  # `dict` is not a Status
         """The whole daemon's status."""
         self.end_phase: Callable[[], None] = _nothing
         """For a service that `holds_phase`: it holds it no more."""
@@ -321,6 +324,6 @@ class Service:
     def reconfigure(self) -> None:
         """Other settings hold, for every member from this place of the order on."""
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """Its part of what `unisono status` shows; plain values only."""
         return {}

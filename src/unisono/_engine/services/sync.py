@@ -8,6 +8,7 @@ Must not:    waits for anybody who is not a member; has a time-out (the ring fin
 """
 
 from enum import Enum
+from typing import TYPE_CHECKING
 
 from unisono._base.ids import NO_RING, NodeId
 from unisono._base.log_events import LogEvent
@@ -27,6 +28,9 @@ from unisono._base.wire.service.sync import (
     encode_service_build,
 )
 from unisono._engine.services.service import ServiceContext
+
+if TYPE_CHECKING:
+    from unisono._base.status import SyncStatus
 
 
 class SyncState(Enum):
@@ -73,7 +77,7 @@ class Sync:
         """The service whose phase runs now, if any."""
         return self._services[self._phase] if self.state is SyncState.RUNNING else None
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "SyncStatus":
         """Plain values."""
         return {
             "state": self.state.value,

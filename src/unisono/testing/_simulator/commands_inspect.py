@@ -91,7 +91,7 @@ def quorum(env: ScenarioEnv, words: list[str]) -> list[str]:
         group = machine.group
         if machine.running and isinstance(group, ServiceManager):
             votes = group.status().get("votes")
-            if not isinstance(votes, dict):
+            if votes is None:
                 raise ValueError("votequorum is not on")
             verdict = "quorate" if group.quorate else "not quorate"
             tally = f"votes={votes['total']} of {votes['expected']} quorum={votes['quorum']}"
@@ -106,7 +106,6 @@ def listed(env: ScenarioEnv, words: list[str]) -> list[str]:
         group = machine.group
         if machine.running and isinstance(group, ServiceManager):
             groups = group.status()["groups"]
-            assert isinstance(groups, dict)
             members = [trace.Member(m["node"], m["pid"]) for m in groups.get(words[0], [])]
             names = ",".join(map(env.lines.name, members)) or "-"
             facts.append((str(node), f"{words[0]}={names}"))

@@ -189,7 +189,7 @@ class PacketObserver:
             return
         status = group.status()
         votes = status.get("votes")
-        if isinstance(votes, dict):
+        if votes is not None:
             total, expected, quorum = votes["total"], votes["expected"], votes["quorum"]
             now, quorate = self._scheduler.now, group.quorate
             fact = trace.Verdict(now, self.who, quorate, total, expected, quorum)

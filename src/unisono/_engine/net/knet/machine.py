@@ -8,7 +8,7 @@ Invariants:  every packet that is dropped is counted by its reason; an answer go
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
@@ -53,6 +53,9 @@ from unisono._engine.net.links.events import (
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets
 from unisono._engine.totem.wire.srp import target_of
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 ASK_NS: Final = SECOND
 """Time between the first two CryptoDiffers. It doubles, since anybody can send what cannot be read,
@@ -424,7 +427,7 @@ class KnetTransport:
 
     # -- for people --------------------------------------------------------------------------------
 
-    def status(self, now: Nanos) -> dict[str, object]:
+    def status(self, now: Nanos) -> "TransportStatus":
         """For people, with the names that the secure transport uses: `peers`, `dropped` ..."""
         crypto = self._slots.crypto
         return {

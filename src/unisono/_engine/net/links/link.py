@@ -7,12 +7,15 @@ Invariants:  only answers to our own pings keep a link up: a link that works one
 Must not:    which link carries a frame (links.links), packets, sockets.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX, PONGS_NEEDED_MAX
 from unisono._engine.net.links.path_mtu import PathMtu
+
+if TYPE_CHECKING:
+    from unisono._base.status import LinkStatus
 
 SOON_NS: Final = 50 * MS
 """Between pings to a peer that is there, until its link is up."""
@@ -261,7 +264,7 @@ class Link:
         else:
             self.latency_ns += (round_trip - self.latency_ns) // _SMOOTHING
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "LinkStatus":
         """For `unisono status`: link, up, one_way, latency_us, max_payload, losses, changes."""
         return {
             "link": self.plan.number,

@@ -11,7 +11,7 @@ Must not:    sessions, packets, sockets.
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import UsageError
@@ -19,6 +19,9 @@ from unisono._base.ids import MS, Nanos
 from unisono._base.limits import LINKS_MAX
 from unisono._engine.limits import LINK_CHANGES_MAX, PROBES_WAITING_MAX, SECURE_PAYLOAD_BYTES_MIN
 from unisono._engine.net.links.link import Link
+
+if TYPE_CHECKING:
+    from unisono._base.status import LinkStatus
 
 SUSPECT_PINGS: Final = 4
 """Pings over every link that a suspected peer may leave unanswered."""
@@ -329,7 +332,7 @@ class Links:
         self._changes.clear()
         return changes
 
-    def status(self) -> list[dict[str, object]]:
+    def status(self) -> "list[LinkStatus]":
         """What each link says of itself, in the order of their numbers."""
         return [self._links[number].status() for number in self.numbers]
 

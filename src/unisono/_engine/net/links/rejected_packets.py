@@ -9,13 +9,16 @@ Must not:    keys; fingerprints only, and those are the caller's.
 """
 
 from enum import Enum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._engine.net.ust.wire import header as ust
 from unisono._engine.totem.wire import srp
+
+if TYPE_CHECKING:
+    from unisono._base.status import RejectionStatus
 
 REPEAT_NS: Final = 30 * SECOND
 """A source and reason has one line in so long, and after such a silence it may be forgotten."""
@@ -159,7 +162,7 @@ class RejectedPackets:
         entry.told_at, entry.untold = now, 0
         return line
 
-    def status(self, now: Nanos) -> list[dict[str, object]]:
+    def status(self, now: Nanos) -> "list[RejectionStatus]":
         """Complaints of the last minute; `packets` since the source was first heard."""
         return [
             {

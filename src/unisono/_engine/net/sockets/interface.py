@@ -6,11 +6,14 @@ Must not:    looks into a datagram (totem).
 """
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias, cast
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import Buffer, Log
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 Receive: TypeAlias = Callable[[Sequence[Buffer], NodeId | None], None]
 """Takes the datagrams of one read, all from one node (None: not in the nodelist), in order."""
@@ -56,9 +59,9 @@ class TransportCounters:
         self.port_closed = 0
         """Reports of other hosts that a daemon there has ended."""
 
-    def as_dict(self) -> dict[str, int]:
+    def as_dict(self) -> "TransportStatus":
         """Every counter by name."""
-        return {name: getattr(self, name) for name in self.__slots__}
+        return cast("TransportStatus", {name: getattr(self, name) for name in self.__slots__})
 
 
 class Transport(Protocol):
@@ -84,7 +87,7 @@ class Transport(Protocol):
     def farewell(self) -> None:
         """This node ends now, on purpose: tell the others, where there is a way to say so."""
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "TransportStatus":
         """What is known besides the counters; plain values only."""
 
     def close(self) -> None:

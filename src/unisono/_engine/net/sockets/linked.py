@@ -13,7 +13,7 @@ import errno
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -40,6 +40,9 @@ from unisono._engine.net.sockets.link import Link, Read
 from unisono._engine.net.sockets.peer_addresses import Place
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.sockets import SocketAddress
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 LOOK_SECONDS: Final = 10.0
 """How often the devices are asked for their MTU, and links are tried that could not be opened."""
@@ -75,7 +78,7 @@ class Machine(Protocol):
     def drain(self) -> list[Any]:
         """What is to be done."""
 
-    def status(self, now: Nanos) -> dict[str, object]:
+    def status(self, now: Nanos) -> "TransportStatus":
         """Plain values for people."""
 
 
@@ -203,11 +206,10 @@ class LinkedTransport:
         """Tell the peers that this daemon ends; see Transport."""
         self._send(Farewell())
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "TransportStatus":
         """What the machine says of itself; to each link of a peer its MTU is added (bytes)."""
         status = self._machine.status(Nanos(self._clock()))
-        peers: Any = status.get("peers", ())
-        for peer in peers:
+        for peer in status.get("peers", ()):
             for entry in peer["links"]:
                 link = self._links.get(entry["link"])
                 entry["mtu"] = link.mtu_of(entry["max_payload"]) if link is not None else 0

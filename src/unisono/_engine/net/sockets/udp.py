@@ -13,7 +13,7 @@ import functools
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
@@ -33,6 +33,9 @@ from unisono._linux.sockets import (
     set_multicast_sender,
     socket_address,
 )
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 BROADCAST_ADDRESS = "255.255.255.255"
 LOOK_SECONDS: Final = 10.0
@@ -172,7 +175,7 @@ class UdpTransport:
     def farewell(self) -> None:
         """The ring's own goodbye is all there is; see Transport."""
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "TransportStatus":
         """Nothing; see Transport."""
         return {}
 

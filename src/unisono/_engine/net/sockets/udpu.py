@@ -7,6 +7,7 @@ Corosync:    corosync exec/totemudpu.c, which binds a further socket per member 
 
 import asyncio
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
@@ -17,6 +18,9 @@ from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCount
 from unisono._engine.net.sockets.reader import DatagramReader, Sources
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.sockets import SocketAddress, socket_address
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 
 class UdpuTransport:
@@ -104,7 +108,7 @@ class UdpuTransport:
     def farewell(self) -> None:
         """The ring's own goodbye is all there is; see Transport."""
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "TransportStatus":
         """Nothing; see Transport."""
         return {}
 

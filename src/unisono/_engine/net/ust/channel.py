@@ -5,7 +5,7 @@ Invariants:  whatever opened proves that the peer lives; nothing else does.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.datagram_batch import DatagramBatch
@@ -32,6 +32,9 @@ from unisono._engine.net.ust.wire.records import (
     Spoiled,
     Unheard,
 )
+
+if TYPE_CHECKING:
+    from unisono._base.status import PeerStatus
 
 SPOILED_NS: Final = 20 * MS
 """Pause between two reports of spoiled frames."""
@@ -287,7 +290,7 @@ class Channel:
         ways = tuple((self.node, link) for link in links)
         self._effects.append(Transmit(ways, [packet]))
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "PeerStatus":
         """For people: plain values."""
         session = self.peer.current
         return {

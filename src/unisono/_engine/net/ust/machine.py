@@ -7,7 +7,7 @@ Invariants:  nothing unauthenticated becomes a frame; every packet that is dropp
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import Nanos, NodeId
@@ -38,6 +38,9 @@ from unisono._engine.net.ust.packet_input import Origin, PacketInput
 from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.header import is_group
+
+if TYPE_CHECKING:
+    from unisono._base.status import TransportStatus
 
 LOOKS_PER_SILENCE: Final = 8
 """How often it is seen who is heard, within the time after which somebody is not."""
@@ -185,7 +188,7 @@ class SecureTransport:
         effects, self._effects = self._effects, []
         return effects
 
-    def status(self, now: Nanos) -> dict[str, object]:
+    def status(self, now: Nanos) -> "TransportStatus":
         """What people want to know: plain values, no secrets."""
         ring = self._context.keyring
         return {

@@ -5,7 +5,7 @@ Invariants:  address, sender, MAC and cookie are looked at before a key agreemen
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
@@ -22,6 +22,9 @@ from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.session import Forged, Replayed
 from unisono._engine.net.ust.wire.handshake import decode_answer, decode_cookie, decode_hello
 from unisono._engine.net.ust.wire.header import MAGIC, VERSION, Header, PacketType, decode_header
+
+if TYPE_CHECKING:
+    from unisono._base.status import RejectionStatus
 
 REASONS: Final = (
     "malformed", "not_ust", "stranger", "impostor", "other_key", "forged_handshake",
@@ -67,7 +70,7 @@ class PacketInput:
         self._strangers.clear()
         self._gate.set_ways(sum(len(one.links.numbers) for one in self._channels.values()))
 
-    def status(self, now: Nanos) -> list[dict[str, object]]:
+    def status(self, now: Nanos) -> "list[RejectionStatus]":
         """The complaints of the last minute."""
         return self._complaints.status(now)
 

@@ -8,7 +8,7 @@ Must not:    re-enables links (answered "not supported", as Corosync does).
 
 from collections.abc import Callable, Mapping
 from ipaddress import ip_address
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from unisono._base.config.reload_interface import (
     ConfigurationRead,
@@ -40,6 +40,9 @@ from unisono._engine.services.service import (
     ServiceContext,
     always,
 )
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 _CRYPTO_STEPS: Final = frozenset(CryptoStep)
 _BY_WILL: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
@@ -91,7 +94,7 @@ class Cfg(Service):
             ReloadAsked: lambda _: self.reload.ask(self._log_reload),
         }
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """Members whose settings of the ring or the votes are not those of the rest."""
         return {"settings_differ": self.reload.differing}
 

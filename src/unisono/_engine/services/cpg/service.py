@@ -11,7 +11,7 @@ Must not:    stream frames (stream).
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid
@@ -39,6 +39,9 @@ from unisono._engine.services.cpg.held_groups import HeldGroups
 from unisono._engine.services.cpg.joinlists import Joinlists
 from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState
 from unisono._engine.services.service import Handler, Service, ServiceContext
+
+if TYPE_CHECKING:
+    from unisono._base.status import GroupMember, Status
 
 _SAFE: Final = ipc.GUARANTEE_SAFE
 _Listed = tuple[bytes, NodeId, Pid]
@@ -105,9 +108,9 @@ class Cpg(Service):
             listed = sum(map(len, connection.iterations.values()))
             self._listed[connection.credentials.uid] -= listed
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """Groups and their processes."""
-        groups = {
+        groups: dict[str, list[GroupMember]] = {
             name.decode("utf-8", "backslashreplace"): [
                 {"node": member.node_id, "pid": member.pid} for member in group.members
             ]

@@ -9,7 +9,7 @@ Invariants:  a batch is not looked into as long as every member of the ring is U
 from collections.abc import Callable
 from itertools import islice
 from json import dumps
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Nanos, NodeId, Pid
@@ -31,6 +31,9 @@ from unisono._engine.services.cpg import Cpg
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.service import Connection, Handler, SendAlone, Service, ServiceContext
 from unisono._engine.services.stream.client import StreamClient
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 _BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - HEADER_BYTES) // WORD_BYTES
 """More do not fit the largest batch, however short they are."""
@@ -97,7 +100,7 @@ class Stream(Service):
         """Batches that were queued on an all-Unisono ring may have to be sent again first."""
         self.context.holds_clients = self.in_flight > 0 and not self.context.all_unisono
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """Messages of either kind."""
         return {"messages": {"cpg": self._cpg.delivered, "batches": self.delivered}}
 
@@ -279,7 +282,7 @@ class Stream(Service):
 
     def _on_status(self, _client: StreamClient, _query: stream.Query) -> bytes:
         """With as many groups as fit into the answer."""
-        status: dict[str, Any] = self.context.status()
+        status = self.context.status()
         body, groups = _encode(status), status["groups"]
         shown = len(groups)
         while len(body) > stream.ANSWER_BYTES_MAX and shown:
@@ -314,7 +317,7 @@ class Stream(Service):
         self._reload.ask(answer)
 
 
-def _encode(status: dict[str, Any]) -> bytes:
+def _encode(status: "Status") -> bytes:
     return dumps(status, separators=(",", ":")).encode()
 
 

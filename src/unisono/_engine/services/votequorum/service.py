@@ -8,7 +8,7 @@ Invariants:  the own nodeinfo leaves before any with node id 0 (stock peers abor
 """
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.directive import U8, U32
 from unisono._base.errors import CsError
@@ -30,6 +30,9 @@ from unisono._engine.services.votequorum.device import MASTER_WINS, REGISTERED
 from unisono._engine.services.votequorum.orders import Orders
 from unisono._engine.services.votequorum.state import QuorumState
 from unisono._engine.services.votequorum.trackers import Trackers, VotequorumClient
+
+if TYPE_CHECKING:
+    from unisono._base.status import Status
 
 PREFIX: Final = "runtime.votequorum."
 _DEVICE_FLAGS: Final = 0xF0
@@ -139,15 +142,14 @@ class Votequorum(Service):
 
     # -- for people and for CMAP -------------------------------------------------------------------
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> "Status":
         """The votes, and why they do or do not suffice."""
         if not self.has_phase:
             return {}
         state = self.state
         is_lost = state.verdict.quorate and not self.context.is_quorate
         reason = "the ring is lost, and no other has formed yet" if is_lost else self._reason()
-        device = {"quorum_device": state.device.standing} if state.options.device_model else {}
-        return {
+        status: Status = {
             "votes": {
                 "expected": state.expected_votes,
                 "total": state.total_votes,
@@ -155,8 +157,10 @@ class Votequorum(Service):
             },
             "quorum_reason": reason,
             "quorum_shortage": "" if state.verdict.quorate and not is_lost else reason,
-            **device,
         }
+        if state.options.device_model:
+            status["quorum_device"] = state.device.standing
+        return status
 
     def _reason(self) -> str:
         state = self.state

@@ -1,0 +1,232 @@
+"""Types of the status document that a daemon or an embedded node returns as JSON.
+
+The engine's `status` methods return these types and the command-line tools consume them, so mypy
+checks both sides against one definition. Import this module under `TYPE_CHECKING` only: at run time
+a status is a plain dictionary, and defining the classes would slow down start-up.
+
+Types with `total=False` are assembled from several components, and their keys depend on the
+transport, the quorum provider and whether the node is embedded. docs/reference/status.md lists the
+keys that are a stable interface.
+"""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from unisono._base.ids import NodeId
+
+
+class LinkStatus(TypedDict):
+    """The state of one link to a peer."""
+
+    link: int
+    up: bool
+    one_way: bool
+    """Whether packets arrive from the peer while outgoing packets go unanswered."""
+    latency_us: int
+    """Smoothed round-trip time, or 0 until it has been measured."""
+    max_payload: int
+    """Largest UDP payload that fits the path, in bytes."""
+    mtu: NotRequired[int]
+    """Path MTU in bytes. The socket layer adds it, because it depends on the address family."""
+    losses: int
+    """Number of unanswered pings."""
+    changes: int
+    """Number of times the link has gone up or down."""
+
+
+class PeerStatus(TypedDict):
+    """The transport's view of another node. The optional keys are specific to ust."""
+
+    node: NodeId
+    links: list[LinkStatus]
+    frames: dict[str, int]
+    session: NotRequired[str]
+    """Name of the current session, or an empty string if there is none."""
+    key: NotRequired[str]
+    """Fingerprint of the authkey that established the session."""
+    gone: NotRequired[bool]
+    """Whether the peer's daemon is known to have exited."""
+    clock_ahead_ms: NotRequired[int | None]
+
+
+class RejectionStatus(TypedDict):
+    """A source whose packets failed authentication during the last minute."""
+
+    source: str
+    link: int
+    node: int | None
+    """The node ID that the packets claim, if they contain one."""
+    reason: str
+    packets: int
+    theirs: str
+    """Fingerprint of the sender's key, or an empty string if it is unknown."""
+    ours: str
+    """Fingerprint of the local key."""
+    seconds_ago: int
+    help: str
+    """The suggested remedy."""
+
+
+class TransportStatus(TypedDict, total=False):
+    """The transport's counters, keys and peers."""
+
+    kind: str
+    reason: str
+    """The configuration key that determined `kind`."""
+
+    # Socket counters, reported by every transport.
+    reads: int
+    received: int
+    bytes_received: int
+    receive_errors: int
+    unlisted: int
+    discarded: int
+    sent: int
+    bytes_sent: int
+    batches_sent: int
+    send_dropped: int
+    send_errors: int
+    too_large: int
+    port_probes: int
+    port_closed: int
+
+    # Reported by ust and knet.
+    peers: list[PeerStatus]
+    dropped: dict[str, int]
+    complaints: list[RejectionStatus]
+    device_bytes: dict[str, int]
+    """Largest UDP payload that the local network device accepts, by link number."""
+
+    # Reported by knet only.
+    crypto: str
+
+    # Reported by ust only.
+    key: str
+    key_next: str
+    key_previous: str
+    generation: int
+    seals_each_piece: bool
+    left_out: list[int]
+    """Reachable nodes that are excluded from the ring because of partial connectivity."""
+
+
+class ClientBacklog(TypedDict):
+    """A local client with a large amount of unread output."""
+
+    client: int
+    who: str
+    """A description of the client process."""
+    bytes: int
+    reads: bool
+    """Whether the client is still reading."""
+
+
+class RecorderStatus(TypedDict):
+    """The state of the blackbox."""
+
+    on: bool
+    bytes: int
+    missed: int
+    dumper: int
+    """Process ID of the crash dump helper, or 0 if it is not running."""
+
+
+class DaemonStatus(TypedDict, total=False):
+    """The state of the process that runs the node. An embedded node reports a subset."""
+
+    version: str
+    pid: int
+    node_id: int
+    cluster_name: str | None
+    quorum_device: str | None
+    """The configured quorum device model."""
+    nodelist: dict[str, list[str]]
+    """Configured addresses, by node ID."""
+    ports: list[int]
+    uptime_seconds: float
+    state: str
+    ring: str
+    members: list[int]
+    all_unisono: bool
+    queue_level: float
+    multicasts_refused: int
+    clients_paused: bool
+    ring_slowed: bool
+    unread: list[ClientBacklog]
+    clients: dict[str, int]
+    client_descriptors: dict[str, int]
+    ring_counters: dict[str, int]
+    transport: TransportStatus
+    recorder: RecorderStatus
+    ring_seq_trouble: str
+    """The error that prevents the ring sequence number from being stored, if any."""
+    log_lines_lost: dict[str, int]
+    log_events: dict[str, int]
+
+
+class RingStatus(TypedDict):
+    """The ID of the current ring."""
+
+    rep: int
+    seq: int
+
+
+class SyncStatus(TypedDict):
+    """The progress of the synchronisation that follows a membership change."""
+
+    state: str
+    service: int | None
+    aborted: int
+
+
+class VoteCounts(TypedDict):
+    """The votes in the whole cluster, in this partition, and required for quorum."""
+
+    expected: int
+    total: int
+    quorum: int
+
+
+class GroupMember(TypedDict):
+    """A process that has joined a group."""
+
+    node: NodeId
+    pid: int
+
+
+class MessageCounts(TypedDict):
+    """The number of delivered CPG messages and stream batches."""
+
+    cpg: int
+    batches: int
+
+
+class Status(TypedDict, total=False):
+    """The complete status of a node. Each service contributes some of the keys."""
+
+    node_id: int
+    ring: RingStatus
+    members: list[int]
+    nodes: list[int]
+    """IDs of the configured nodes."""
+    sync: SyncStatus
+    all_unisono: bool
+    quorate: bool
+    clients: int
+    log_events: dict[str, int]
+    votes: VoteCounts
+    quorum_reason: str
+    quorum_shortage: str
+    """The reason why the partition has no quorum, or an empty string if it has."""
+    quorum_device: str
+    settings_differ: Sequence[int]
+    """Members whose totem or quorum settings differ from the rest of the cluster."""
+    config_versions_differ: bool
+    groups: dict[str, list[GroupMember]]
+    groups_held: list[str]
+    groups_left_out: int
+    """Number of groups omitted from `groups` to keep the response within its size limit."""
+    messages: MessageCounts
+    daemon: DaemonStatus
+    rates: dict[str, float]
+    """Growth of the counters per second. Added by `unisono status`, not by the node."""
