@@ -17,6 +17,7 @@ from unisono._cli.metrics import status_cache as asking_module
 from unisono._cli.metrics.scrape import serve_scrapes
 from unisono._cli.metrics.status_cache import StatusCache
 from unisono._client.metrics.metric_table import measure_silence
+from unisono._linux import acceptor
 from unisono._linux.listen_socket import Listener
 
 SECONDS_MAX = 30
@@ -159,15 +160,15 @@ async def test_server_when_closed_then_it_accepts_nobody_though_the_socket_is_op
 async def test_server_when_out_of_descriptors_then_it_looks_away_and_accepts_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    looked_away = asyncio.Event()
-    look_away = Server._look_away
+    backed_off = asyncio.Event()
+    back_off = acceptor.Acceptor._back_off
 
-    def noted(server: Server) -> None:
-        look_away(server)
-        looked_away.set()
+    def noted(self: acceptor.Acceptor, error: OSError) -> None:
+        back_off(self, error)
+        backed_off.set()
 
-    monkeypatch.setattr(Server, "_look_away", noted)
-    monkeypatch.setattr(server_module, "ACCEPT_PAUSE_SECONDS", 0.05)
+    monkeypatch.setattr(acceptor.Acceptor, "_back_off", noted)
+    monkeypatch.setattr(acceptor, "BACKOFF_SECONDS", 0.05)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     async with _serving(tmp_path) as path:
         reader, writer = await asyncio.open_unix_connection(path)
@@ -175,7 +176,7 @@ async def test_server_when_out_of_descriptors_then_it_looks_away_and_accepts_lat
         resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
         try:
             second.connect(path)
-            await looked_away.wait()
+            await backed_off.wait()
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         second.send(GET)

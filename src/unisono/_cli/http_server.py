@@ -6,17 +6,15 @@ Invariants:  at most HTTP_REQUESTS_MAX connections, each for HTTP_REQUEST_SECOND
 """
 
 import asyncio
-import errno
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
+from unisono._linux.acceptor import Acceptor
 
 PLAIN: Final = "text/plain; charset=utf-8"
-ACCEPT_PAUSE_SECONDS: Final = 0.5
-"""How long nobody is accepted after the process ran out of descriptors."""
 _REASONS: Final = {
     200: "OK",
     400: "Bad Request",
@@ -59,48 +57,31 @@ Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
 class Server:
     """Serves until `close`, within a task group of its owner's."""
 
-    __slots__ = ("_handler", "_listener", "_loop", "_open", "_tasks", "_timer")
+    __slots__ = ("_acceptor", "_handler", "_loop", "_open", "_tasks")
 
     def __init__(self, listener: socket.socket, handler: Handler, tasks: asyncio.TaskGroup) -> None:
-        self._listener = listener
         self._handler = handler
         self._tasks = tasks
         self._open: dict[socket.socket, asyncio.Task[None]] = {}
         """Connections, the oldest first."""
-        self._timer: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(listener, self._on_accept)
+        self._acceptor = Acceptor(listener, self._on_accept, batch_max=1)
+        self._acceptor.start()
 
     def close(self) -> None:
         """Accept nobody any more and end everybody."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._loop.remove_reader(self._listener)
+        self._acceptor.stop()
         for task in self._open.values():
             task.cancel()
 
     # -- connections -------------------------------------------------------------------------------
 
-    def _on_accept(self) -> None:
-        try:
-            stream, _ = self._listener.accept()
-        except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE):
-                self._look_away()
-            return
-        stream.setblocking(False)
+    def _on_accept(self, stream: socket.socket, _address: object) -> None:
         if len(self._open) >= HTTP_REQUESTS_MAX:
             oldest = next(iter(self._open))
             self._open.pop(oldest).cancel()
         task = self._open[stream] = self._tasks.create_task(self._serve(stream))
         task.add_done_callback(partial(self._on_end, stream))
-
-    def _look_away(self) -> None:
-        """Without descriptors the listener stays readable: a loop that looks on would spin."""
-        self._loop.remove_reader(self._listener)
-        self._timer = self._loop.call_later(
-            ACCEPT_PAUSE_SECONDS, self._loop.add_reader, self._listener, self._on_accept
-        )
 
     def _on_end(self, stream: socket.socket, _task: object) -> None:
         self._open.pop(stream, None)

@@ -11,7 +11,7 @@ import os
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
-from errno import EACCES, EAGAIN, EMFILE, ENFILE
+from errno import EACCES, EAGAIN, EMFILE
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
 from unisono._base.errors import WireError
@@ -23,15 +23,13 @@ from unisono._engine.ipc.budget import REFUSED
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection, SocketConnection
 from unisono._engine.ipc.handler import Handler, ignore_log
+from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint
 
-ACCEPTS_PER_TURN_MAX: Final = 16
 RETRY_SECONDS: Final = (0.001, 0.002, *(0.005,) * 200, 0.05)
 """Pauses between attempts to hand over what a client has no space for. One that has taken nothing
 for a second is probably stopped, and costs a tenth from then on."""
-ACCEPT_PAUSE_SECONDS: Final = 0.5
-"""How long nobody is accepted after the process ran out of descriptors."""
 _REFUSALS: Final = {
     EACCES: "not root and not listed in uidgid",
     EAGAIN: "the membership is changing, it may try again",
@@ -95,6 +93,7 @@ class Server(ABC, Generic[_Greeting]):
         self._budget = self.clients.budget
         self._handshake_seconds_max = handshake_seconds_max
         self._listener: socket.socket | None = None
+        self._acceptor: Acceptor
         self._greetings: dict[_Greeting, None] = {}
         self._connections: dict[Connection, None] = {}
         self._stuck: dict[Connection, None] = {}
@@ -117,7 +116,8 @@ class Server(ABC, Generic[_Greeting]):
         """Listen; OSError when the address cannot be had."""
         self.loop = asyncio.get_running_loop()
         self._listener = self.endpoint.listen(credentials=self._credentials)
-        self.loop.add_reader(self._listener, self._on_accept)
+        self._acceptor = Acceptor(self._listener, self._on_accept)
+        self._acceptor.start()
 
     def pause(self) -> None:
         """Read no more requests until `resume`; libcpg refuses multicasts with TRY_AGAIN."""
@@ -143,7 +143,7 @@ class Server(ABC, Generic[_Greeting]):
     def close(self) -> None:
         """Stop listening and end every client, without ClientGone. Twice is harmless."""
         if self._listener is not None:
-            self.loop.remove_reader(self._listener)
+            self._acceptor.stop()
             self._listener.close()
             self._listener = None
             self.endpoint.withdraw()
@@ -234,21 +234,11 @@ class Server(ABC, Generic[_Greeting]):
         if not self._stuck or sum(connection.output_bytes for connection in stuck) < before:
             self._retry_step = 0
 
-    def _on_accept(self) -> None:
-        for _ in range(ACCEPTS_PER_TURN_MAX):
-            if self._listener is None:
-                return
-            try:
-                stream, _ = self._listener.accept()
-            except OSError as reason:
-                if reason.errno in (EMFILE, ENFILE):
-                    self._pause_accepting(self._listener)
-                return
-            stream.setblocking(False)
-            try:
-                self._await_greeting(self._greet(stream), peer_credentials(stream))
-            except OSError:
-                stream.close()
+    def _on_accept(self, stream: socket.socket, _address: object) -> None:
+        try:
+            self._await_greeting(self._greet(stream), peer_credentials(stream))
+        except OSError:
+            stream.close()
 
     def _await_greeting(self, greeting: _Greeting, peer: Credentials) -> None:
         """Count the peer for its user, or among those who will be refused, and listen to it."""
@@ -267,16 +257,6 @@ class Server(ABC, Generic[_Greeting]):
             self._handshake_seconds_max, self.end_greeting, greeting
         )
         self.loop.add_reader(greeting.stream, self._on_greeting, greeting)
-
-    def _pause_accepting(self, listener: socket.socket) -> None:
-        """Without descriptors the listener stays readable: look away for a while, do not spin."""
-        self.loop.remove_reader(listener)
-
-        def again() -> None:
-            if self._listener is listener:
-                self.loop.add_reader(listener, self._on_accept)
-
-        self.loop.call_later(ACCEPT_PAUSE_SECONDS, again)
 
     def _on_greeting(self, greeting: _Greeting) -> None:
         try:

@@ -16,11 +16,11 @@ from typing import Any, Final
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.limits import FENCING_CONFIRMATION_BYTES_MAX, FENCING_CONFIRMATION_SECONDS_MAX
+from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials
 from unisono._linux.listen_socket import Listener
 
 MODE: Final = 0o600
-PAUSE_SECONDS: Final = 0.5
 
 
 class ConfirmationServer:
@@ -31,22 +31,24 @@ class ConfirmationServer:
         self._confirmer = confirmer
         self._listener = Listener(f"unix:{path}")
         path.chmod(MODE)
+        self._accepted: asyncio.Queue[socket.socket] = asyncio.Queue()
+        self._acceptor = Acceptor(
+            self._listener.socket, lambda stream, _address: self._accepted.put_nowait(stream)
+        )
 
     def close(self) -> None:
         """Remove the socket."""
+        self._acceptor.stop()
+        while not self._accepted.empty():
+            self._accepted.get_nowait().close()
         self._listener.close()
 
     async def run(self) -> None:
         """Until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            try:
-                stream, _ = await loop.sock_accept(self._listener.socket)
-            except OSError:  # no descriptor is left: whoever asks waits for one
-                await asyncio.sleep(PAUSE_SECONDS)
-                continue
-            with stream:
-                stream.setblocking(False)
+            self._acceptor.start(limit=1)
+            with await self._accepted.get() as stream:
                 answer = await self._answer(stream)
                 try:
                     async with asyncio.timeout(1):

@@ -16,6 +16,7 @@ from unisono._fencing.core.settings import TcpSettings, VsockSettings
 from unisono._fencing.daemon.agent_stream import NotProved, read_exactly
 from unisono._fencing.daemon.listener import Shared, SignedListener
 from unisono._fencing.wire.protocol import REQUEST_BYTES
+from unisono._linux.acceptor import Acceptor
 from unisono._linux.sockets import family_of
 
 REQUEST_SECONDS_MAX: Final = 1.0
@@ -23,8 +24,6 @@ REQUEST_SECONDS_MAX: Final = 1.0
 BACKLOG: Final = 512
 ACCEPTS_MAX: Final = 64
 """Connections that are accepted before others get their turn."""
-PAUSE_SECONDS: Final = 0.5
-"""Without descriptors the listener stays readable: a loop that looks on would spin."""
 
 
 class StreamListener(SignedListener):
@@ -34,9 +33,8 @@ class StreamListener(SignedListener):
         self, settings: TcpSettings | VsockSettings, keys: KeyRing, shared: Shared
     ) -> None:
         super().__init__(shared)
-        self._loop = asyncio.get_running_loop()
         self._socket: socket.socket | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._acceptor: Acceptor | None = None
         self.change(settings, keys)
 
     def change(self, settings: TcpSettings | VsockSettings, keys: KeyRing) -> None:
@@ -48,31 +46,27 @@ class StreamListener(SignedListener):
         """Listen."""
         if self._socket is None:
             self._socket = _listen(self.settings)
-        self._loop.add_reader(self._socket, self._on_readable, self._socket)
+            self._acceptor = Acceptor(
+                self._socket, self._on_accept, batch_max=ACCEPTS_MAX, on_backoff=self._on_backoff
+            )
+            self._acceptor.start()
 
     def close(self) -> None:
         """Listen no more; who is connected is served."""
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._acceptor is not None:
+            self._acceptor.stop()
         if self._socket is not None:
-            self._loop.remove_reader(self._socket)
             self._socket.close()
             self._socket = None
 
-    def _on_readable(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTS_MAX):
-            try:
-                stream, address = listening.accept()
-            except OSError as error:
-                if error.errno in (errno.EMFILE, errno.ENFILE):
-                    text = "no descriptor is left: raise LimitNOFILE, or lower requests_max"
-                    self._shared.drop(self.settings.name, "somebody", Why.BUSY, text)
-                    self._loop.remove_reader(listening)
-                    self._timer = self._loop.call_later(PAUSE_SECONDS, self.open)
-                return
-            stream.setblocking(False)
-            # An IPv6 listener has IPv4 agents, too.
-            self.accepted(stream, str(address[0]).removeprefix("::ffff:"))
+    def _on_accept(self, stream: socket.socket, address: Any) -> None:
+        # An IPv6 listener also accepts IPv4 agents, under IPv4-mapped addresses.
+        self.accepted(stream, str(address[0]).removeprefix("::ffff:"))
+
+    def _on_backoff(self, error: OSError) -> None:
+        if error.errno in (errno.EMFILE, errno.ENFILE):
+            text = "out of file descriptors: raise LimitNOFILE or lower requests_max"
+            self._shared.drop(self.settings.name, "unknown peer", Why.BUSY, text)
 
     def accepted(self, stream: socket.socket, source: str) -> None:
         """Serve a connection from this address, or of the machine with this context id."""

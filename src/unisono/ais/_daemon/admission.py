@@ -5,8 +5,6 @@ Invariants:  nothing is read from a program before it is admitted; one user cann
              connections, and nobody the daemon's own descriptors.
 """
 
-import asyncio
-import errno
 import os
 import resource
 import socket
@@ -18,6 +16,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX, CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
+from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import pass_credentials
 from unisono._linux.listen_socket import Listener
 from unisono._linux.peer import NOBODY, Peer, describe_peer
@@ -28,11 +27,7 @@ from unisono.ais._wire.stream import FrameKind, Goodbye, encode_frame
 
 MODE: Final = 0o666
 """Everybody may connect: who is served is decided by what the kernel says."""
-ACCEPTS_MAX: Final = 16
-"""Before others get their turn."""
 BACKLOG: Final = 128
-PAUSE_SECONDS: Final = 0.5
-"""How long nobody is accepted after the process ran out of descriptors."""
 
 
 class Admission:
@@ -56,8 +51,7 @@ class Admission:
         """Connections by user."""
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._space = min(soft - min(DESCRIPTORS_RESERVED, soft // 2), CLIENT_DESCRIPTORS_MAX)
-        self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.TimerHandle | None = None
+        self._acceptor: Acceptor | None = None
         self._listener = self._listen(path)
 
     def _listen(self, path: Path) -> Listener:
@@ -69,14 +63,14 @@ class Admission:
 
     def open(self) -> None:
         """Accept programs."""
-        self._timer = None
-        self._loop.add_reader(self._listener.socket, self._on_readable)
+        if self._acceptor is None:
+            self._acceptor = Acceptor(self._listener.socket, self._on_accept)
+        self._acceptor.start()
 
     def close(self) -> None:
         """Remove the socket."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._loop.remove_reader(self._listener.socket)
+        if self._acceptor is not None:
+            self._acceptor.stop()
         self._listener.close()
 
     def left(self, who: Principal) -> None:
@@ -97,22 +91,13 @@ class Admission:
             return f"uid {who.uid} is not admitted: add it to ais.admit"
         return ""
 
-    def _on_readable(self) -> None:
-        for _ in range(ACCEPTS_MAX):
-            try:
-                stream, _ = self._listener.socket.accept()
-            except OSError as reason:
-                if reason.errno in (errno.EMFILE, errno.ENFILE):
-                    self._loop.remove_reader(self._listener.socket)
-                    self._timer = self._loop.call_later(PAUSE_SECONDS, self.open)
-                return
-            stream.setblocking(False)
-            try:
-                who = self._describe(describe_peer(stream))
-            except OSError:
-                stream.close()
-                continue
-            self.receive(stream, who)
+    def _on_accept(self, stream: socket.socket, _address: object) -> None:
+        try:
+            principal = self._describe(describe_peer(stream))
+        except OSError:
+            stream.close()
+            return
+        self.receive(stream, principal)
 
     def receive(self, stream: socket.socket, who: Principal) -> None:
         """Somebody has connected."""

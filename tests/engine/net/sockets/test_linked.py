@@ -8,7 +8,6 @@ import resource
 import select
 import socket
 import time
-from unittest.mock import Mock
 
 import pytest
 
@@ -330,7 +329,7 @@ async def test_connection_of_a_stranger_is_closed_and_what_a_node_sends_is_never
 async def test_connections_when_no_descriptor_is_left_wait_for_the_next_look():
     with ends(*LOOPBACK[:2]) as (a, b):
         detector = a.transport._links[0]._failure_detector
-        detector._on_connection(Mock(accept=Mock(side_effect=OSError(errno.EMFILE, ""))))
+        detector._acceptor._back_off(OSError(errno.EMFILE, ""))
         b.transport._look()
         await soon(lambda: connected(b) == {1})  # the kernel has accepted it
         await turn_loop(10)

@@ -13,12 +13,13 @@ import asyncio
 import contextlib
 import socket
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 from unisono._base.ids import NodeId
 from unisono._engine.limits import CONNECTIONS_PER_LOOK_MAX
 from unisono._engine.net.sockets.peer_addresses import PeerAddresses
 from unisono._engine.net.sockets.port_probe import Hint, PortProbe
+from unisono._linux.acceptor import Acceptor
 from unisono._linux.sockets import connect_from, listen_tcp, socket_address
 
 KEEPALIVE_SECONDS: Final = 60
@@ -29,7 +30,7 @@ class FailureDetector:
     """Watches those peers of one link who are there, and lets them watch this daemon."""
 
     __slots__ = (
-        "_accepts_left", "_hint", "_listener", "_local", "_loop", "_peers", "_port", "_present",
+        "_acceptor", "_hint", "_listener", "_local", "_loop", "_peers", "_port", "_present",
         "_probe", "_watched_by", "_watching",
     )  # fmt: skip
 
@@ -55,7 +56,7 @@ class FailureDetector:
         self._watched_by: dict[str, list[socket.socket]] = {}
         """Connections that were accepted, oldest first, by the address they came from."""
         self._listener: socket.socket | None = None
-        self._accepts_left = 0
+        self._acceptor: Acceptor | None = None
         self.retry()
 
     def readdress(self, node: NodeId) -> None:
@@ -88,7 +89,14 @@ class FailureDetector:
             # Another program may have the port: then the peers send probes.
             with contextlib.suppress(OSError):
                 self._listener = listen_tcp(socket_address(self._local, self._port))
-        self._accept(CONNECTIONS_PER_LOOK_MAX)
+                self._acceptor = Acceptor(
+                    self._listener,
+                    self._on_accept,
+                    on_backoff=lambda _error: self._stop_accepting(),
+                    loop=self._loop,
+                )
+        if self._acceptor is not None:
+            self._acceptor.start(limit=CONNECTIONS_PER_LOOK_MAX)
         for node in self._present - self._watching.keys():
             self._connect(node)
 
@@ -98,12 +106,12 @@ class FailureDetector:
         self._present.clear()
         for node in list(self._watching):
             self._disconnect(node)
-        self._accept(0)
+        self._stop_accepting()
         for sock in chain(*self._watched_by.values()):
             sock.close()
         if self._listener is not None:
             self._listener.close()
-        self._listener = None
+        self._listener = self._acceptor = None
         self._watched_by.clear()
 
     def disown(self) -> None:
@@ -160,29 +168,12 @@ class FailureDetector:
 
     # -- peers that watch this daemon --------------------------------------------------------------
 
-    def _accept(self, count: int) -> None:
-        """Accept so many connections from now on."""
-        self._accepts_left = count
-        if self._listener is None:
-            return
-        if count:
-            self._loop.add_reader(self._listener.fileno(), self._on_connection, self._listener)
-        else:
-            self._loop.remove_reader(self._listener.fileno())
+    def _stop_accepting(self) -> None:
+        """Accept no more connections until the next call to `retry`."""
+        if self._acceptor is not None:
+            self._acceptor.stop()
 
-    def _on_connection(self, listener: socket.socket) -> None:
-        """Keep the connection; of those that are too many for their address, the ended go first."""
-        self._accepts_left -= 1
-        if not self._accepts_left:
-            self._accept(0)
-        try:
-            sock, address = listener.accept()
-        except (BlockingIOError, ConnectionError):
-            return
-        except OSError:  # no descriptors or no memory: it would be said again at once
-            self._accept(0)
-            return
-        sock.setblocking(False)
+    def _on_accept(self, sock: socket.socket, address: Any) -> None:
         self._watched_by.setdefault(address[0], []).append(sock)
         self._drop_surplus()
 

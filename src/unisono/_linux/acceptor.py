@@ -1,0 +1,111 @@
+"""The accept loop shared by all servers.
+
+A listening socket stays readable while `accept` fails for lack of file descriptors or memory, so an
+event loop that kept watching it would spin. The acceptor backs off instead, and new connections
+wait in the kernel's backlog in the meantime.
+"""
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable
+from typing import Any, Final
+
+BATCH_MAX: Final = 16
+"""Default number of connections accepted per event-loop iteration."""
+BACKOFF_SECONDS: Final = 0.5
+"""Time to wait before accepting again after `accept` has failed."""
+_CONNECTION_ERRNOS: Final = frozenset({
+    errno.ECONNABORTED, errno.ECONNRESET, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENETDOWN,
+    errno.ENETUNREACH, errno.ENONET, errno.ENOPROTOOPT, errno.EPROTO,
+})  # fmt: skip
+"""Errors that affect only the connection being accepted; see accept(2)."""
+
+
+class Acceptor:
+    """An accept loop on a non-blocking listening socket.
+
+    The caller owns the socket and must call `stop` before closing it.
+
+    Args:
+        listener: The listening socket.
+        on_accept: Called with each new non-blocking socket and its peer address. The callback takes
+            ownership of the socket.
+        batch_max: Maximum number of connections to accept per event-loop iteration.
+        on_backoff: Called with the error, typically EMFILE, whenever the acceptor backs off.
+        loop: The event loop to use. Defaults to the running loop.
+    """
+
+    __slots__ = (
+        "_backoff_timer", "_batch_max", "_is_reading", "_listener", "_loop", "_on_accept",
+        "_on_backoff", "_remaining",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        listener: socket.socket,
+        on_accept: Callable[[socket.socket, Any], None],
+        *,
+        batch_max: int = BATCH_MAX,
+        on_backoff: Callable[[OSError], None] | None = None,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        self._listener = listener
+        self._on_accept = on_accept
+        self._batch_max = batch_max
+        self._on_backoff = on_backoff
+        self._loop = loop or asyncio.get_running_loop()
+        self._is_reading = False
+        self._remaining: int | None = None
+        self._backoff_timer: asyncio.TimerHandle | None = None
+
+    def start(self, limit: int | None = None) -> None:
+        """Start or resume accepting connections.
+
+        Args:
+            limit: Number of connections after which to stop until the next call. None means no
+                limit.
+        """
+        assert limit is None or limit > 0
+        self._cancel_backoff()
+        self._remaining = limit
+        if not self._is_reading:
+            self._loop.add_reader(self._listener, self._on_readable)
+            self._is_reading = True
+
+    def stop(self) -> None:
+        """Stop accepting connections. This is idempotent and may be called from a callback."""
+        self._cancel_backoff()
+        if self._is_reading:
+            self._is_reading = False
+            self._loop.remove_reader(self._listener)
+
+    def _on_readable(self) -> None:
+        for _ in range(self._batch_max):
+            if not self._is_reading:
+                return
+            try:
+                stream, address = self._listener.accept()
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if error.errno not in _CONNECTION_ERRNOS:
+                    self._back_off(error)
+                return
+            stream.setblocking(False)
+            if self._remaining is not None:
+                self._remaining -= 1
+                if not self._remaining:
+                    self.stop()
+            self._on_accept(stream, address)
+
+    def _back_off(self, error: OSError) -> None:
+        self.stop()
+        self._backoff_timer = self._loop.call_later(BACKOFF_SECONDS, self.start, self._remaining)
+        if self._on_backoff is not None:
+            self._on_backoff(error)
+
+    def _cancel_backoff(self) -> None:
+        if self._backoff_timer is not None:
+            self._backoff_timer.cancel()
+            self._backoff_timer = None
