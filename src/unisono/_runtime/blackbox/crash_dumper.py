@@ -17,6 +17,7 @@ from typing import Final
 from unisono._base.event import event
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux import forks
 from unisono._linux.spawn import end_child, spawn_module
 from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox.crash_dumper_process import (
@@ -29,7 +30,6 @@ from unisono._runtime.blackbox.crash_dumper_process import (
 )
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.limits import BLACKBOX_REQUEST_SECONDS_MIN
-from unisono._runtime.logs.forks import close_in_children
 
 PATIENCE_SECONDS: Final = 2.0
 """How long `finish` waits: the crash dumper may be writing a dump that was asked for."""
@@ -90,7 +90,7 @@ class CrashDumper:
                 Log(LogEvent.CRASH_DUMPER_ENDED, error.errno or 0, 0, str(error.strerror))
             )
             return False
-        close_in_children(self)
+        forks.watch(self)
         return True
 
     def _spawn(self, ring: int) -> None:
@@ -164,6 +164,10 @@ class CrashDumper:
             with suppress(OSError):  # it is gone already, or will be killed when patience ends
                 self._orders.send(ORDER_END)
             self._bury()
+
+    def disown(self) -> None:
+        """Disconnect a forked child from the crash dumper, which belongs to the parent."""
+        self.close()
 
     def close(self) -> None:
         """In a forked child: the crash dumper is the parent's."""

@@ -18,6 +18,7 @@ from unisono._base.errors import UsageError
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux import forks
 from unisono._linux.process_identity import boot_id, start_ticks
 from unisono._linux.sealed_memory import SealedMemory
 from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES
@@ -34,7 +35,6 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_record,
 )
 from unisono._runtime.limits import BLACKBOX_CELLS, BLACKBOX_LAST_WORDS_BYTES
-from unisono._runtime.logs.forks import close_in_children
 
 Listener: TypeAlias = Callable[[Log], None]
 _NOWHERE: Final = memoryview(bytearray())
@@ -158,7 +158,7 @@ class Blackbox:
         memory.view[:HEADER_BYTES] = encode_header(self._header())
         self._memory = memory
         self._pen.use(memory.view)
-        close_in_children(self)  # each would overwrite what the other says
+        forks.watch(self)  # each would overwrite what the other says
         if self.missed:
             self._announce(Log(LogEvent.RECORDER_RESUMED, self.missed, 0, ""))
         return True
@@ -174,6 +174,10 @@ class Blackbox:
         os.lseek(self._memory.descriptor, self._end, os.SEEK_SET)
         faulthandler.enable(self._memory.descriptor, all_threads=False)
         self._catches = True
+
+    def disown(self) -> None:
+        """Stop recording in a forked child, which shares the memory with its parent."""
+        self.close()
 
     def close(self) -> None:
         """Record no more; the crash dumper has its own hold on the memory."""
