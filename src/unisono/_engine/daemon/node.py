@@ -9,14 +9,13 @@ Must not:    carries effects out (turn), reads arguments or files (main).
 import asyncio
 import errno
 import os
-import random
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.changes import RESTART_TOGETHER, must_agree
-from unisono._base.config.reload_interface import ReadConfiguration, ReloadAsked, SettingsChanged
+from unisono._base.config.reload_interface import ReloadAsked, SettingsChanged
 from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Nanos
@@ -35,7 +34,6 @@ from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, StoreRingSeq
 from unisono._base.version import VERSION
-from unisono._engine.core import NodeCore
 from unisono._engine.daemon.absent_nodes import AbsentNodes
 from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
@@ -44,14 +42,12 @@ from unisono._engine.daemon.host_monitor import RESOURCES
 from unisono._engine.daemon.host_watch import HostWatch
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingIdFile, RingSeqWriter
-from unisono._engine.driver.config_reloader import ConfigReloader, Load, nothing_to_read
-from unisono._engine.driver.driver import NodeDriver
-from unisono._engine.driver.member_services import MemberServices
-from unisono._engine.driver.network import Network
+from unisono._engine.driver.builder import build_node
+from unisono._engine.driver.config_reloader import Load, nothing_to_read
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
-from unisono._engine.totem import Reconfigure, Start, Totem
+from unisono._engine.totem import Reconfigure, Start
 from unisono._runtime.daemon import EXIT_FATAL_ERROR
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.counters import Counters
@@ -151,30 +147,31 @@ class Node:
         """The members in words, once the first configuration is agreed upon."""
         store = RingIdFile(instance.state_dir(settings), settings.node_id)
         self._ring_seq = RingSeqWriter(store, self._on_log, self._loop)
-        self._totem = Totem(
-            settings.ring,
-            settings.node_id,
-            self._next_ring_seq(store),
-            known=[node.node_id for node in settings.nodes],
-            jitter=random.random(),
-        )
+        ring_seq = self._next_ring_seq(store)
         tracks = settings.quorum.expected_votes_tracking
         votes_file = ExpectedVotesFile(instance.state_dir(settings), self._on_log)
-        self._engine = MemberServices(settings, self.facts, votes_file.load() if tracks else 0)
-        connections = self._ipc.clients.connections
+        components = build_node(
+            lambda: self._settings,
+            self._ipc,
+            ring_seq=ring_seq,
+            get_status=self.facts,
+            on_log=self.on_log,
+            on_failure=self._on_failure,
+            clock=clock,
+            highest_expected_votes=votes_file.load() if tracks else 0,
+            config_file=config_file,
+            load=load,
+        )
+        self._totem = components.totem
+        self._engine = components.services
+        self._core = components.core
+        self._driver = components.driver
+        self._network = components.network
+        self._reading = components.reloader
         statistics = self._engine.cmap.statistics.sources
         statistics["totem"] = RingStatistics(lambda: self._totem.statistics(Nanos(clock())))
         statistics["ipc"] = ClientStatistics(self._ipc.clients)
         statistics["schedmiss"] = self._pauses
-        self._core = NodeCore(self._totem, self._engine, queues=connections.values)
-        self._driver = NodeDriver(
-            self._core,
-            self._ipc,
-            on_log=self.on_log,
-            on_failure=self._on_failure,
-            clock=clock,
-            loop=self._loop,
-        )
         self._host = HostWatch(
             settings.watchdog,
             on_log=self.on_log,
@@ -186,33 +183,13 @@ class Node:
         # As the handler of local clients; methods of their own would cost each message a call.
         self.submit = self._driver.requested
         self.submitted = self._driver.requests_end
-        self._network = Network(
-            self._driver,
-            self._ipc,
-            config_file=config_file,
-            load=load,
-            on_log=self.on_log,
-            on_failure=self._on_failure,
-            clock=clock,
-            loop=self._loop,
-        )
-        self._engine.cfg.link_states = self._network.link_states
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(lambda each: self._ring_seq.store(each.seq), StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
         self._driver.register_handler(self.recording.asked, DumpAsked)
-        self._reading = ConfigReloader(
-            load,
-            lambda: self._settings,
-            self._driver.submit,
-            members=lambda: self._totem.members,
-            warn=lambda text: self.on_log(Log(LogEvent.CONFIG_WARNING, text=text)),
-            loop=self._loop,
-        )
         self._absence = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
-        self._driver.register_handler(self._reading.read, ReadConfiguration)
         self._driver.register_handler(self._on_settings, SettingsChanged)
         self._driver.register_handler(self._on_reopen, ReopenLogs)
 

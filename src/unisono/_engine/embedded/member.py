@@ -5,44 +5,43 @@ Invariants:  nothing that fails here ends the program: its connections end, with
 Must not:    decides who the peers are (node), carries effects out (member.driver).
 """
 
-import asyncio
-import os
-import random
-import time
 from collections.abc import Callable
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
-
-from unisono._base.config.reload_interface import ReadConfiguration, SettingsChanged
-from unisono._base.config.settings import NodeSettings, Settings
-from unisono._base.errors import ConfigError, ConnectionLost
-from unisono._base.ids import SECOND, NodeId
-from unisono._base.ipc_interface import (
-    Credentials,
-    DumpAsked,
-    ReopenLogs,
-    Service,
-    ShutDown,
-    StoreExpectedVotes,
-)
+from typing import Final
+from typing import TYPE_CHECKING
+from unisono._base.config.reload_interface import SettingsChanged
+from unisono._base.config.settings import Settings
+from unisono._base.errors import ConfigError
+from unisono._base.errors import ConnectionLost
+from unisono._base.ids import NodeId
+from unisono._base.ids import SECOND
+from unisono._base.ipc_interface import Credentials
+from unisono._base.ipc_interface import DumpAsked
+from unisono._base.ipc_interface import ReopenLogs
+from unisono._base.ipc_interface import Service
+from unisono._base.ipc_interface import ShutDown
+from unisono._base.ipc_interface import StoreExpectedVotes
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
+from unisono._base.ring_interface import Leave
+from unisono._base.ring_interface import Left
+from unisono._base.ring_interface import Log
+from unisono._base.ring_interface import NodeDown
+from unisono._base.ring_interface import StoreRingSeq
 from unisono._base.version import VERSION
-from unisono._engine.core import NodeCore
-from unisono._engine.driver.config_reloader import ConfigReloader, nothing_to_read
-from unisono._engine.driver.driver import NodeDriver
-from unisono._engine.driver.member_services import MemberServices
-from unisono._engine.driver.network import Network
-from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
+from unisono._engine.driver.builder import build_node
+from unisono._engine.embedded.loop_watch import unwatch_loop
+from unisono._engine.embedded.loop_watch import watch_loop
 from unisono._engine.embedded.program_log import ProgramLog
 from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
+from unisono._engine.ipc.in_process import ClientEnd
+from unisono._engine.ipc.in_process import InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.net.sockets.linked import LinkedTransport
-from unisono._engine.totem import Start, Totem
+from unisono._engine.totem import Start
 from unisono._linux import forks
 from unisono._runtime.logs.daemon_log import failure_text
+import asyncio
+import os
+import time
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus
@@ -82,44 +81,25 @@ class Member:
         self._is_watched = False
         """Whether somebody looks if the loop stands still."""
         self._goodbye: asyncio.TimerHandle | None = None
-        secure = settings.transport.secure
-        assert secure is not None
-        self._totem = Totem(
-            settings.ring,
-            settings.node_id,
-            first_ring_seq(),
-            known=None if secure.welcomes_strangers else [node.node_id for node in settings.nodes],
-            jitter=random.random(),
-        )
-        self._engine = MemberServices(_as_all_see_it(settings), self._facts)
-        core = NodeCore(self._totem, self._engine, queues=self.clients.connections.values)
-        self._driver = NodeDriver(
-            core,
+        components = build_node(
+            lambda: self._settings,
             self,
-            are_clients_apart=False,
+            ring_seq=first_ring_seq(),
+            get_status=self._facts,
             on_log=self._take_log,
             on_failure=self._on_failure,
             clock=clock,
-            loop=loop,
+            are_clients_apart=False,
         )
+        self._totem = components.totem
+        self._engine = components.services
+        self._driver = components.driver
+        self._network = components.network
+        self._reading = components.reloader
         # As the handler of clients; methods of their own would cost each message a call.
         self.submit = self._driver.requested
         self.submitted = self._driver.requests_end
-        self._network = Network(
-            self._driver,
-            self,
-            config_file=Path(),
-            load=nothing_to_read,
-            on_log=self._take_log,
-            on_failure=self._on_failure,
-            clock=clock,
-            loop=loop,
-        )
-        self._reading = ConfigReloader(
-            nothing_to_read, lambda: settings, self._driver.submit, loop=loop
-        )
         self._driver.register_handler(self._on_end, Left, ShutDown)
-        self._driver.register_handler(self._reading.read, ReadConfiguration)
         self._driver.register_handler(
             self._keep_nothing,
             StoreRingSeq,
@@ -271,17 +251,3 @@ class Member:
         """Something that no machine could foresee: this member ends, the others carry on."""
         self._log.failure(error)
         self.close(failure_text(error))
-
-
-def _as_all_see_it(settings: Settings) -> Settings:
-    """The settings of the services, which all members must have in common.
-
-    Where members come and go, only their number is the same everywhere.
-    """
-    secure = settings.transport.secure
-    if secure is None or not secure.welcomes_strangers:
-        return settings
-    numbers = range(1, settings.quorum.expected_votes + 1)
-    return replace(
-        settings, nodes=tuple(NodeSettings(NodeId(number), "", ()) for number in numbers)
-    )

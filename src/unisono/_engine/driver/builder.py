@@ -1,0 +1,122 @@
+"""Assembly of the components that the daemon and an embedded member have in common.
+
+This corresponds to the initialisation in Corosync's exec/main.c. The caller adds whatever is
+specific to its host process: client servers, persistent state, logging and effect handlers.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from unisono._base.config.reload_interface import ReadConfiguration
+from unisono._base.config.settings import NodeSettings, Settings
+from unisono._base.ids import NodeId
+from unisono._base.log_events import LogEvent
+from unisono._base.ring_interface import Log
+from unisono._engine.core import NodeCore
+from unisono._engine.driver.config_reloader import ConfigReloader, Load, nothing_to_read
+from unisono._engine.driver.driver import NodeDriver
+from unisono._engine.driver.local_clients import LocalClients
+from unisono._engine.driver.member_services import MemberServices
+from unisono._engine.driver.network import Network
+from unisono._engine.totem import Totem
+
+
+@dataclass(frozen=True, slots=True)
+class NodeComponents:
+    """The connected components of one ring member."""
+
+    totem: Totem
+    services: MemberServices
+    core: NodeCore
+    driver: NodeDriver
+    network: Network
+    reloader: ConfigReloader
+
+
+def build_node(
+    get_settings: Callable[[], Settings],
+    clients: LocalClients,
+    *,
+    ring_seq: int,
+    get_status: Callable[[], dict[str, object]],
+    on_log: Callable[[Log], None],
+    on_failure: Callable[[Exception], None],
+    clock: Callable[[], int],
+    highest_expected_votes: int = 0,
+    are_clients_apart: bool = True,
+    config_file: Path = Path(),
+    load: Load = nothing_to_read,
+) -> NodeComponents:
+    """Create and connect a member's components in the running loop, without opening sockets.
+
+    Args:
+        get_settings: Returns the settings currently in effect.
+        clients: The member's local clients.
+        ring_seq: The initial ring sequence, which must exceed that of all earlier incarnations.
+        get_status: Returns the host process's section of the status report.
+        on_log: Called with each log event.
+        on_failure: Called with an unexpected exception, after which the member must be closed.
+        clock: Returns the monotonic time in nanoseconds.
+        highest_expected_votes: The value stored by `expected_votes_tracking`, or 0.
+        are_clients_apart: Whether the clients run in other processes.
+        config_file: The file that the settings came from, which may contain a key.
+        load: Reads the configuration again.
+    """
+    settings = get_settings()
+    loop = asyncio.get_running_loop()
+    secure = settings.transport.secure
+    is_dynamic = secure is not None and secure.welcomes_strangers
+    totem = Totem(
+        settings.ring,
+        settings.node_id,
+        ring_seq,
+        known=None if is_dynamic else [node.node_id for node in settings.nodes],
+        jitter=random.random(),
+    )
+    service_settings = _with_placeholder_nodes(settings) if is_dynamic else settings
+    services = MemberServices(service_settings, get_status, highest_expected_votes)
+    core = NodeCore(totem, services, queues=clients.clients.connections.values)
+    driver = NodeDriver(
+        core,
+        clients,
+        are_clients_apart=are_clients_apart,
+        on_log=on_log,
+        on_failure=on_failure,
+        clock=clock,
+        loop=loop,
+    )
+    network = Network(
+        driver,
+        clients,
+        config_file=config_file,
+        load=load,
+        on_log=on_log,
+        on_failure=on_failure,
+        clock=clock,
+        loop=loop,
+    )
+    services.cfg.link_states = network.link_states
+    reloader = ConfigReloader(
+        load,
+        get_settings,
+        driver.submit,
+        members=lambda: totem.members,
+        warn=lambda text: on_log(Log(LogEvent.CONFIG_WARNING, text=text)),
+        loop=loop,
+    )
+    driver.register_handler(reloader.read, ReadConfiguration)
+    return NodeComponents(totem, services, core, driver, network, reloader)
+
+
+def _with_placeholder_nodes(settings: Settings) -> Settings:
+    """Replace the node list with one anonymous entry per expected vote.
+
+    The services need identical settings on all members. With dynamic membership, only the number of
+    members is the same everywhere.
+    """
+    node_ids = range(1, settings.quorum.expected_votes + 1)
+    nodes = tuple(NodeSettings(NodeId(node_id), "", ()) for node_id in node_ids)
+    return replace(settings, nodes=nodes)
