@@ -9,11 +9,11 @@ Invariants:  a key that exists is never overwritten unless that is asked for; a 
 
 import os
 import stat
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError
+from unisono._linux.atomic_file import sync_directory, write_atomically
 
 KEY_FILE_MODE: Final = 0o400
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
@@ -45,28 +45,12 @@ def remove_key_file(path: Path) -> None:
         path.unlink()
     except FileNotFoundError:
         return
-    _sync_directory(path.parent)
+    sync_directory(path.parent)
 
 
 def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
     """Make `path` with mode 0400. FileExistsError unless `replace`; OSError as it comes."""
-    draft = path.with_name(f".{path.name}.{os.urandom(8).hex()}")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = os.open(draft, flags, KEY_FILE_MODE)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            os.fchmod(file.fileno(), KEY_FILE_MODE)
-            file.write(key)
-            file.flush()
-            os.fsync(file.fileno())
-        if replace:
-            draft.replace(path)
-        else:
-            os.link(draft, path)
-        _sync_directory(path.parent)
-    finally:
-        with suppress(FileNotFoundError):
-            draft.unlink()
+    write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
 
 
 def read_key_file(path: Path, bytes_max: int) -> bytes:
@@ -116,11 +100,3 @@ def _check(found: os.stat_result, path: Path) -> None:
         raise ConfigError(
             f"the key file {path} belongs to uid {found.st_uid}: run chown root {path}"
         )
-
-
-def _sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -6,7 +6,6 @@ Corosync:    corosync exec/votequorum.c, load_ev_tracking_barrier; votequorum(5)
 Invariants:  the file holds the old or the new number at any moment; nobody stops for its sake.
 """
 
-import os
 import struct
 from collections.abc import Callable
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Final
 from unisono._base.ipc_interface import StoreExpectedVotes
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
+from unisono._linux.atomic_file import write_atomically
 from unisono._runtime.errno_hints import errno_hint
 
 NAME: Final = "ev_tracking"
@@ -49,15 +49,10 @@ class ExpectedVotesFile:
 
     def store(self, effect: StoreExpectedVotes) -> None:
         """Replace the number, on disk when this returns; a failure is logged."""
-        aside = self.path.with_name(f".{NAME}.new")
         try:
-            aside.unlink(missing_ok=True)
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-            with os.fdopen(os.open(aside, flags, FILE_MODE), "wb") as file:
-                file.write(LAYOUT.pack(effect.votes))
-                file.flush()
-                os.fsync(file.fileno())
-            aside.replace(self.path)
+            write_atomically(
+                self.path, LAYOUT.pack(effect.votes), mode=FILE_MODE, single_writer=True
+            )
         except OSError as error:
             self._complain("store", errno_hint(error))
 

@@ -21,6 +21,7 @@ from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.limits import RING_SEQ_STORED_MAX
+from unisono._linux.atomic_file import write_atomically
 from unisono._runtime.errno_hints import errno_hint
 
 RING_SEQ_LAYOUT: Final = struct.Struct("=Q")
@@ -79,7 +80,7 @@ class RingIdFile:
         self.close()
         try:
             if not self._overwrite(content):
-                self._create(content)
+                write_atomically(self.path, content, mode=FILE_MODE, single_writer=True)
             self._spare = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
             raise RingIdFileError(
@@ -101,39 +102,12 @@ class RingIdFile:
         try:
             if os.fstat(descriptor).st_size != len(content):
                 return False
-            _write(descriptor, content)
-        finally:
-            os.close(descriptor)
-        return True
-
-    def _create(self, content: bytes) -> None:
-        """Make the file aside, whole and on disk, and put it in its place."""
-        aside = self.path.with_name(f".{self.path.name}.new")
-        with contextlib.suppress(FileNotFoundError):
-            aside.unlink()
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        try:
-            descriptor = os.open(aside, flags, FILE_MODE)
-            try:
-                _write(descriptor, content)
-            finally:
-                os.close(descriptor)
-            aside.replace(self.path)
-        except OSError:
-            with contextlib.suppress(OSError):
-                aside.unlink()
-            raise
-        descriptor = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
+            if os.pwrite(descriptor, content, 0) != len(content):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-
-
-def _write(descriptor: int, content: bytes) -> None:
-    if os.pwrite(descriptor, content, 0) != len(content):
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    os.fsync(descriptor)
+        return True
 
 
 class RingSeqWriter:

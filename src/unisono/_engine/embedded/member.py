@@ -5,43 +5,37 @@ Invariants:  nothing that fails here ends the program: its connections end, with
 Must not:    decides who the peers are (node), carries effects out (member.driver).
 """
 
+import asyncio
+import os
+import time
 from collections.abc import Callable
-from typing import Final
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
 from unisono._base.config.reload_interface import SettingsChanged
 from unisono._base.config.settings import Settings
-from unisono._base.errors import ConfigError
-from unisono._base.errors import ConnectionLost
-from unisono._base.ids import NodeId
-from unisono._base.ids import SECOND
-from unisono._base.ipc_interface import Credentials
-from unisono._base.ipc_interface import DumpAsked
-from unisono._base.ipc_interface import ReopenLogs
-from unisono._base.ipc_interface import Service
-from unisono._base.ipc_interface import ShutDown
-from unisono._base.ipc_interface import StoreExpectedVotes
+from unisono._base.errors import ConfigError, ConnectionLost
+from unisono._base.ids import SECOND, NodeId
+from unisono._base.ipc_interface import (
+    Credentials,
+    DumpAsked,
+    ReopenLogs,
+    Service,
+    ShutDown,
+    StoreExpectedVotes,
+)
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave
-from unisono._base.ring_interface import Left
-from unisono._base.ring_interface import Log
-from unisono._base.ring_interface import NodeDown
-from unisono._base.ring_interface import StoreRingSeq
+from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
-from unisono._engine.embedded.loop_watch import unwatch_loop
-from unisono._engine.embedded.loop_watch import watch_loop
+from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
 from unisono._engine.embedded.program_log import ProgramLog
 from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.in_process import ClientEnd
-from unisono._engine.ipc.in_process import InProcessServer
+from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.totem import Start
 from unisono._linux import forks
 from unisono._runtime.logs.daemon_log import failure_text
-import asyncio
-import os
-import time
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus

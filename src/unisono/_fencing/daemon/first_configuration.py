@@ -13,6 +13,7 @@ from unisono._fencing.core.configuration import load
 from unisono._fencing.core.schema import DEFAULT_KEY_FILE
 from unisono._fencing.daemon.config_file import DEFAULT_FILE
 from unisono._fencing.wire.protocol import KEY_BYTES_MAX
+from unisono._linux.atomic_file import write_atomically
 from unisono._linux.key_file import write_key_file
 from unisono._runtime.daemon import Refused
 from unisono._runtime.errno_hints import errno_hint
@@ -68,9 +69,7 @@ def write_first_configuration(options: argparse.Namespace) -> str:
         if not has_key:
             key_file.parent.mkdir(parents=True, exist_ok=True)
             write_key_file(key_file, os.urandom(KEY_BYTES_MAX), replace=False)
-        draft = file.with_name(f"{file.name}.new")
-        draft.write_text(text)
-        draft.replace(file)
+        write_atomically(file, text.encode(), mode=None)
     except OSError as error:
         raise Refused(f"cannot write {error.filename}: {errno_hint(error)}") from error
     has_or_made = "using" if has_key else "wrote"

@@ -14,6 +14,7 @@ from typing import Final
 
 from unisono._fencing.core.replays import MARK_BYTES
 from unisono._fencing.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
+from unisono._linux.atomic_file import write_atomically
 from unisono._runtime.blocking_calls import BlockingCalls
 
 FILE_NAME: Final = "served-requests"
@@ -32,10 +33,7 @@ def read_marks(path: Path) -> list[bytes]:
     whole = data[: len(data) - len(data) % MARK_BYTES]
     kept = whole[-FENCING_SWITCHINGS_REMEMBERED_MAX * MARK_BYTES :]
     if kept != data:
-        draft = path.with_name(f"{path.name}.new")
-        draft.write_bytes(kept)
-        draft.chmod(_MODE)
-        draft.replace(path)
+        write_atomically(path, kept, mode=_MODE, single_writer=True)
     return [kept[at : at + MARK_BYTES] for at in range(0, len(kept), MARK_BYTES)]
 
 

@@ -1,0 +1,59 @@
+"""Atomic, durable file replacement.
+
+Data is written to a temporary file in the same directory, synced and then renamed, so readers see
+either the old or the new content, even after a power failure. Symbolic links are never followed at
+either name, and at most one file descriptor is open at a time.
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+
+def write_atomically(
+    path: Path, data: bytes, *, mode: int | None, replace: bool = True, single_writer: bool = False
+) -> None:
+    """Write `data` to `path` atomically and sync it to disk.
+
+    Args:
+        path: The file to create or replace.
+        data: The complete new content.
+        mode: The exact permission bits, or None for 0o666 less the umask.
+        replace: Whether to replace an existing file.
+        single_writer: Whether the caller is the only process that writes `path`. If so, the
+            temporary file has a fixed name, so that crashes leave at most one behind.
+
+    Raises:
+        FileExistsError: If `path` exists and `replace` is false.
+        OSError: If the file cannot be written or synced.
+    """
+    suffix = "new" if single_writer else os.urandom(8).hex()
+    temporary = path.with_name(f".{path.name}.{suffix}")
+    if single_writer:
+        temporary.unlink(missing_ok=True)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    descriptor = os.open(temporary, flags, 0o666 if mode is None else mode)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            if mode is not None:
+                os.fchmod(descriptor, mode)
+            file.write(data)
+            file.flush()
+            os.fsync(descriptor)
+        if replace:
+            temporary.replace(path)
+        else:
+            os.link(temporary, path)
+    finally:
+        with suppress(OSError):
+            temporary.unlink()
+    sync_directory(path.parent)
+
+
+def sync_directory(directory: Path) -> None:
+    """Flush changes to the entries of `directory` to disk."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
