@@ -3,14 +3,18 @@
 import json
 import socket
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import TypeAlias
 
 import pytest
 
+from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.daemon import Daemon, running_daemon
-from tests.fencing.agent.host import KEY, MulticastHost, prove, running
-from unisono._fencing.agent import options
+from tests.fencing.agent.host import HANG_SECONDS, KEY, SHA256, MulticastHost, prove, running
+from tests.support.cases import in_one_test
+from unisono._fencing.agent import multicast, transports
+from unisono._fencing.agent.options import Options
 from unisono._fencing.cli.command import parser
 from unisono._fencing.cli.command import run as fence
 from unisono._fencing.wire.protocol import (
@@ -23,6 +27,8 @@ from unisono._fencing.wire.protocol import (
 from unisono._linux.connection_attempts import ConnectionAttempts
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
+ONE_ATTEMPT = ("--timeout", "1")
+"""Shorter than the retransmission interval, in virtual time."""
 
 
 @pytest.fixture(scope="module")
@@ -32,11 +38,39 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
 
 
 @pytest.fixture
-def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Run:
+def clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Freeze the agent's clock from each request that the host accepts until it has called back."""
+    is_pending = False
+    real_calls = multicast.calls
+
+    def calls(options: Options, key: bytes, note: "multicast.Note") -> Iterator[object]:
+        nonlocal is_pending
+        is_pending = key == KEY and options.hash >= SHA256
+
+        def on_event(event: str, detail: str) -> None:
+            nonlocal is_pending
+            is_pending = is_pending and event not in ("refused", "dropped")
+            note(event, detail)
+
+        with closing(real_calls(options, key, on_event)) as callbacks:
+            for callback in callbacks:
+                is_pending = False
+                yield callback
+
+    AgentClock(monkeypatch).is_frozen = lambda: is_pending
+    monkeypatch.setattr(multicast, "calls", calls)
+    # Once a host has called back, the rest of the exchange runs in real time.
+    finish = transports._finish
+    monkeypatch.setattr(
+        transports,
+        "_finish",
+        lambda peer, exchange, data, _timeout: finish(peer, exchange, data, HANG_SECONDS),
+    )
+
+
+@pytest.fixture
+def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], clock: None) -> Run:
     """Call the command for that host; exit status, standard output and standard error."""
-    monkeypatch.setattr("unisono._fencing.agent.multicast.QUIET_SECONDS", 0.02)
-    monkeypatch.setattr("unisono._fencing.cli.check.ANOTHER_TRY_SECONDS", 0.3)
-    monkeypatch.setitem(options._READERS, "timeout", lambda _key, text: float(text))
 
     def run(*words: str) -> tuple[int, str, str]:
         port = str(daemon.ports["sha256", "sha256"])
@@ -49,7 +83,7 @@ def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
 
 def test_machine_when_switched_then_says_what_it_was_and_is(run: Run) -> None:
     place = "(host 127.0.0.1)"
-    assert run("status", "--timeout", "3", "vm1") == (0, f"vm1 is on {place}\n", "")
+    assert run("status", "--timeout", "60", "vm1") == (0, f"vm1 is on {place}\n", "")
     assert run("off", "vm1") == (0, f"vm1 {place} was on, and is off now\n", "")
     assert run("status", "vm1") == (3, f"vm1 is off {place}\n", "")
     assert run("off", "vm1") == (0, f"vm1 {place} was off already\n", "")
@@ -64,7 +98,7 @@ def test_machine_when_named_by_its_uuid_then_is_the_same(run: Run) -> None:
     assert run("status", machines[1]["uuid"])[1].startswith("vm2 is on")
 
 
-@pytest.mark.parametrize("action", ["status", "off", "on", "reboot"])
+@in_one_test("action", ["status", "off", "on", "reboot"])
 def test_machine_when_no_host_has_it_then_failure_says_where_to_look(run: Run, action: str) -> None:
     status, output, errors = run(action, "vm9")
     assert (status, output) == (1, "")
@@ -76,20 +110,17 @@ UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 
 @pytest.fixture
 def ask(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], clock: None
 ) -> Iterator[Callable[..., tuple[int, str, str]]]:
     """Call the command; the answers come from one host after the other."""
-    monkeypatch.setattr("unisono._fencing.agent.multicast.QUIET_SECONDS", 0.02)
     (tmp_path / "key").write_bytes(KEY)
     (tmp_path / "key").chmod(0o600)
 
     def ask(words: Sequence[str], *answers: bytes) -> tuple[int, str, str]:
         def serve() -> None:
             for number, answer in enumerate(answers, 1):
-                request = host.hear()
-                target = socket.inet_ntoa(request.address), request.port
-                source = f"127.0.0.{number}", 0
-                with socket.create_connection(target, 5, source) as connection:
+                host.hear()
+                with host.call_back(f"127.0.0.{number}") as connection:
                     assert prove(connection)
                     connection.sendall(answer)
 
@@ -133,7 +164,7 @@ def test_order_when_asked_for_json_then_has_states_and_host(run: Run) -> None:
     }  # fmt: skip
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("words", "name", "text"),
     [
         (("check",), "machines", "that may be switched from here: vm1, vm2, vm3"),
@@ -151,7 +182,7 @@ def test_check_when_all_is_well_then_each_leg_is(
     assert (legs[-1]["name"], legs[-1]["text"]) == (name, text)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("words", "name", "remedy"),
     [
         (("-k", "/nowhere"), "key", "scp HOST:"),
@@ -167,7 +198,7 @@ def test_check_when_all_is_well_then_each_leg_is(
 def test_check_when_a_leg_fails_then_it_is_the_last_and_says_what_to_do(
     run: Run, words: tuple[str, ...], name: str, remedy: str
 ) -> None:
-    status, output, _ = run("--timeout", "0.3", "check", *words)
+    status, output, _ = run(*ONE_ATTEMPT, "check", *words)
     *well, (_, *failed) = [line.split() for line in output.splitlines() if line[0] != " "]
     assert status == 1
     assert all(words[0] == "ok" for words in well)
@@ -179,7 +210,7 @@ def test_check_when_nobody_answers_then_names_both_ends(run: Run, tmp_path: Path
     key = tmp_path / "key"
     key.write_bytes(b"another key")
     key.chmod(0o600)
-    status, output, _ = run("--timeout", "0.3", "check", "-k", str(key))
+    status, output, _ = run(*ONE_ATTEMPT, "check", "-k", str(key))
     assert status == 1
     assert "no host has called back" in output
     assert "sha256sum" in output

@@ -6,8 +6,8 @@ from typing import TypeAlias
 
 import pytest
 
+from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.host import KEY, MulticastHost
-from unisono._fencing.agent import options
 from unisono._fencing.agent.main import main
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
@@ -29,9 +29,13 @@ def host() -> Iterator[MulticastHost]:
 
 
 @pytest.fixture
-def run(capsys: pytest.CaptureFixture[str], key_file: str, monkeypatch: pytest.MonkeyPatch) -> Run:
+def clock(monkeypatch: pytest.MonkeyPatch) -> AgentClock:
+    return AgentClock(monkeypatch)
+
+
+@pytest.fixture
+def run(capsys: pytest.CaptureFixture[str], key_file: str, clock: AgentClock) -> Run:
     """Call an agent by its name; exit status, standard output and standard error."""
-    monkeypatch.setitem(options._READERS, "timeout", lambda _key, text: float(text))
 
     def run(*words: str) -> tuple[int, str, str]:
         changed = [key_file if word in ("key32", "keybad") else word for word in words]

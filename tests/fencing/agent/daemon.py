@@ -3,20 +3,19 @@
 import signal
 import socket
 import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.fencing.agent.host import KEY
+from tests.fencing.agent.host import GROUP, HANG_SECONDS, KEY
+from tests.support import forked
 from unisono._fencing.wire.protocol import HASH_NAMES
 
 PAIRS = tuple(product(HASH_NAMES, HASH_NAMES))
-DAEMON = Path(sys.executable).with_name("unisono-fenced")
 
 
 class Daemon(NamedTuple):
@@ -27,13 +26,22 @@ class Daemon(NamedTuple):
     """By hash and auth; the same ports for TCP and for multicast."""
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody uses."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+def reserve_port(stack: ExitStack) -> int:
+    """Reserve a TCP and UDP port number until `stack` is closed.
+
+    The sockets are bound but do not listen, so a server that sets SO_REUSEADDR can use the port,
+    while the kernel assigns it to no other socket.
+    """
+    while True:
+        tcp = stack.enter_context(socket.socket())
+        udp = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+        tcp.bind(("", 0))
+        port: int = tcp.getsockname()[1]
+        with suppress(OSError):  # the UDP port with this number is taken
+            udp.bind((GROUP, port))
+            for reserved in (tcp, udp):
+                reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            return port
 
 
 def configuration(daemon: Daemon) -> str:
@@ -55,26 +63,32 @@ def configuration(daemon: Daemon) -> str:
 
 
 @contextmanager
-def running_daemon(directory: Path) -> Iterator[Daemon]:
-    """One that serves, for as long as the block lasts."""
-    daemon = Daemon(directory / "key", dict(zip(PAIRS, free_ports(len(PAIRS)), strict=True)))
-    daemon.key.write_bytes(KEY)
-    file = directory / "fence_virt.conf"
-    file.write_text(configuration(daemon))
-    for path in (daemon.key, file):
-        path.chmod(0o600)
-    argv = [DAEMON, "-F", "-f", file, "-p", directory / "pid", "--instance", directory]
-    process = subprocess.Popen(argv, stderr=subprocess.PIPE, text=True)
-    assert process.stderr is not None
-    lines = []
-    for line in process.stderr:
-        lines.append(line)
-        if "Serving" in line:
-            break
-    else:
-        pytest.fail("".join(lines))
-    try:
+def running_daemon(
+    directory: Path, pairs: Iterable[tuple[str, str]] = (("sha256", "sha256"),)
+) -> Iterator[Daemon]:
+    """Run a daemon with listeners for the given (hash, auth) pairs during the block."""
+    with ExitStack() as stack:
+        daemon = Daemon(directory / "key", {pair: reserve_port(stack) for pair in pairs})
+        daemon.key.write_bytes(KEY)
+        file = directory / "fence_virt.conf"
+        file.write_text(configuration(daemon))
+        for path in (daemon.key, file):
+            path.chmod(0o600)
+        arguments = ["-F", "-f", str(file), "-p", f"{directory}/pid", "--instance", str(directory)]
+        process = stack.enter_context(
+            forked.start(
+                "-m", "unisono._fencing.daemon", *arguments, stderr=subprocess.PIPE, text=True
+            )
+        )
+        stack.callback(process.kill)
+        assert process.stderr is not None
+        lines = []
+        for line in process.stderr:
+            lines.append(line)
+            if "Serving" in line:
+                break
+        else:
+            pytest.fail("".join(lines))
         yield daemon
-    finally:
         process.send_signal(signal.SIGTERM)
-        process.communicate(timeout=10)
+        process.communicate(timeout=HANG_SECONDS)

@@ -13,16 +13,22 @@ from unisono._fencing.wire import protocol as fv
 GROUP = "225.0.0.12"
 KEY = b"unisono-throwaway-test-key-0032!"
 SHA256 = 2
+HANG_SECONDS = 60
+"""Timeout that only ends a test that hangs."""
+_hosts_running: set[object] = set()
 
 
 def prove(connection: Any, key: bytes = KEY, auth: int = SHA256) -> bool:
     """The host's side of the handshake; whether the agent has the key."""
     if auth == 0:
         return True
-    connection.sendall(fv.answer_challenge(auth, key, receive(connection, fv.BLOCK_BYTES)))
     challenge = os.urandom(fv.BLOCK_BYTES)
-    connection.sendall(challenge)
-    return receive(connection, fv.BLOCK_BYTES) == fv.answer_challenge(auth, key, challenge)
+    try:
+        connection.sendall(fv.answer_challenge(auth, key, receive(connection, fv.BLOCK_BYTES)))
+        connection.sendall(challenge)
+        return receive(connection, fv.BLOCK_BYTES) == fv.answer_challenge(auth, key, challenge)
+    except ConnectionError:  # a rejection arrives as EOF or as a reset, depending on timing
+        return False
 
 
 def receive(connection: Any, count: int) -> bytes:
@@ -43,16 +49,23 @@ def running(work: Callable[[], None]) -> Iterator[None]:
             work()
         except BaseException as error:  # noqa: BLE001  shown by the test's own thread
             failures.append(error)
+        finally:
+            _hosts_running.discard(thread)
 
     thread = threading.Thread(target=body)
+    _hosts_running.add(thread)
     thread.start()
     try:
         yield
     finally:
-        thread.join(10)
-        assert not thread.is_alive()
-    if failures:
-        raise failures[0]
+        thread.join()
+        if failures:
+            raise failures[0]
+
+
+def is_host_running() -> bool:
+    """Return True while a function passed to `running` has not returned."""
+    return bool(_hosts_running)
 
 
 class MulticastHost:
@@ -65,7 +78,7 @@ class MulticastHost:
         self._socket.bind((GROUP, 0))
         here = socket.inet_aton(GROUP) + socket.inet_aton("127.0.0.1")
         self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, here)
-        self._socket.settimeout(5)
+        self._socket.settimeout(HANG_SECONDS)
         self.port: int = self._socket.getsockname()[1]
 
     def close(self) -> None:
@@ -78,10 +91,11 @@ class MulticastHost:
         self.requests.append(fv.decode_request(data))
         return self.requests[-1]
 
-    def call_back(self) -> socket.socket:
+    def call_back(self, source: str = "127.0.0.1") -> socket.socket:
         """Connect to whoever sent the last request."""
         request = self.requests[-1]
-        return socket.create_connection((socket.inet_ntoa(request.address), request.port), 5)
+        target = socket.inet_ntoa(request.address), request.port
+        return socket.create_connection(target, HANG_SECONDS, (source, 0))
 
     def serve(self, answer: bytes, key: bytes = KEY, auth: int = SHA256) -> None:
         """Answer one request."""
@@ -93,8 +107,10 @@ class MulticastHost:
 
 def serve_tcp(listener: socket.socket, answer: bytes, key: bytes = KEY) -> fv.Request:
     """Answer one request of an agent that connects."""
+    listener.settimeout(HANG_SECONDS)
     connection, _ = listener.accept()
     with connection:
+        connection.settimeout(HANG_SECONDS)
         data = receive(connection, fv.REQUEST_BYTES)
         if fv.is_signed(data, key, SHA256) and prove(connection, key):
             connection.sendall(answer)
@@ -117,7 +133,7 @@ class Terminal:
         self._slave = slave
 
     def recv(self, count: int) -> bytes:
-        ready, _, _ = select.select([self._master], [], [], 5)
+        ready, _, _ = select.select([self._master], [], [], HANG_SECONDS)
         return os.read(self._master, count) if ready else b""
 
     def sendall(self, data: bytes) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.fencing.agent.conftest import Run, xvm
 from tests.fencing.agent.host import (
+    HANG_SECONDS,
     KEY,
     MulticastHost,
     Terminal,
@@ -16,6 +17,7 @@ from tests.fencing.agent.host import (
     serve_channel,
     serve_tcp,
 )
+from tests.support.cases import in_one_test
 from unisono._fencing.wire import protocol as fv
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "fence-virt" / "exchanges.jsonl"
@@ -52,7 +54,7 @@ def answered_all(exchange: dict[str, Any]) -> bool:
     )
 
 
-@pytest.mark.parametrize("name", captured("mcast4", "multi", "qemu"))
+@in_one_test("name", captured("mcast4", "multi", "qemu"))
 def test_multicast_when_host_answers_as_captured_then_output_and_status_are_the_same(
     name: str, run: Run, host: MulticastHost
 ) -> None:
@@ -63,27 +65,27 @@ def test_multicast_when_host_answers_as_captured_then_output_and_status_are_the_
         words = [f"--{line}" for line in exchange["stdin"].split() if line[0] in "ap"]
     with running(lambda: host.serve(answered(exchange), auth=auth)):
         assert run(*xvm(host, *words)) == expected(exchange)
-    (request,) = host.requests
+    request = host.requests[-1]
     theirs = fv.decode_request(bytes.fromhex(exchange["datagrams"][0]))
     same = ("action", "hash_type", "flags", "domain", "family", "unused")
     assert [getattr(request, f) for f in same] == [getattr(theirs, f) for f in same]
-    assert fv.is_signed(host.datagrams[0][0], KEY, request.hash_type)
+    assert fv.is_signed(host.datagrams[-1][0], KEY, request.hash_type)
 
 
-@pytest.mark.parametrize("name", captured("tcp4"))
+@in_one_test("name", captured("tcp4"))
 def test_tcp_when_host_answers_as_captured_then_output_and_status_are_the_same(
     name: str, run: Run
 ) -> None:
     exchange = EXCHANGES[name]
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(5)
+        listener.settimeout(HANG_SECONDS)
         port = str(listener.getsockname()[1])
         words = [word.replace("192.168.77.1", "127.0.0.1") for word in exchange["argv"]]
         with running(lambda: serve_tcp(listener, answered(exchange)) and None):
             assert run(*words, "-p", port) == expected(exchange)
 
 
-@pytest.mark.parametrize("name", captured("vmchannel"))
+@in_one_test("name", captured("vmchannel"))
 def test_channel_when_host_answers_as_captured_then_output_and_status_are_the_same(
     name: str, run: Run
 ) -> None:
@@ -92,16 +94,17 @@ def test_channel_when_host_answers_as_captured_then_output_and_status_are_the_sa
     def serve() -> None:
         connection, _ = listener.accept()
         with connection:
+            connection.settimeout(HANG_SECONDS)
             serve_channel(connection, b"login: " + answered(exchange))
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(5)
+        listener.settimeout(HANG_SECONDS)
         port = str(listener.getsockname()[1])
         with running(serve):
             assert run(*exchange["argv"], "-p", port) == expected(exchange)
 
 
-@pytest.mark.parametrize("name", captured("serial"))
+@in_one_test("name", captured("serial"))
 def test_serial_when_host_answers_as_captured_then_output_and_status_are_the_same(
     name: str, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -102,7 +102,7 @@ def test_lines_when_of_a_cluster_then_are_read_as_fence_virt_reads_them() -> Non
     ]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "text", ["plug=my vm", "port=a\ndomain=b", "action\nplug=vm", "debug=x", "debug=²", "plug=a\0b"]
 )
 def test_lines_when_they_could_mean_another_request_then_are_refused(text: str) -> None:
@@ -118,7 +118,7 @@ def test_lines_when_random_then_are_taken_or_refused(data: bytes) -> None:
         assert str(error)  # noqa: PT017  both ways are right
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("name", "keys"), [("fence_xvm", XVM_KEYS), ("fence_virt", VIRT_KEYS), ("any", ALL_KEYS)]
 )
 def test_metadata_when_printed_then_lists_what_the_name_takes(
@@ -137,7 +137,7 @@ def test_name_when_it_is_of_one_transport_then_takes_no_options_of_others(run: R
     assert "'-a' is not an option" in run("fence_virt", "-a", "225.0.0.12")[2]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("words", "status", "errors"),
     [
         (("-n", "vm"), 0, ""),
@@ -157,7 +157,7 @@ def test_validate_all_when_asked_then_says_whether_the_options_are_complete(
     assert answer[2].startswith(errors)
 
 
-@pytest.mark.parametrize("word", ["-h", "-?", "--help", "-V", "--version"])
+@in_one_test("word", ["-h", "-?", "--help", "-V", "--version"])
 def test_help_when_asked_for_then_is_no_error(run: Run, word: str) -> None:
     status, text, errors = run("fence_virt", "-d", word, "-n", "vm")
     assert (status, errors) == (0, "")

@@ -5,13 +5,16 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from tests.fencing.agent.daemon import PAIRS, Daemon, running_daemon
-from tests.fencing.agent.host import KEY, receive
-from tests.support.cases import one_in
+from tests.fencing.agent.host import HANG_SECONDS, KEY, receive
+from tests.support.cases import in_one_test
+from unisono._fencing.agent.main import main
 from unisono._fencing.wire import protocol as fv
 
 AGENT = Path(sys.executable).with_name("unisono-fence-virt")
@@ -19,7 +22,7 @@ AGENT = Path(sys.executable).with_name("unisono-fence-virt")
 
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
-    with running_daemon(tmp_path_factory.mktemp("fenced")) as daemon:
+    with running_daemon(tmp_path_factory.mktemp("fenced"), PAIRS) as daemon:
         yield daemon
 
 
@@ -30,26 +33,27 @@ def ask(daemon: Daemon, *words: str, pair: tuple[str, str] = ("sha256", "sha256"
     return [str(AGENT), *options, *words]
 
 
-@pytest.mark.parametrize("transport", [("-I", "lo"), ("-T", "127.0.0.1")])
-@pytest.mark.parametrize("pair", one_in(4, PAIRS))
-def test_hashes_when_both_ends_have_the_same_then_requests_are_served(
-    daemon: Daemon, pair: tuple[str, str], transport: tuple[str, str]
+@in_one_test(("pair", "transport"), product(PAIRS, [("-I", "lo"), ("-T", "127.0.0.1")]))
+def test_every_hash_and_auth_pair_is_served(
+    daemon: Daemon,
+    capsys: pytest.CaptureFixture[str],
+    pair: tuple[str, str],
+    transport: tuple[str, str],
 ) -> None:
-    argv = ask(daemon, *transport, "-o", "status", "-n", "vm1", pair=pair)
-    done = subprocess.run(argv, capture_output=True, text=True)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "Status: ON\n", "")
+    name, *arguments = ask(daemon, *transport, "-o", "status", "-n", "vm1", pair=pair)
+    assert (main(name, arguments), *capsys.readouterr()) == (0, "Status: ON\n", "")
 
 
-def test_requests_when_made_at_once_then_each_gets_its_own_answer(daemon: Daemon) -> None:
+def test_concurrent_agents_get_their_own_responses(daemon: Daemon) -> None:
     requests = {("off", "vm2"): 0, ("status", "vm3"): 0, ("status", "unknown"): 1}
-    agents = [
-        subprocess.Popen(
-            ask(daemon, "-I", "lo", "-o", action, "-n", name), stderr=subprocess.DEVNULL
-        )
-        for action, name in requests
-    ]
-    assert [agent.wait(20) for agent in agents] == [*requests.values()]
-    assert subprocess.run(ask(daemon, "-I", "lo", "-o", "status", "-n", "vm2")).returncode == 2
+    with ExitStack() as stack:
+        agents = []
+        for action, name in requests:
+            argv = ask(daemon, "-I", "lo", "-o", action, "-n", name)
+            agents.append(stack.enter_context(subprocess.Popen(argv, stderr=subprocess.DEVNULL)))
+    assert [agent.returncode for agent in agents] == [*requests.values()]
+    name, *arguments = ask(daemon, "-I", "lo", "-o", "status", "-n", "vm2")
+    assert main(name, arguments) == 2
 
 
 def test_request_when_it_comes_a_second_time_then_is_not_served(daemon: Daemon) -> None:
@@ -58,7 +62,7 @@ def test_request_when_it_comes_a_second_time_then_is_not_served(daemon: Daemon) 
 
     def is_served() -> bool:
         address = ("127.0.0.1", daemon.ports["sha256", "sha256"])
-        with socket.create_connection(address, 5) as connection:
+        with socket.create_connection(address, HANG_SECONDS) as connection:
             connection.sendall(data)
             try:
                 connection.sendall(os.urandom(fv.BLOCK_BYTES))

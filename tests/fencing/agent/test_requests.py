@@ -4,16 +4,26 @@ import socket
 import subprocess
 import sys
 import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.conftest import Run, xvm
-from tests.fencing.agent.host import KEY, MulticastHost, prove, receive, running, serve_tcp
-from unisono._fencing.agent import multicast
+from tests.fencing.agent.daemon import reserve_port
+from tests.fencing.agent.host import (
+    HANG_SECONDS,
+    KEY,
+    MulticastHost,
+    prove,
+    receive,
+    running,
+    serve_tcp,
+)
+from tests.support.cases import in_one_test
+from unisono._fencing.agent import multicast, transports
 from unisono._fencing.agent.main import main
 from unisono._fencing.agent.multicast import TIMED_OUT
 from unisono._fencing.agent.options import Options
@@ -37,7 +47,8 @@ def test_ports_when_requests_follow_each_other_then_none_is_used_again(
 def test_answer_when_it_comes_after_the_next_request_then_does_not_count_for_that(
     run: Run, host: MulticastHost
 ) -> None:
-    run(*xvm(host, "-o", "status", "-n", "a", "-t", "0.1"))
+    ports = "--callback-port=61000-65535"  # above the kernel's ephemeral range
+    run(*xvm(host, ports, "-o", "status", "-n", "a", "-t", "1"))
     first = host.hear()
 
     def serve() -> None:
@@ -50,7 +61,7 @@ def test_answer_when_it_comes_after_the_next_request_then_does_not_count_for_tha
             connection.sendall(bytes((fv.STATUS_OFF,)))
 
     with running(serve):
-        assert run(*xvm(host, "-o", "status", "-n", "b")) == (2, "Status: OFF\n", "")
+        assert run(*xvm(host, ports, "-o", "status", "-n", "b")) == (2, "Status: OFF\n", "")
 
 
 def test_callers_when_silent_or_without_the_key_then_hold_up_nobody(
@@ -76,44 +87,76 @@ def test_callers_when_there_are_too_many_then_the_oldest_are_dropped(
 ) -> None:
     def serve() -> None:
         host.hear()
-        silent = [host.call_back() for _ in range(40)]
-        with host.call_back() as connection:
-            assert prove(connection)
-            connection.sendall(DONE)
-        for each in silent:
-            each.close()
+        with ExitStack() as stack:
+            for _ in range(40):
+                stack.enter_context(host.call_back())
+            with host.call_back() as connection:
+                assert prove(connection)
+                connection.sendall(DONE)
 
     with running(serve):
         assert run(*xvm(host, "-o", "off", "-n", "vm"))[0] == 0
 
 
-def test_caller_when_dropped_while_it_speaks_then_the_others_are_heard(
+@pytest.mark.usefixtures("clock")
+def test_evicting_a_readable_connection_does_not_affect_others(
     host: MulticastHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """One poll() reports a new connection and data on the connection that it evicts."""
     monkeypatch.setattr(multicast, "CALLERS_MAX", 1)
     options = Options()
     for name, value in (("interface", "lo"), ("ipport", str(host.port)), ("action", "status")):
         options.set(name, value)
-    callers: list[socket.socket] = []
+    accepted, both_pending = threading.Event(), threading.Event()
+    dropped = []
 
-    def call(event: str, _detail: str) -> None:
-        """The first caller speaks when the second one is there: the agent hears of both at once."""
-        if event == "sent":
-            host.hear()
-            callers.append(host.call_back())
-        elif event == "called" and len(callers) == 1:
-            callers[0].sendall(bytes(1))
-            callers.append(host.call_back())
+    def on_event(event: str, detail: str) -> None:
+        if event == "called":  # hold the agent until both events are pending
+            accepted.set()
+            assert both_pending.wait(HANG_SECONDS)
+        elif event == "dropped":
+            dropped.append(detail)
 
-    with closing(multicast.calls(options, KEY, call)) as calls, ThreadPoolExecutor(1) as thread:
-        proven = thread.submit(next, calls)
-        while len(callers) < 2:
-            time.sleep(0.001)
-        assert prove(callers[1])
-        connection, _ = proven.result(10)
-        connection.close()
-    for each in callers:
-        each.close()
+    def serve() -> None:
+        host.hear()
+        with host.call_back() as first:
+            assert accepted.wait(HANG_SECONDS)
+            first.sendall(bytes(1))
+            with host.call_back() as second:
+                both_pending.set()
+                assert prove(second)
+                second.sendall(DONE)
+
+    with running(serve):
+        answer = transports.ask(options, transports.MULTICAST, KEY, on_event)
+    assert answer.result == fv.SUCCESS
+    assert dropped == ["127.0.0.1: too many callers"]
+
+
+def test_host_challenge_may_arrive_after_host_is_authenticated(
+    run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`calls` yields a connection in mid-handshake; its consumer has to answer the challenge."""
+    yielded = threading.Event()
+    finish = transports._finish
+
+    def notify_and_finish(*arguments: Any) -> transports.Answer:
+        yielded.set()
+        return finish(*arguments)
+
+    def serve() -> None:
+        host.hear()
+        with host.call_back() as connection:
+            connection.sendall(fv.answer_challenge(2, KEY, receive(connection, fv.BLOCK_BYTES)))
+            assert yielded.wait(HANG_SECONDS)
+            challenge = bytes(fv.BLOCK_BYTES)
+            connection.sendall(challenge)
+            assert receive(connection, fv.BLOCK_BYTES) == fv.answer_challenge(2, KEY, challenge)
+            connection.sendall(DONE)
+
+    monkeypatch.setattr(transports, "_finish", notify_and_finish)
+    with running(serve):
+        assert run(*xvm(host, "-o", "off", "-n", "vm")) == (0, "", "")
 
 
 def test_caller_when_it_returns_our_challenge_then_gets_no_answer(
@@ -129,7 +172,7 @@ def test_caller_when_it_returns_our_challenge_then_gets_no_answer(
             said.append(connection.recv(fv.BLOCK_BYTES))
 
     with running(serve):
-        status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "0.2"))
+        status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "1"))
     assert (status, said) == (1, [b""])
     assert errors == f"Invalid response to challenge\nOperation failed\n{HINT}"
 
@@ -138,7 +181,7 @@ def test_host_when_it_has_another_key_then_the_reason_is_given_at_the_end(
     run: Run, host: MulticastHost
 ) -> None:
     with running(lambda: host.serve(DONE, key=b"another")):
-        status, output, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "0.2"))
+        status, output, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "1"))
     assert (status, output) == (1, "")
     assert errors == f"Invalid response to challenge\nOperation failed\n{HINT}"
 
@@ -146,7 +189,7 @@ def test_host_when_it_has_another_key_then_the_reason_is_given_at_the_end(
 def test_host_when_none_answers_then_the_request_is_repeated_with_other_random_bytes(
     run: Run, host: MulticastHost
 ) -> None:
-    status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "0.35", "-r", "1"))
+    status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "7"))
     assert (status, errors) == (1, f"{TIMED_OUT}\nOperation failed\n{HINT}")
     heard = [host.hear() for _ in range(4)]
     assert len({request.random for request in heard}) == 4
@@ -154,7 +197,7 @@ def test_host_when_none_answers_then_the_request_is_repeated_with_other_random_b
 
 
 def test_network_when_away_after_the_first_request_then_an_answer_to_that_counts(
-    run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
+    run: Run, host: MulticastHost, clock: AgentClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known, is_away = [addresses_of(socket.AF_INET)], threading.Event()
 
@@ -166,12 +209,13 @@ def test_network_when_away_after_the_first_request_then_an_answer_to_that_counts
 
     def serve() -> None:
         host.hear()
-        assert is_away.wait(10)
+        assert is_away.wait(HANG_SECONDS)
         with host.call_back() as connection:
             assert prove(connection)
             connection.sendall(DONE)
 
     monkeypatch.setattr(multicast, "addresses_of", look)
+    clock.is_frozen = is_away.is_set
     with running(serve):
         assert run(*xvm(host, "-r", "1", "-o", "off", "-n", "vm"))[0] == 0
 
@@ -205,7 +249,7 @@ def test_hosts_when_named_then_others_are_refused(run: Run, host: MulticastHost)
             assert connection.recv(1) == b""
 
     with running(serve):
-        words = ("-o", "off", "-n", "vm", "-t", "0.2", "--hosts", "192.0.2.1,192.0.2.2", "-d")
+        words = ("-o", "off", "-n", "vm", "-t", "1", "--hosts", "192.0.2.1,192.0.2.2", "-d")
         status, _, errors = run(*xvm(host, *words))
     assert status == 1
     assert "refused: 127.0.0.1\n" in errors
@@ -214,15 +258,16 @@ def test_hosts_when_named_then_others_are_refused(run: Run, host: MulticastHost)
 def test_callback_port_when_given_then_is_used_again_and_again(
     run: Run, host: MulticastHost
 ) -> None:
-    with socket.create_server(("", 0)) as other:
-        port = other.getsockname()[1]
-        words = xvm(host, "-o", "off", "-n", "vm", "-t", "0.2", "--callback-port", str(port))
-        status, _, errors = run(*words)
+    with ExitStack() as stack:
+        port = reserve_port(stack)
+        words = xvm(host, "-o", "off", "-n", "vm", "--callback-port", str(port))
+        with socket.create_server(("", port)):
+            status, _, errors = run(*words, "-t", "1")
         assert status == 255
         assert f"port {port}: Address already in use" in errors
-    for _ in range(3):
-        with running(lambda: host.serve(DONE)):
-            assert run(*words)[0] == 0
+        for _ in range(3):
+            with running(lambda: host.serve(DONE)):
+                assert run(*words)[0] == 0
     assert {request.port for request in host.requests} == {port}
 
 
@@ -251,13 +296,16 @@ def test_key_when_others_can_read_it_then_says_so(
     assert (status, errors) == (0, f"{key_file} is open to others: run chmod 0600 {key_file}\n")
 
 
-def test_delay_when_given_then_only_fencing_waits(run: Run, host: MulticastHost) -> None:
-    start = time.monotonic()
+def test_delay_when_given_then_only_fencing_waits(
+    run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delays: list[float] = []
+    monkeypatch.setattr("time.sleep", delays.append)
     with running(lambda: host.serve(DONE)):
         assert run(*xvm(host, "-o", "status", "-n", "vm", "-w", "60"))[0] == 0
     with running(lambda: host.serve(DONE)):
         assert run(*xvm(host, "-o", "off", "-n", "vm", "-w", "1"))[0] == 0
-    assert 1 <= time.monotonic() - start < 30
+    assert delays == [1]
 
 
 def test_host_when_its_name_has_several_addresses_then_each_is_tried(
@@ -281,6 +329,7 @@ def test_vsock_when_asked_for_then_connects_to_the_host_of_that_number(
 ) -> None:
     """Few kernels can loop vsock back: this socket is a pair under another name."""
     ours, theirs = socket.socketpair()
+    theirs.settimeout(HANG_SECONDS)
     asked = []
 
     class Vsock:
@@ -301,13 +350,13 @@ def test_vsock_when_asked_for_then_connects_to_the_host_of_that_number(
             theirs.sendall(bytes((fv.STATUS_OFF,)))
 
     monkeypatch.setattr("_socket.socket", Vsock)
-    with running(serve):
+    with ours, running(serve):
         answer = run("fence_virt", "-S3", "-k", "key32", "-o", "status", "-n", "vm")
     assert answer == (2, "Status: OFF\n", "")
     assert asked == [(40, socket.SOCK_STREAM), (3, 1229)]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("words", "status", "text"),
     [
         (("-T", "127.0.0.1"), 1, "Unable to connect to fence_virtd host 127.0.0.1:1 Connection"),
