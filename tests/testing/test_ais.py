@@ -174,7 +174,7 @@ def test_ais_when_there_is_no_daemon_then_says_so(cluster: MakeCluster) -> None:
 
     async def alone() -> None:
         c.crash_ais(1)
-        with pytest.raises(ConnectionLost, match="No unisono-aisd on node 1"):
+        with pytest.raises(ConnectionLost, match="unisono-aisd is not running on node 1"):
             await ais.connect(c.process(1)).open()
 
     c.run(alone())

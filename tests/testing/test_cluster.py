@@ -268,7 +268,7 @@ def test_spawned_program_when_it_names_no_instance_then_its_machine_answers(
     async def main() -> None:
         for node in (3, 1, 2):
             await c.spawn(node, program).wait()
-        with pytest.raises(UsageError, match="which machine"):
+        with pytest.raises(UsageError, match="which node"):
             await unisono.connect().open()
 
     c.run(main())
@@ -460,7 +460,7 @@ def test_run_when_it_fails_then_the_seed_is_told() -> None:
         c.run(main())
     assert "Cluster(1, seed=77)" in caught.value.__notes__[-1]
     again = main()
-    with pytest.raises(UsageError, match="runs once"):
+    with pytest.raises(UsageError, match="already been run"):
         c.run(again)
 
 

@@ -107,5 +107,5 @@ def test_program_when_it_fits_no_machine_then_told_why(cluster: MakeCluster) -> 
             await simulated.spawn(1, start, *peers).wait()
 
     with_daemons, without = cluster(3), cluster(3, daemons=False)
-    with_daemons.run(main(with_daemons, "this machine has a member already", PEERS))
-    without.run(main(without, "a cluster of 2, the test has 3 machines", PEERS[:2]))
+    with_daemons.run(main(with_daemons, "already has a ring member", PEERS))
+    without.run(main(without, "of 2 nodes, but .* has 3", PEERS[:2]))

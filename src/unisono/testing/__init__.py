@@ -1,11 +1,12 @@
-"""Testing: a simulated cluster for the tests of programs that use Unisono.
+"""A simulated cluster for testing applications that use Unisono.
 
-Interface:   the asyncio API to programs (`unisono.connect` and all behind it, unchanged), verbs
-             that break things to tests.
-See also:    trio.testing's clock that jumps; the fault injection of Jepsen, without its machines.
-Invariants:  real client, real ring and services, virtual network and time: same seed, same course;
-             the simulator's checkers judge every run.
-Must not:    a socket, a thread, a moment's real waiting.
+The application uses the normal asyncio API (`unisono.connect` and everything behind it) and talks
+to the real client library, ring protocol and services. Only the network and time are simulated, so
+a test can inject crashes, partitions and packet loss, and the same seed always reproduces the same
+run. The simulator's checkers verify Unisono's guarantees during every run.
+
+The simulation opens no network sockets, starts no threads and never sleeps in real time. Its clock
+works like the autojump clock of `trio.testing`, and its faults resemble those of Jepsen.
 """
 
 from typing import TYPE_CHECKING

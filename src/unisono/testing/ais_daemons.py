@@ -1,16 +1,14 @@
-"""The AIS daemons of a simulated cluster: the real service, on machines that are not real.
+"""The AIS daemons of a simulated cluster.
 
-Interface:   `AisDaemons`: `start`, `kill`, `stop` the daemon of a node; `connect` is the program's
-             way to it; `check` when the test has ended.
-Invariants:  nodes that have applied the same operations have the same state; an error in a service
-             fails the test.
+Each daemon runs the real `AisService` on a simulated node. A test fails if a service raises an
+internal error, or if two nodes that have applied the same operations end up with different states.
 """
 
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from socket import socket
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from unisono._base.errors import ConnectionLost
 from unisono._base.ids import SECOND, NodeId, Pid
@@ -23,11 +21,8 @@ from unisono.ais._services.configuration import load
 from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
 from unisono.ais._wire.identity import Principal
 from unisono.testing.local_socket import LocalSocket, connect
+from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_socket import Direction
-
-if TYPE_CHECKING:
-    from unisono.testing.cluster import Cluster
-    from unisono.testing.process import Process
 
 CONFIGURATION: Final = """
 ais {{
@@ -41,14 +36,14 @@ START_SECONDS_MAX: Final = 60.0
 
 
 class _Accounts:
-    """Nobody has a name."""
+    """An account database with no users or groups."""
 
     def user(self, _name: str) -> None: ...
     def group(self, _name: str) -> None: ...
 
 
 class _Admission(Admission):
-    """Programs come without a socket in a directory."""
+    """An `Admission` that accepts simulated connections instead of listening on a socket."""
 
     is_open = False
 
@@ -56,53 +51,53 @@ class _Admission(Admission):
         return None
 
     def open(self) -> None:
-        """Accept programs."""
         self.is_open = True
 
     def close(self) -> None:
-        """Nobody else comes."""
         self.is_open = False
 
 
 class _Daemon:
-    """Of one node."""
+    """The AIS daemon of one node."""
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: ProcessState) -> None:
         self.process = process
         self.service: AisService | None = None
         self.streams: list[LocalSocket] = []
-        """Its ends."""
+        """The daemon's ends of its client connections."""
 
 
 class AisDaemons:
-    """Of all nodes."""
+    """The AIS daemons of all nodes."""
 
     def __init__(
         self,
-        cluster: "Cluster",
+        create_process: Callable[[int], ProcessState],
+        clock: Callable[[], float],
         make_direction: Callable[[], Direction],
         nodes: dict[int, ClusterNode],
         sections: str,
     ) -> None:
-        """`sections`: of the configuration."""
-        self._cluster = cluster
+        """Prepare the daemons. `sections` is appended to each daemon's configuration."""
+        self._create_process = create_process
+        self._clock = clock
         self._make_direction = make_direction
         self._nodes = nodes
         self._sections = sections
         self._daemons: dict[int, _Daemon] = {}
         self.lines: list[str] = []
-        """What they have logged."""
+        """The log output of all daemons."""
 
     # -- daemons -----------------------------------------------------------------------------------
 
     def start(self, node: int) -> None:
-        """Start the daemon, unless it runs."""
+        """Start the node's daemon unless it is already running."""
         if node not in self._daemons:
-            daemon = self._daemons[node] = _Daemon(self._cluster.process(node, uid=0, gid=0))
+            daemon = self._daemons[node] = _Daemon(self._create_process(node))
             daemon.process.start(self._serve, (daemon,))
 
-    async def _serve(self, _instance: "Process", daemon: _Daemon) -> None:
-        text = CONFIGURATION.format(daemon.process.__fspath__()) + self._sections
+    async def _serve(self, _instance: Process, daemon: _Daemon) -> None:
+        text = CONFIGURATION.format(daemon.process.handle.__fspath__()) + self._sections
         settings, _ = load(text, "unisono.testing", _Accounts())
         host = Host(
             admission=_Admission,
@@ -117,25 +112,25 @@ class AisDaemons:
     def _tell_of(self, node: int) -> Callable[[Level, str, str], None]:
         def tell(level: Level, subsystem: str, text: str) -> None:
             if level != Level.DEBUG:
-                self.lines.append(f"{self._cluster.now:.6f} node {node} {subsystem}: {text}")
+                self.lines.append(f"{self._clock():.6f} node {node} {subsystem}: {text}")
 
         return tell
 
     def kill(self, node: int) -> None:
-        """SIGKILL: nobody is told anything."""
+        """Kill the node's daemon without notifying its clients (SIGKILL)."""
         if daemon := self._daemons.pop(node, None):
             for stream in daemon.streams:
                 stream.close()
             daemon.process.kill()
 
     def stop(self, node: int) -> None:
-        """SIGTERM: programs are told."""
+        """Shut down the node's daemon cleanly, notifying its clients (SIGTERM)."""
         if daemon := self._daemons.pop(node, None):
             assert daemon.process.task is not None
             daemon.process.task.cancel()
 
     async def until_served(self) -> None:
-        """All nodes serve programs."""
+        """Wait until every running daemon accepts client requests."""
         async with asyncio.timeout(START_SECONDS_MAX):
             while not all(
                 each.service and each.service.status()["ais"]["serves"]
@@ -143,14 +138,21 @@ class AisDaemons:
             ):
                 await asyncio.sleep(0.01)
 
-    # -- programs ----------------------------------------------------------------------------------
+    # -- clients -----------------------------------------------------------------------------------
 
-    def connect(self, process: "Process") -> LocalSocket:
-        """The program's end of a new connection. ConnectionLost without a daemon."""
+    def connect(self, process: ProcessState) -> LocalSocket:
+        """Connect `process` to its node's daemon and return the client's socket.
+
+        Raises:
+            ConnectionLost: If the daemon is not accepting connections.
+        """
         daemon = self._daemons.get(process.node)
         admission = daemon and daemon.service and daemon.service._admission
         if not daemon or not isinstance(admission, _Admission) or not admission.is_open:
-            raise ConnectionLost(f"No unisono-aisd on node {process.node}: start it")
+            raise ConnectionLost(
+                f"unisono-aisd is not running on node {process.node}: call "
+                f"`start_ais({process.node})`"
+            )
         who = Credentials(process.pid, process.uid, process.gid)
         program, stream = connect(who, DAEMON, self._make_direction)
         daemon.streams = [each for each in daemon.streams if not each.is_closed]
@@ -158,29 +160,29 @@ class AisDaemons:
         principal = Principal(
             process.node, process.uid, process.gid, pid=process.pid, process=process.pid
         )
-        # As a listening socket: the daemon looks at it a little later, and as itself.
+        # Like a real listening socket, accept in a later iteration and in the daemon's context.
         loop = asyncio.get_running_loop()
         loop.call_soon(
             admission.receive, cast("socket", stream), principal, context=daemon.process.context()
         )
         return program
 
-    # -- the verdict -------------------------------------------------------------------------------
+    # -- final checks ------------------------------------------------------------------------------
 
     def check(self) -> str:
-        """What is wrong with the services; empty if nothing is."""
+        """Return a description of the first problem found in the services, or "" if none."""
         states: dict[str, dict[str, str]] = {}
         for daemon in self._daemons.values():
             shared = daemon.service and daemon.service._state
             if shared and shared.replica:
                 digests = shared.state.digests()
                 if states.setdefault(shared.replica.order, digests) != digests:
-                    return "nodes with the same operations have different AIS states"
+                    return "AIS state has diverged between nodes that applied the same operations"
         errors = (line for line in self.lines if "An error in the services" in line)
         return next(errors, "")
 
     async def close(self) -> None:
-        """All end."""
+        """Kill all daemons and wait for their tasks to finish."""
         tasks = [each.process.task for each in self._daemons.values() if each.process.task]
         for node in tuple(self._daemons):
             self.kill(node)
@@ -188,7 +190,7 @@ class AisDaemons:
 
 
 def describe(nodes: tuple[NodeId, ...]) -> dict[int, ClusterNode]:
-    """The machines as a configuration has them."""
+    """Return the cluster membership records of the simulated nodes."""
     return {
         node: ClusterNode(node, b"node%d" % node, (b"10.0.0.%d" % node,), False, UNKNOWN_TIME, 0)
         for node in nodes

@@ -1,9 +1,7 @@
-"""The simulated cluster that tests of users' programs run on.
+"""The simulated cluster on which users test their applications.
 
-Interface:   `process`, `connect`, `spawn` for programs; crash, partition and the like for faults;
-             `run` for the test.
-Invariants:  a run is a function of its seed and of what the test does; every property that the
-             simulator's checkers know is judged, while it runs and at its end.
+A run is fully determined by its seed and by the test's own actions. The simulator's checkers verify
+the ring and group properties during the run and again at its end.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ from unisono.testing._simulator.trace import format_record
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
 from unisono.testing.loop import Deadlock, VirtualLoop, place_of, task_owner
-from unisono.testing.process import Process
+from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
 
@@ -49,34 +47,68 @@ _T = TypeVar("_T")
 
 FIRST_PID: Final = 1_001
 USER: Final = 1_000
-"""Whose processes are, unless the test says something else."""
+"""The default user ID and group ID of simulated processes."""
 EPOCH_NS: Final = 1_700_000_000 * SECOND
-"""Wall clocks at the beginning of a run."""
+"""The wall-clock time at the start of a run."""
 SOCKET_DELAY_NS: Final = (5_000, 50_000)
-"""A frame through a local socket takes between these, drawn from the seed."""
+"""The range from which the latency of a local socket is sampled."""
 START_SPREAD_NS: Final = 50 * MS
 FORM_NS_MAX: Final = 60 * SECOND
 QUIET: Final = NetworkOptions()
 EXCERPT_RECORDS: Final = 40
-"""Records of the trace shown with a broken property."""
+"""The number of trace records included in a failure report."""
 HOURS_MAX: Final = 6.0
-"""A test that waits for ever ends after some seconds."""
+"""The default limit on virtual time, which a hung test reaches in seconds of real time."""
 
 
 class PropertyBroken(AssertionError):
-    """The cluster violated a guarantee: an error of Unisono, not of the program under test."""
+    """Raised by `Cluster.run` when the simulated cluster violates one of Unisono's guarantees.
+
+    This indicates a bug in Unisono, not in the application under test. The message names the
+    property and lists the last events of the run. Please report it together with the seed.
+
+    Example:
+        >>> from unisono.testing import Cluster, PropertyBroken
+        >>> def check(seed):
+        ...     try:
+        ...         Cluster(3, seed=seed).run(asyncio.sleep(1))
+        ...     except PropertyBroken as error:
+        ...         return f"seed {seed} found a bug in Unisono: {error}"
+        ...     return "ok"
+        >>> await asyncio.to_thread(check, 7)
+        'ok'
+    """
 
 
 class Cluster:
-    """`nodes` machines, numbered from 1, each with a daemon; `settings` are the ring's timers.
+    """A simulated cluster with a virtual network and virtual time.
 
-    With `daemons=False` there are none: programs that are spawned use `unisono.embedded`, one on
-    each machine.
+    Create a cluster, then pass `run` a coroutine that starts processes and injects faults. A
+    cluster can be run only once. It is not thread-safe: while it runs, use it only from that
+    coroutine and the tasks it starts.
 
-    With `ais` each machine has an AIS daemon as well, for programs that use `unisono.ais`. Text
-    has more of their configuration: sections of unisono-aisd.conf, such as quotas.
+    Args:
+        nodes: The number of nodes. Their IDs are 1 to `nodes`.
+        seed: The seed for all random choices, such as network delays. The same seed and the same
+            test produce the same run.
+        settings: The ring's timeouts and flow control settings. None selects the defaults.
+        daemons: Whether to start a daemon on each node. Pass False if the spawned processes use
+            `unisono.embedded`, one per node.
+        ais: Whether to also start an AIS daemon on each node, for applications that use
+            `unisono.ais`. A string enables the daemons and is appended to their
+            `unisono-aisd.conf`, for example to set quotas.
 
-    Create it, and `run` a coroutine that starts programs and causes faults. It can run only once.
+    Example:
+        >>> from unisono.testing import Cluster
+        >>> cluster = Cluster(3, seed=1)
+        >>> async def main():
+        ...     async with cluster.connect(1) as minority:
+        ...         cluster.partition([1], [2, 3])
+        ...         await asyncio.sleep(30)  # virtual seconds
+        ...         return (await minority.status())["quorate"]
+        >>> # An ordinary test calls cluster.run(main()); here a loop is already running.
+        >>> await asyncio.to_thread(cluster.run, main())
+        False
     """
 
     def __init__(
@@ -89,10 +121,11 @@ class Cluster:
         ais: bool | str = False,
     ) -> None:
         self.seed = seed
+        """The seed of the run."""
         self._has_daemons = daemons
         node_ids = tuple(NodeId(number) for number in range(1, nodes + 1))
         self.nodes: tuple[int, ...] = node_ids
-        """The machines' numbers, which are their node ids."""
+        """The IDs of all nodes, in ascending order."""
         self._random = Random(f"{seed}/testing")
         self._world = simulated.Cluster(
             node_ids,
@@ -110,34 +143,59 @@ class Cluster:
             for node, machine in self._world.nodes.items()
         }
         self._pids = {node: count(FIRST_PID) for node in node_ids}
-        self._processes: dict[str, Process] = {}
+        self._processes: dict[str, ProcessState] = {}
         self._loop: VirtualLoop | None = None
         self._clocks = dict.fromkeys(node_ids, EPOCH_NS)
-        """What the wall clocks showed at the beginning."""
+        """The offset of each node's wall clock from virtual time, in nanoseconds."""
         self._ais: AisDaemons | None = None
         if ais:
             from unisono.testing.ais_daemons import AisDaemons, describe
 
             self._ais = AisDaemons(
-                self, self._make_direction, describe(node_ids), "" if ais is True else str(ais)
+                lambda node: self._create_process(node, 0, 0),
+                lambda: self.now,
+                self._make_direction,
+                describe(node_ids),
+                "" if ais is True else str(ais),
             )
 
-    # -- programs ----------------------------------------------------------------------------------
+    # -- processes ---------------------------------------------------------------------------------
 
     def process(self, node: int, *, uid: int = USER, gid: int = USER) -> Process:
-        """A process on that machine, for programs that are given an `instance`.
+        """Create a process on a node without running anything in it.
 
-        `uid` and `gid`: whose it is, for the AIS services.
+        Pass the result as the `instance` argument of `unisono.connect` or `unisono.ais.connect` to
+        connect as that process.
+
+        Args:
+            node: The ID of the node.
+            uid: The process's user ID, as seen by the AIS services.
+            gid: The process's group ID, as seen by the AIS services.
+
+        Returns:
+            The new process.
+
+        Raises:
+            UsageError: If there is no such node.
         """
-        where = self._check(node)
-        process = Process(self, where, Pid(next(self._pids[where])), uid, gid)
-        self._processes[process.__fspath__()] = process
-        return process
+        return self._create_process(node, uid, gid).handle
 
     def connect(
         self, node: int, *, reconnect: bool = False, timeout: float = TIMEOUT_SECONDS
     ) -> unisono.Node:
-        """`unisono.connect` from a new process on that machine."""
+        """Create a process on a node and return an unopened connection from it.
+
+        Args:
+            node: The ID of the node.
+            reconnect: Whether to reconnect after the daemon restarts, as in `unisono.connect`.
+            timeout: Maximum time to wait for the daemon to respond, in virtual seconds.
+
+        Returns:
+            A `unisono.Node`, to be used with `async with`.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         return self.process(node).connect(reconnect=reconnect, timeout=timeout)
 
     def spawn(
@@ -148,28 +206,70 @@ class Cluster:
         uid: int = USER,
         gid: int = USER,
     ) -> Process:
-        """Run `program(instance, *arguments)` as a new process on that machine.
+        """Run `program(instance, *arguments)` in a new process on a node.
 
-        What it raises is raised by `Process.wait`, or, if nobody waits, at the end of the run.
+        `instance` is the new `Process`. If the program raises an exception, `Process.wait`
+        re-raises it; if the test never waits for the process, `run` raises it at the end.
+
+        Args:
+            node: The ID of the node.
+            program: The async function to run.
+            *arguments: Additional positional arguments for `program`.
+            uid: The process's user ID, as seen by the AIS services.
+            gid: The process's group ID, as seen by the AIS services.
+
+        Returns:
+            The new process.
+
+        Raises:
+            UsageError: If there is no such node, or `program` is not callable.
         """
         if not callable(program):
-            raise UsageError("spawn takes the function itself: write `spawn(node, program, ...)`")
-        process = self.process(node, uid=uid, gid=gid)
+            raise UsageError(
+                f"expected an async function, got {type(program).__name__}: write "
+                "`spawn(node, program, ...)`"
+            )
+        process = self._create_process(node, uid, gid)
         process.start(program, arguments)
-        return process
+        return process.handle
 
     # -- faults ------------------------------------------------------------------------------------
 
     def crash(self, node: int) -> None:
-        """SIGKILL for the daemon: its clients lose their connections, its ring state stays."""
+        """Kill a node's daemon, as with SIGKILL.
+
+        Its clients lose their connections. The stored ring sequence is preserved.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self._world.kill(self._check(node))
 
     def stop(self, node: int) -> None:
-        """SIGTERM for the daemon: it leaves the cluster cleanly."""
+        """Ask a node's daemon to leave the cluster and exit, as with SIGTERM.
+
+        The method returns immediately; the daemon exits as virtual time advances.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self._world.leave(self._check(node))
 
     def power_off(self, node: int) -> None:
-        """Switch the machine off: the daemon and all processes on it die."""
+        """Power off a node, killing its daemons and all of its processes.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self.crash(node)
         if self._ais is not None:
             self._ais.kill(node)
@@ -178,87 +278,183 @@ class Cluster:
                 process.kill()
 
     def start(self, node: int, *, keep_store: bool = True) -> None:
-        """Start the daemon again, with the ring sequence that it has stored or without it."""
+        """Start a node's daemon, and its AIS daemon if enabled, unless already running.
+
+        Args:
+            node: The ID of the node.
+            keep_store: Whether the daemon finds its stored ring sequence. False simulates a lost
+                disk, but is ignored while another node may still refer to a ring that this node
+                created.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self._world.start(self._check(node), keep_store=keep_store)
         if self._ais is not None:
             self._ais.start(node)
 
     def crash_ais(self, node: int) -> None:
-        """SIGKILL for the AIS daemon."""
-        self.ais.kill(self._check(node))
+        """Kill a node's AIS daemon, as with SIGKILL.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node, or the cluster was created without `ais`.
+        """
+        self._ais_daemons.kill(self._check(node))
 
     def stop_ais(self, node: int) -> None:
-        """SIGTERM for the AIS daemon: it tells its programs."""
-        self.ais.stop(self._check(node))
+        """Ask a node's AIS daemon to notify its clients and exit, as with SIGTERM.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node, or the cluster was created without `ais`.
+        """
+        self._ais_daemons.stop(self._check(node))
 
     def start_ais(self, node: int) -> None:
-        """Start the AIS daemon again."""
-        self.ais.start(self._check(node))
+        """Start a node's AIS daemon, unless it is already running.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node, or the cluster was created without `ais`.
+        """
+        self._ais_daemons.start(self._check(node))
 
     def set_clock(self, node: int, seconds: float) -> None:
-        """Move the machine's wall clock: forward, or back if negative.
+        """Step a node's wall clock forward or backward.
 
-        It is the clock for times that programs give to AIS services; `time.time()` is the real one.
+        This affects the timestamps that the AIS services use. It does not affect `time.time()` or
+        the event loop's clock.
+
+        Args:
+            node: The ID of the node.
+            seconds: The amount to add to the clock, in seconds. May be negative.
+
+        Raises:
+            UsageError: If there is no such node.
         """
         self._clocks[self._check(node)] += int(seconds * SECOND)
 
     def pause(self, node: int) -> None:
-        """SIGSTOP for the daemon."""
+        """Suspend a node's daemon, as with SIGSTOP.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self._world.pause(self._check(node))
 
     def resume(self, node: int) -> None:
-        """SIGCONT for the daemon."""
+        """Resume a daemon that was suspended by `pause`, as with SIGCONT.
+
+        Args:
+            node: The ID of the node.
+
+        Raises:
+            UsageError: If there is no such node.
+        """
         self._world.resume(self._check(node))
 
     def partition(self, *sides: Sequence[int]) -> None:
-        """Cut the network between the sides; a machine on none of them is alone."""
+        """Partition the network until `heal` is called.
+
+        Two nodes can communicate only if they are on the same side. A node that is not listed is
+        isolated. Earlier partitions and cuts remain in effect.
+
+        Args:
+            *sides: The node IDs on each side of the partition.
+
+        Raises:
+            UsageError: If a side contains an unknown node.
+        """
         self._world.partition([[self._check(node) for node in side] for side in sides])
 
     def cut(self, source: int, target: int) -> None:
-        """Lose everything that `source` sends to `target`, in this direction only."""
+        """Drop all datagrams from one node to another until `heal` is called.
+
+        The opposite direction is not affected.
+
+        Args:
+            source: The ID of the sending node.
+            target: The ID of the receiving node.
+
+        Raises:
+            UsageError: If either node does not exist.
+        """
         self._world.cut_one_way(self._check(source), self._check(target))
 
     def heal(self) -> None:
-        """Repair the network: end all partitions and cuts."""
+        """Remove all partitions and cuts. Rates set by `network_faults` remain in effect."""
         self._world.heal()
 
     def network_faults(self, **options: float) -> None:
-        """Set how often datagrams are lost, duplicated or reordered, each from 0 to 1.
+        """Set the rates at which the network drops, duplicates or reorders datagrams.
 
-        The usual options are `loss`, `duplicate` and `reorder`; all of them are the fields of
-        `unisono.testing._simulator.network.NetworkOptions`.
+        Args:
+            **options: The settings to change; the others keep their values. `loss`, `duplicate` and
+                `reorder` are per-datagram probabilities from 0 to 1. `delay_min_ns` is the minimum
+                latency and `delay_mean_ns` the mean additional latency, in nanoseconds.
+
+        Raises:
+            TypeError: If an option is unknown.
         """
         self._world.set_network(**options)
 
-    # -- the run -----------------------------------------------------------------------------------
+    # -- running -----------------------------------------------------------------------------------
 
     @property
     def now(self) -> float:
-        """Virtual seconds since the daemons started; the loop's `time()`."""
+        """The virtual time since the start of the run, in seconds; equal to `loop.time()`."""
         return self._world.now / SECOND
 
     @property
     def digest(self) -> str:
-        """A hash of all that has happened so far: equal for equal courses of events."""
+        """A hash of the trace so far. Identical runs have identical digests."""
         return self._world.trace.hexdigest()
 
     @property
-    def last(self) -> list[str]:
-        """What happened last, one line each."""
+    def recent_events(self) -> list[str]:
+        """The last 40 events of the trace, formatted as one line each."""
         records = list(self._world.trace.last)
         return [format_record(record) for record in records[-EXCERPT_RECORDS:]]
 
     def run(self, main: Coroutine[Any, Any, _T], *, hours: float = HOURS_MAX) -> _T:
-        """Start the cluster, run `main` in virtual time, and check; returns what `main` returns.
+        """Start the cluster and run a coroutine in virtual time.
 
-        Raises what `main` or a spawned program raises; PropertyBroken; Deadlock when `hours` of
-        virtual time do not suffice.
+        Like `asyncio.run`, this method creates its own event loop and cannot be called while
+        another loop is running in the same thread. When `main` returns, all faults are repaired,
+        the checkers verify the run, and any remaining processes are killed. Exceptions from `main`,
+        and from spawned programs that the test did not wait for, propagate with a note that gives
+        the virtual time and the seed.
+
+        Args:
+            main: The coroutine to run.
+            hours: The limit on virtual time, in hours.
+
+        Returns:
+            The return value of `main`.
+
+        Raises:
+            PropertyBroken: If the cluster violates one of Unisono's guarantees.
+            Deadlock: If `main` can make no progress or exceeds the time limit.
+            UsageError: If `main` is not a coroutine, or the cluster has already been run.
         """
         if not asyncio.iscoroutine(main):
-            raise UsageError("run takes a coroutine: write `run(main())` for `async def main()`")
+            raise UsageError(
+                f"expected a coroutine, got {type(main).__name__}: write `run(main())` for "
+                "`async def main()`"
+            )
         if self._loop is not None:
             main.close()
-            raise UsageError("a cluster runs once: build another")
+            raise UsageError(f"{self!r} has already been run: create a new Cluster")
         loop = self._loop = VirtualLoop(self._world.scheduler)
         try:
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
@@ -267,7 +463,7 @@ class Cluster:
                     loop.end_ns = self._world.now + int(hours * 3600 * SECOND)
                     result = runner.run(
                         self._run_with_ais(main, self._ais) if self._ais else main,
-                        context=self.context(None),
+                        context=self._context(None),
                     )
                     self._check_programs(None)
                     self._judge()
@@ -301,26 +497,35 @@ class Cluster:
     def __repr__(self) -> str:
         return f"Cluster({len(self.nodes)}, seed={self.seed})"
 
-    # -- for processes -----------------------------------------------------------------------------
+    # -- process environment -----------------------------------------------------------------------
 
     @property
-    def ais(self) -> AisDaemons:
-        """The AIS daemons."""
+    def _ais_daemons(self) -> AisDaemons:
+        """The AIS daemons. Raises UsageError if they are not enabled."""
         if self._ais is None:
-            raise UsageError("no AIS daemons: create the cluster with `ais=True`")
+            raise UsageError("this cluster has no AIS daemons: create it with `ais=True`")
         return self._ais
 
-    def ipc_server(self, node: NodeId) -> SimulatedIpcServer:
-        """The daemon's end of the sockets of that machine."""
-        return self._ipc_servers[node]
+    def _create_process(self, node: int, uid: int, gid: int) -> ProcessState:
+        node_id = self._check(node)
+        pid = Pid(next(self._pids[node_id]))
+        process = ProcessState(self._ipc_servers[node_id], pid, uid, gid, self._context)
+        self._processes[process.handle.__fspath__()] = process
+        return process
 
-    def context(self, process: Process | None) -> Context:
-        """The context of a program: `unisono.connect` leads to these daemons."""
+    def _context(self, process: ProcessState | None) -> Context:
+        """Return a context in which the client library uses this cluster.
 
-        def find(path: str) -> Process:
+        `process` is None for the test's own coroutine, which belongs to no node.
+        """
+
+        def find(path: str) -> ProcessState:
             owner = self._processes.get(path, process)
             if owner is None:
-                raise UsageError("which machine? use `cluster.connect(node)` or `cluster.spawn`")
+                raise UsageError(
+                    "cannot tell which node to connect to: use `cluster.connect(node)` or "
+                    "`cluster.spawn`"
+                )
             return owner
 
         async def connect(endpoint: Endpoint) -> Connection:
@@ -329,16 +534,22 @@ class Cluster:
             )
 
         async def connect_ais(directory: Path | None) -> LocalSocket:
-            return await find(str(directory or "")).open_ais()
+            owner = find(str(directory or ""))
+            await owner.block_if_killed()
+            stream = self._ais_daemons.connect(owner)
+            owner.track(stream)
+            return stream
 
         def wall_time() -> int:
             return self._world.now + (self._clocks[process.node] if process else EPOCH_NS)
 
         async def start(plan: Plan, _deadline: float) -> SimulatedMember:
             if process is None:
-                raise UsageError("which machine? use `cluster.spawn`")
-            process.member = start_simulated(process, plan, len(self.nodes))
-            return process.member
+                raise UsageError(
+                    "an embedded member needs a simulated node: start the program with "
+                    "`cluster.spawn`"
+                )
+            return start_simulated(process, plan, len(self.nodes))
 
         context = copy_context()
         context.run(opener.set, connect)
@@ -353,7 +564,7 @@ class Cluster:
     def _make_direction(self) -> Direction:
         return Direction(self._world.scheduler.at, self._draw_arrival_ns)
 
-    # -- parts of a run ----------------------------------------------------------------------------
+    # -- phases of a run ---------------------------------------------------------------------------
 
     def _form(self) -> None:
         world = self._world
@@ -363,10 +574,14 @@ class Cluster:
             world.scheduler.at(self._random.randrange(START_SPREAD_NS), world.start, node)
         world.run_until(START_SPREAD_NS)
         if not world.run_until_together(FORM_NS_MAX):
-            raise Violation("liveness", world.now, "the ring was not formed")
+            raise Violation(
+                "liveness",
+                world.now,
+                f"the ring did not form within {FORM_NS_MAX // SECOND} virtual seconds",
+            )
 
     def _judge(self) -> None:
-        """End every fault, let the cluster come to rest, and let every checker conclude."""
+        """Repair all faults, wait for the cluster to settle, and run the final checks."""
         world = self._world
         deadline = world.calm(QUIET)
         world.run_until_together(deadline)
@@ -374,7 +589,7 @@ class Cluster:
         world.conclude()
 
     def _check_programs(self, cause: BaseException | None) -> None:
-        """Raise what a spawned program raised and nobody waited for."""
+        """Re-raise the exception of any spawned program that the test did not wait for."""
         for process in self._processes.values():
             error = None if process.was_awaited else process.failure
             if error is not None:
@@ -382,23 +597,23 @@ class Cluster:
                 raise error from cause
 
     def _end(self, loop: VirtualLoop) -> None:
-        """The world stops; programs that still run see their connections end."""
+        """Stop the simulation and kill the remaining processes."""
         loop.is_over = True
         for process in self._processes.values():
             process.kill()
 
     def _report(self, text: str) -> str:
-        return "\n".join([text, *self.last])
+        return "\n".join([text, *self.recent_events])
 
     def _waiting(self, loop: VirtualLoop) -> str:
-        """Where each task of the test and its programs waits."""
+        """Return the source location at which each of the user's tasks is blocked."""
         tasks = sorted(asyncio.all_tasks(loop), key=hash)
         places = {task.get_name(): place_of(task) for task in tasks}
         return "\n".join(f"{name} waits at {place}" for name, place in places.items() if place)
 
     def _check(self, node: int) -> NodeId:
         if node not in self._world.nodes:
-            raise UsageError(f"no node {node} in {self!r}")
+            raise UsageError(f"unknown node {node}: expected a node ID from 1 to {len(self.nodes)}")
         return NodeId(node)
 
     def _draw_arrival_ns(self) -> int:

@@ -1,81 +1,184 @@
-"""Processes: the programs under test as the simulated machines see them.
+"""Simulated application processes.
 
-Invariants:  one process id for all connections of a process; who is dead connects no more.
+`Process` is the public handle, and `ProcessState` holds what the simulation needs behind it. All
+connections of a process share one process ID, and a killed process cannot open new ones.
 """
 
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakSet
 
 import unisono
 from unisono._base.errors import UsageError
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Pid
 from unisono._client.aio.backend import Connection
 from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._client.aio.stream import StreamConnection
 from unisono._linux.qb.endpoint import Endpoint
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.local_socket import LocalSocket
-from unisono.testing.simulated_member import SimulatedMember
 from unisono.testing.simulated_socket import SimulatedSocket
-
-if TYPE_CHECKING:
-    from unisono.testing.cluster import Cluster
 
 
 class Process:
-    """A process on a simulated machine; made by `Cluster.process` and `Cluster.spawn`.
+    """A process on a simulated node, returned by `Cluster.spawn` and `Cluster.process`.
 
-    It is the `instance` that its programs give to `unisono.connect`. Programs that were spawned
-    may as well call `unisono.connect()`: they reach the daemon of their machine.
+    Pass it as the `instance` argument of `unisono.connect` to connect as this process. A spawned
+    program may also omit the argument, in which case it connects to the daemon on its own node.
+    Like `Cluster`, this class is not thread-safe.
+
+    Example:
+        >>> from unisono.testing import Cluster
+        >>> cluster = Cluster(2)
+        >>> async def program(instance):
+        ...     async with unisono.connect(instance) as local:
+        ...         return local.node_id
+        >>> async def main():
+        ...     process = cluster.spawn(2, program)
+        ...     return await process.wait()
+        >>> await asyncio.to_thread(cluster.run, main())
+        2
     """
 
-    def __init__(self, cluster: "Cluster", node: NodeId, pid: Pid, uid: int, gid: int) -> None:
-        self.node = node
-        self.pid = pid
-        self.uid = uid
-        self.gid = gid
-        self.task: asyncio.Task[Any] | None = None
-        """What was spawned, if it was."""
-        self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
-        """What the program has started besides."""
-        self.is_alive = True
-        self.was_awaited = False
-        self.member: SimulatedMember | None = None
-        """The member of the ring that it has by itself, from `unisono.embedded`."""
-        self._cluster = cluster
-        self._streams: list[SimulatedSocket | LocalSocket] = []
+    def __init__(self, state: "ProcessState") -> None:
+        self._state = state
 
     def __fspath__(self) -> str:
         return f"/simulated/{self.node}/{self.pid}"
 
     def __str__(self) -> str:
+        return str(self._state)
+
+    @property
+    def node(self) -> int:
+        """The ID of the node on which the process runs."""
+        return self._state.node
+
+    @property
+    def pid(self) -> int:
+        """The process ID, which is unique on its node."""
+        return self._state.pid
+
+    @property
+    def uid(self) -> int:
+        """The user ID, as seen by the AIS services."""
+        return self._state.uid
+
+    @property
+    def gid(self) -> int:
+        """The group ID, as seen by the AIS services."""
+        return self._state.gid
+
+    @property
+    def is_alive(self) -> bool:
+        """True until the process is killed, even if its program has returned."""
+        return self._state.is_alive
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """The task that runs the spawned program, or None if nothing was spawned.
+
+        Cancel it to shut the program down cleanly.
+        """
+        return self._state.task
+
+    def connect(self, *, reconnect: bool = False, timeout: float = TIMEOUT_SECONDS) -> unisono.Node:
+        """Return an unopened connection from this process to the daemon on its node.
+
+        Args:
+            reconnect: Whether to reconnect after the daemon restarts, as in `unisono.connect`.
+            timeout: Maximum time to wait for the daemon to respond, in virtual seconds.
+
+        Returns:
+            A `unisono.Node`, to be used with `async with`.
+        """
+        return unisono.connect(self, reconnect=reconnect, timeout=timeout)
+
+    def kill(self) -> None:
+        """Kill the process, as with SIGKILL.
+
+        Its connections are closed, its tasks are cancelled, and its embedded member, if any,
+        crashes. This method is idempotent.
+        """
+        self._state.kill()
+
+    async def wait(self) -> Any:
+        """Wait for the spawned program to finish.
+
+        Any exception that the program raised is re-raised here. Cancelling the wait does not cancel
+        the program.
+
+        Returns:
+            The program's return value, or None if the process was killed.
+
+        Raises:
+            UsageError: If the process was not created by `Cluster.spawn`.
+        """
+        task = self.task
+        if task is None:
+            raise UsageError(f"process {self} has no program to wait for: use `cluster.spawn`")
+        self._state.was_awaited = True
+        await asyncio.wait([task])
+        return task.result() if self.is_alive else None
+
+
+class ProcessState:
+    """The credentials, tasks and connections of a simulated process."""
+
+    def __init__(
+        self,
+        server: SimulatedIpcServer,
+        pid: Pid,
+        uid: int,
+        gid: int,
+        create_context: Callable[["ProcessState"], Context],
+    ) -> None:
+        self.server = server
+        """The IPC server of the process's node."""
+        self.node = server.node.node
+        self.pid = pid
+        self.uid = uid
+        self.gid = gid
+        self.handle = Process(self)
+        self.task: asyncio.Task[Any] | None = None
+        self.tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
+        """The tasks that the program has created."""
+        self.is_alive = True
+        self.was_awaited = False
+        self.has_embedded_member = False
+        self._create_context = create_context
+        self._streams: list[SimulatedSocket | LocalSocket] = []
+
+    def __str__(self) -> str:
+        # This string seeds the process's entropy source, so changing it changes every run.
         return f"{self.node}:{self.pid}"
 
     @property
-    def server(self) -> SimulatedIpcServer:
-        """Where connections to the member of this machine end."""
-        return self._cluster.ipc_server(self.node)
-
-    @property
     def failure(self) -> BaseException | None:
-        """What the spawned program raised, once it did; None for one that was killed."""
+        """The exception that ended the program, or None if there is none or it was killed."""
         task = self.task
         if task is None or not self.is_alive or not task.done() or task.cancelled():
             return None
         return task.exception()
 
-    def connect(self, *, reconnect: bool = False, timeout: float = TIMEOUT_SECONDS) -> unisono.Node:
-        """`unisono.connect` to the daemon of this machine, as this process."""
-        return unisono.connect(self, reconnect=reconnect, timeout=timeout)
+    def context(self) -> Context:
+        """Return a new context in which the client library connects to this process's node."""
+        return self._create_context(self)
+
+    def start(self, program: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+        """Run `program(handle, *arguments)` as a task on the running loop."""
+        coroutine = program(self.handle, *arguments)
+        self.task = asyncio.get_running_loop().create_task(
+            coroutine, name=f"process {self}", context=self.context()
+        )
 
     def kill(self) -> None:
-        """SIGKILL: its connections end, and so does what was spawned, and a member of its own."""
+        """Crash the embedded member, close all connections and cancel all tasks."""
         self.is_alive = False
-        if self.member is not None:
-            self.member = None
+        if self.has_embedded_member:
+            self.has_embedded_member = False
             self.server.node.crash()
         streams, self._streams = self._streams, []
         for stream in streams:
@@ -85,57 +188,32 @@ class Process:
         if self.task is not None:
             self.task.cancel()
 
-    async def wait(self) -> Any:
-        """What the spawned program returns, once it does; raises what it raises, None if killed."""
-        if self.task is None:
-            raise UsageError("nothing was spawned in this process")
-        self.was_awaited = True
-        await asyncio.wait([self.task])
-        return self.task.result() if self.is_alive else None
-
     async def open(self, endpoint: Endpoint) -> Connection:
-        """Connect to the local daemon; ConnectionLost when there is none."""
-        if not self.is_alive:
-            await self._do_nothing()
+        """Connect to the local daemon. Raises ConnectionLost if it is not running."""
+        await self.block_if_killed()
         if endpoint.name == "cpg" or not self.server.node.running:
             raise endpoint.no_daemon()
         return StreamConnection(self.open_stream())
 
     def open_stream(self) -> SimulatedSocket:
-        """A socket to the member of this machine, which runs."""
+        """Open a socket to the local daemon or embedded member, which must be running."""
         stream = self.server.connect(self.pid)
-        self._keep(stream)
+        self.track(stream)
         return stream
 
-    async def open_ais(self) -> LocalSocket:
-        """The same to the local AIS daemon."""
-        if not self.is_alive:
-            await self._do_nothing()
-        stream = self._cluster.ais.connect(self)
-        self._keep(stream)
-        return stream
-
-    def _keep(self, stream: SimulatedSocket | LocalSocket) -> None:
-        self._streams = [each for each in self._streams if not each.is_closed]
+    def track(self, stream: SimulatedSocket | LocalSocket) -> None:
+        """Register a socket to be closed when the process is killed."""
+        self._streams = [other for other in self._streams if not other.is_closed]
         self._streams.append(stream)
 
-    def context(self) -> Context:
-        """In which its programs run: all that they connect to is on this machine."""
-        return self._cluster.context(self)
+    async def block_if_killed(self) -> None:
+        """Block forever if the process was killed, because dead code must have no effects.
 
-    async def _do_nothing(self) -> None:
-        """A dead process does not even fail, but a test that goes on with its node is wrong."""
+        Raises:
+            UsageError: If the process has no program, so that the caller is the test itself.
+        """
+        if self.is_alive:
+            return
         if self.task is None:
-            raise UsageError(f"process {self} was killed")
+            raise UsageError(f"cannot connect from process {self}: it was killed")
         await asyncio.get_running_loop().create_future()
-
-    def start(
-        self,
-        program: Callable[..., Any],
-        arguments: tuple[Any, ...],
-    ) -> None:
-        """Run `program(self, *arguments)` as a task of the running loop."""
-        coroutine = program(self, *arguments)
-        self.task = asyncio.get_running_loop().create_task(
-            coroutine, name=f"process {self}", context=self.context()
-        )

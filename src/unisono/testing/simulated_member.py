@@ -1,57 +1,59 @@
-"""Simulated member: what `unisono.embedded` starts on a simulated machine in place of a real one.
+"""The simulated counterpart of the ring member that `unisono.embedded` starts.
 
-Interface:   embedding.running_member, `starter`.
-Invariants:  it lives as long as its process: who kills one has killed the other.
+The member lives as long as its process: killing the process crashes the member.
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.running_member import Plan
+from unisono.testing.process import ProcessState
 
-if TYPE_CHECKING:
-    from unisono.testing.process import Process
-
-LOOK_SECONDS: Final = 0.001
+POLL_INTERVAL_SECONDS: Final = 0.001
 HANG_SECONDS_MAX: Final = 10.0
 
 
 class SimulatedMember:
-    """The member of the ring that a process has on its machine."""
+    """A `RunningMember` that is backed by a simulated node."""
 
-    def __init__(self, process: "Process") -> None:
+    hang_seconds_max = HANG_SECONDS_MAX  # Virtual time does not advance while a program computes.
+
+    def __init__(self, process: ProcessState) -> None:
         self._process = process
 
-    hang_seconds_max = HANG_SECONDS_MAX  # virtual time does not pass while a program computes
-
     def connect(self) -> Socket:
-        """See RunningMember."""
-        server = self._process.server
-        if not server.node.running:
-            raise ConnectionLost("The embedded member has ended")
+        """Open a socket to the member. Raises ConnectionLost if it has stopped."""
+        if not self._process.server.node.running:
+            raise ConnectionLost(f"the embedded member on node {self._process.node} has stopped")
         return self._process.open_stream()
 
     async def stop(self) -> None:
-        """See RunningMember."""
+        """Leave the ring and wait until the member has stopped."""
         node = self._process.server.node
-        self._process.member = None
+        self._process.has_embedded_member = False
         node.leave()
         while node.running:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
 
-def start_simulated(process: "Process", plan: Plan, machines: int) -> SimulatedMember:
-    """The member of a process on one of `machines`; UsageError where the program fits none."""
-    if plan.members.count != machines:
+def start_simulated(process: ProcessState, plan: Plan, node_count: int) -> SimulatedMember:
+    """Start an embedded member on the process's node.
+
+    Raises:
+        UsageError: If the plan is for a different cluster size, or the node already has a member.
+    """
+    if plan.members.count != node_count:
         raise UsageError(
-            f"the program wants a cluster of {plan.members.count}, the test has {machines} machines"
+            f"the program expects a cluster of {plan.members.count} nodes, "
+            f"but the simulated cluster has {node_count}"
         )
     if process.server.node.running:
         raise UsageError(
-            "this machine has a member already: use Cluster(..., daemons=False), and one embedded "
-            "member on each machine"
+            f"node {process.node} already has a ring member: use Cluster(..., daemons=False) "
+            "and start one embedded member per node"
         )
     process.server.node.start()
+    process.has_embedded_member = True
     return SimulatedMember(process)

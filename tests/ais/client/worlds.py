@@ -251,13 +251,13 @@ class Simulated(World):
 
     def _until_served(self) -> None:
         self.sleep(self.rejoin)
-        self.call(self.cluster.ais.until_served)
+        self.call(self.cluster._ais_daemons.until_served)
 
     def sleep(self, units: float) -> None:
         self.call(partial(asyncio.sleep, units))
 
     def wall_time(self) -> int:
-        return self.cluster.context(self.instance(1)).run(wall_time)
+        return self.instance(1)._state.context().run(wall_time)
 
     def set_clocks(self, **seconds: float) -> None:
         for name, moved in seconds.items():
@@ -293,7 +293,7 @@ class Simulated(World):
 
     def agree(self) -> None:
         self.sleep(1)
-        assert not self.cluster.ais.check()
+        assert not self.cluster._ais_daemons.check()
 
 
 # -- real ------------------------------------------------------------------------------------------

@@ -23,13 +23,11 @@ from unisono.testing._simulator.checkers import (
 from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.datagram_crafting import forge
-from unisono.testing._simulator.fault import FaultGenerator
+from unisono.testing._simulator.fault import Fault, FaultGenerator, FaultWindow
+from unisono.testing._simulator.fault_generators import GENERATORS
 from unisono.testing._simulator.fault_profiles import load_fault_profiles
 from unisono.testing._simulator.faults import (
     _VERBS,
-    GENERATORS,
-    Fault,
-    FaultWindow,
     apply,
     is_byzantine,
     plan_faults,
@@ -45,6 +43,7 @@ from unisono.testing._simulator.secure_options import SecureOptions
 from unisono.testing._simulator.workload import (
     CLIENT_VERBS,
     ClientAction,
+    Workload,
     plan_clients,
     plan_messages,
 )
@@ -582,15 +581,16 @@ def test_plan_messages_when_a_kind_is_given_then_keeps_to_its_bounds() -> None:
     work = replace(
         calm.workload, bursts=(2, 2), burst_messages=(3, 3), sizes=("word",), largest_share=0.0
     )
-    kind = replace(calm, workload=replace(work, safe_shares=(1.0,)))
-    messages = plan_messages(Random(1), WINDOW.nodes, SECOND, [], kind)
+    messages = plan_messages(Random(1), WINDOW.nodes, SECOND, [], replace(work, safe_shares=(1.0,)))
     assert len(messages) == 6
     assert all(message.safe and message.size <= 40 for message in messages)
 
 
 def test_plan_clients_when_drawn_then_do_all_that_clients_can() -> None:
     actions = [
-        a for seed in range(20) for a in plan_clients(Random(seed), WINDOW.nodes, SECOND, [])
+        a
+        for seed in range(20)
+        for a in plan_clients(Random(seed), WINDOW.nodes, SECOND, [], Workload())
     ]
     assert {action.verb for action in actions} == set(CLIENT_VERBS)
     assert all((action.doze_ns > 0) == (action.verb == "doze") for action in actions)

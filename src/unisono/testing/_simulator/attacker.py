@@ -8,19 +8,19 @@ Invariants:  what it sends, it has heard or made up; its dice are its own, so th
 """
 
 from collections import deque
+from collections.abc import Mapping
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, VERSION, Flag, PacketType
 from unisono._engine.net.ust.wire.pieces import PIECE_HEADER_BYTES
-from unisono.testing._simulator.fabric import packet_type
-from unisono.testing._simulator.linked_node import Origin
+from unisono.testing._simulator.fabric import Fabric, packet_type
+from unisono.testing._simulator.linked_node import LinkedNode, Origin
 from unisono.testing._simulator.network import corrupted
-
-if TYPE_CHECKING:
-    from unisono.testing._simulator.secure_cluster import SecureCluster
+from unisono.testing._simulator.scheduler import Scheduler
+from unisono.testing._simulator.secure_options import SimulatedKeys
 
 HEARD_MAX: Final = 512
 """Packets of each type that it remembers."""
@@ -40,17 +40,27 @@ _PIECES: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
 class Attacker:
     """Beside one cluster."""
 
-    def __init__(self, cluster: "SecureCluster") -> None:
+    def __init__(
+        self,
+        seed: str,
+        scheduler: Scheduler,
+        fabric: Fabric,
+        nodes: Mapping[NodeId, LinkedNode],
+        addresses: SimulatedKeys,
+    ) -> None:
         self.sent = 0
-        self._cluster = cluster
-        self._random = Random(f"{cluster.seed}/attacker")
+        self._scheduler = scheduler
+        self._fabric = fabric
+        self._nodes = nodes
+        self._addresses = addresses
+        self._random = Random(f"{seed}/attacker")
         self._heard: dict[PacketType, deque[tuple[bytes, NodeId, int]]] = {}
         self._listens = self._rests = False
         self._redirects = 0.0
         self._spoils = 0.0
         self._withholds = 0.0
         # Handshakes are few, and all the more worth to be kept: it knows them from the beginning.
-        cluster.fabric.listeners.append(self._hear)
+        fabric.listeners.append(self._hear)
 
     def listen(self) -> None:
         """Remember all that is sent from now on."""
@@ -74,20 +84,20 @@ class Attacker:
     def withhold(self, share: float) -> None:
         """Take a share of the packets of sessions, and bring them seconds later."""
         self._withholds = share
-        self._cluster.fabric.thief = self._take
+        self._fabric.thief = self._take
 
     def _take(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> bool:
         random = self._random
         if packet_type(packet) is not PacketType.PAIR or random.random() >= self._withholds:
             return False
-        origin = Origin(source, link, self._cluster.addresses.address(source, link))
+        origin = Origin(source, link, self._addresses.address(source, link))
         late = random.randrange(WITHHELD_NS_MAX)
-        self._cluster.scheduler.after(late, self._bring, target, packet, origin)
+        self._scheduler.after(late, self._bring, target, packet, origin)
         return True
 
     def _bring(self, target: NodeId, packet: bytes, origin: Origin) -> None:
         if not self._rests:
-            self._cluster.nodes[target].arrive_from(packet, origin)
+            self._nodes[target].arrive_from(packet, origin)
 
     def _hear(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> None:
         kind = _TYPES.get(packet[1] & 0x0F)
@@ -101,7 +111,7 @@ class Attacker:
             return
         random = self._random
         if self._redirects and random.random() < self._redirects:
-            others = [node for node in self._cluster.nodes if node not in (source, target)]
+            others = [node for node in self._nodes if node not in (source, target)]
             if others:
                 self._send(random.choice(others), packet, source, link)
         if self._spoils and packet[3] & _PIECES and random.random() < self._spoils:
@@ -124,7 +134,7 @@ class Attacker:
         """Send recorded HELLOs, one each `pause_ns`."""
         if count > 0 and not self._rests:
             self.replay(target, count, 1, self._random.randrange(4), "hello")
-            self._cluster.scheduler.after(pause_ns, self.flood, target, count - 1, pause_ns)
+            self._scheduler.after(pause_ns, self.flood, target, count - 1, pause_ns)
 
     def forge(self, target: NodeId, how: str, choice: int) -> None:
         """Send one packet that nobody made: one of FORGERIES."""
@@ -159,10 +169,10 @@ class Attacker:
                 ahead = int.from_bytes(packet[16:24], "big") + random.choice((1, 1 << 20, 1 << 62))
                 return packet[:16] + (ahead & (1 << 64) - 1).to_bytes(8, "big") + packet[24:]
             case _:
-                kid = self._cluster.addresses.keys(1).kid
+                kid = self._addresses.keys(1).kid
                 hello = random.random() < 0.5
                 kind = PacketType.HELLO if hello else PacketType.ANSWER
-                sender = random.choice(list(self._cluster.nodes)).to_bytes(4, "big")
+                sender = random.choice(list(self._nodes)).to_bytes(4, "big")
                 head = bytes((MAGIC, VERSION << 4 | kind, 0, 0)) + kid + sender + bytes(12)
                 to = target.to_bytes(4, "big")
                 size = (HELLO_BYTES if hello else ANSWER_BYTES) - len(head) - len(to)
@@ -179,17 +189,17 @@ class Attacker:
         if self._rests or self.sent >= SENT_MAX:
             return
         self.sent += 1
-        cluster, random = self._cluster, self._random
+        random = self._random
         claimed: NodeId | None = source
         if way == 1:
-            link = random.randrange(cluster.link_options.links)
+            link = random.randrange(len(self._fabric.planes))
         elif way == 2:
-            claimed = random.choice(list(cluster.nodes))
+            claimed = random.choice(list(self._nodes))
         elif way == 3:
             claimed = None
         if claimed == target:
             claimed = None
-        address = "192.0.2.66:5405" if claimed is None else cluster.addresses.address(claimed, link)
+        address = "192.0.2.66:5405" if claimed is None else self._addresses.address(claimed, link)
         late = random.randrange(QUICK_NS) if random.random() < 0.8 else random.randrange(10 * MS)
         origin = Origin(claimed, link, address)
-        cluster.scheduler.after(late, cluster.nodes[target].arrive_from, packet, origin)
+        self._scheduler.after(late, self._nodes[target].arrive_from, packet, origin)

@@ -9,29 +9,14 @@ Invariants:  a plan is data: a failing one can be printed, repeated and cut down
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from unisono.testing._simulator.attacks import ATTACKS
 from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.fault import Fault, FaultGenerator, FaultWindow
-from unisono.testing._simulator.knet_faults import KNET_FAULTS
-from unisono.testing._simulator.network_faults import NETWORK_FAULTS
-from unisono.testing._simulator.process_faults import LIES, PROCESS_FAULTS
-
-if TYPE_CHECKING:
-    from unisono.testing._simulator.fault_profiles import FaultProfile
-
-__all__ = ["GENERATORS", "Fault", "FaultWindow", "apply", "is_byzantine", "plan_faults"]
+from unisono.testing._simulator.fault import Fault, FaultWindow
+from unisono.testing._simulator.fault_generators import GENERATORS
+from unisono.testing._simulator.fault_profiles import FaultProfile
 
 FAULTS_MAX: Final = 30
-GENERATORS: Final[dict[str, FaultGenerator]] = {
-    **NETWORK_FAULTS,
-    **PROCESS_FAULTS,
-    **LIES,
-    **ATTACKS,
-    **KNET_FAULTS,
-}
-"""What a fault profile may be made of, by the names that its file uses."""
 ORDINARY: Final = (
     "crash", "lost_store", "leave", "pause", "partition", "one_way", "pace", "rain",
 )  # fmt: skip
@@ -44,7 +29,7 @@ _BYZANTINE_WITH_KNET: Final = _BYZANTINE_WITH_KEYS | {"echo"}
 
 
 def plan_faults(
-    random: Random, window: FaultWindow, kind: "FaultProfile | None" = None
+    random: Random, window: FaultWindow, kind: FaultProfile | None = None
 ) -> list[Fault]:
     """Some faults with their ends, in order of time; a part of what `kind` has, by its weights."""
     weights = dict(kind.generators) if kind is not None else dict.fromkeys(ORDINARY, 1)

@@ -15,12 +15,13 @@ from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
 from unisono._engine.net.knet.wire.packets import HOST_MAX
 from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing._simulator.fault import Fault, FaultWindow
 from unisono.testing._simulator.fault_profiles import (
     FaultProfileError,
     draw_fault_profile,
     load_fault_profiles,
 )
-from unisono.testing._simulator.faults import Fault, FaultWindow, plan_faults
+from unisono.testing._simulator.faults import plan_faults
 from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.quorum_options import draw_quorum
@@ -125,9 +126,9 @@ def draw_plan(request: Request) -> Plan:
     messages: Sequence[Message] = ()
     actions: Sequence[ClientAction] = ()
     if stack != RING:
-        actions = plan_clients(random, nodes, length, moments, kind)
+        actions = plan_clients(random, nodes, length, moments, kind.workload)
     else:
-        messages = plan_messages(random, nodes, length, moments, kind)
+        messages = plan_messages(random, nodes, length, moments, kind.workload)
     return Plan(
         seed=request.seed,
         profile=kind.name,

@@ -55,7 +55,7 @@ class SecureCluster(LinkedCluster):
             checkers=checkers,
             make_group=make_group,
         )
-        self.attacker = Attacker(self)
+        self.attacker = Attacker(seed, self.scheduler, self.fabric, self.nodes, self.addresses)
 
     def _packet_type(self, packet: bytes) -> IntEnum | None:
         return packet_type(packet)

@@ -7,13 +7,10 @@ Invariants:  sizes from one byte to a mebibyte; most are small, and most come in
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.ids import MS, NodeId
 from unisono._base.limits import MESSAGE_BYTES_MAX
-
-if TYPE_CHECKING:
-    from unisono.testing._simulator.fault_profiles import FaultProfile
 
 NEAR_FAULT_NS: Final = 5 * MS
 """How near to a fault a burst begins: what is in flight then is hard to get right."""
@@ -94,25 +91,24 @@ def plan_messages(
     nodes: Sequence[NodeId],
     length_ns: int,
     moments: Sequence[int],
-    kind: "FaultProfile | None" = None,
+    workload: Workload,
 ) -> list[Message]:
     """Bursts of messages over `length_ns`, in order of time; many near the given moments."""
-    work = kind.workload if kind is not None else Workload()
     plan: list[Message] = []
-    budget = work.bytes_max
-    safe_share = random.choice(work.safe_shares)
-    for _ in range(random.randint(*work.bursts)):
+    budget = workload.bytes_max
+    safe_share = random.choice(workload.safe_shares)
+    for _ in range(random.randint(*workload.bursts)):
         node = random.choice(nodes)
-        time = _draw_time(random, length_ns, moments, work.near_faults)
+        time = _draw_time(random, length_ns, moments, workload.near_faults)
         step = random.choice((0, MS // 10, 5 * MS))
-        sizes = SIZES[random.choice(work.sizes)]
-        for _ in range(random.randint(*work.burst_messages)):
+        sizes = SIZES[random.choice(workload.sizes)]
+        for _ in range(random.randint(*workload.burst_messages)):
             size = int(random.triangular(*sizes))
             if size <= budget:
                 budget -= size
                 plan.append(Message(time, node, size, random.random() < safe_share))
             time += step
-    if random.random() < work.largest_share:
+    if random.random() < workload.largest_share:
         plan.append(
             Message(random.randrange(length_ns), random.choice(nodes), MESSAGE_BYTES_MAX, False)
         )
@@ -125,28 +121,27 @@ def plan_clients(
     nodes: Sequence[NodeId],
     length_ns: int,
     moments: Sequence[int],
-    kind: "FaultProfile | None" = None,
+    workload: Workload,
 ) -> list[ClientAction]:
     """Clients that come, send, doze, leave and die over `length_ns`, in order of time."""
-    work = kind.workload if kind is not None else Workload()
     plan: list[ClientAction] = []
-    budget = work.bytes_max
+    budget = workload.bytes_max
     groups = random.choice((_GROUPS[:1], _GROUPS))
-    share_stream = random.choice(work.stream_shares)
-    names, weights = zip(*work.verbs, strict=True)
-    verbs = random.choices(names, weights, k=random.randint(*work.actions))
+    share_stream = random.choice(workload.stream_shares)
+    names, weights = zip(*workload.verbs, strict=True)
+    verbs = random.choices(names, weights, k=random.randint(*workload.actions))
     for verb in ("open",) * random.randint(1, len(nodes)) + tuple(verbs):
         sizes: tuple[int, ...] = ()
         if verb in ("send", "die_sending"):
-            bounds = SIZES[random.choice(work.sizes)]
-            number = random.choice((1, 1, 5, work.burst_messages[1]))
+            bounds = SIZES[random.choice(workload.sizes)]
+            number = random.choice((1, 1, 5, workload.burst_messages[1]))
             sizes = tuple(int(random.triangular(*bounds)) for _ in range(number))
             if sum(sizes) > budget:
                 continue
             budget -= sum(sizes)
         plan.append(
             ClientAction(
-                time=_draw_time(random, length_ns, moments, work.near_faults),
+                time=_draw_time(random, length_ns, moments, workload.near_faults),
                 node=random.choice(nodes),
                 verb=verb,
                 choice=random.randrange(1 << 16),

@@ -14,7 +14,7 @@ from importlib.resources import files
 from random import Random
 from typing import Any, Final, TypeVar
 
-from unisono.testing._simulator.faults import GENERATORS
+from unisono.testing._simulator.fault_generators import GENERATORS
 from unisono.testing._simulator.workload import CLIENT_VERBS, SIZES, Workload
 
 NODES_DRAWN_MAX: Final = 64

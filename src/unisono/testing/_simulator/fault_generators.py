@@ -1,0 +1,18 @@
+"""The registry of all fault generators."""
+
+from typing import Final
+
+from unisono.testing._simulator.attacks import ATTACKS
+from unisono.testing._simulator.fault import FaultGenerator
+from unisono.testing._simulator.knet_faults import KNET_FAULTS
+from unisono.testing._simulator.network_faults import NETWORK_FAULTS
+from unisono.testing._simulator.process_faults import LIES, PROCESS_FAULTS
+
+GENERATORS: Final[dict[str, FaultGenerator]] = {
+    **NETWORK_FAULTS,
+    **PROCESS_FAULTS,
+    **LIES,
+    **ATTACKS,
+    **KNET_FAULTS,
+}
+"""The fault generators, keyed by the names used in fault profiles."""
