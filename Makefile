@@ -5,7 +5,7 @@
 #   make check       format, lint, types, layers, spelling, tidy tests: under a minute
 #   make test        what needs neither root nor other programs: about a minute and a half
 #   make test-all    the rest: as root beside real Corosync daemons, in a browser, long runs (15 minutes)
-#   make acceptance  runs that take hours, by hand; their results go into docs/reference/acceptance.md
+#   make acceptance  runs that take hours, by hand; their results go into build/acceptance.jsonl
 #   make sim         the ring in the simulator, SEEDS seeds from FIRST on
 #   make mutants     plant every known small bug, find the seed at which a checker notices it
 #   make bench       speed beside Corosync, by hand, on a quiet machine

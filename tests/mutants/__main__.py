@@ -1,4 +1,4 @@
-"""Hunt every mutant, print one line for each, write the results and their page.
+"""Hunt every mutant, print one line for each, write the results.
 
 Usage: python -m tests.mutants [--jobs J] [--seeds N] [--dry] [MUTANT ...]
 """
@@ -10,7 +10,7 @@ from multiprocessing import get_context
 
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.hunt import SEEDS_MAX, Report, report
-from tests.mutants.results import Result, load, page, save, write
+from tests.mutants.results import Result, load, save
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -49,7 +49,6 @@ def _write(reports: Sequence[Report]) -> None:
             known[each.mutant] = Result.of(each.mutant, each.catch)
     results = [known[name] for name in MUTANTS if name in known]
     save(results)
-    write(page(results))
 
 
 if __name__ == "__main__":

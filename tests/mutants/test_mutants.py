@@ -1,4 +1,4 @@
-"""Every mutant is noticed at its recorded seed; the page says what was recorded."""
+"""Every mutant is noticed at its recorded seed."""
 
 import pytest
 
@@ -23,10 +23,6 @@ def test_mutants_when_recorded_then_all_of_them_are() -> None:
 def test_mutants_when_noticed_then_mostly_by_a_property() -> None:
     accidents = [result.mutant for result in RECORDED.values() if result.checker in ACCIDENTS]
     assert len(accidents) <= len(RECORDED) // 10
-
-
-def test_page_when_results_are_recorded_then_shows_them() -> None:
-    assert results.PAGE.read_text() == results.page(results.load()), "run make mutants"
 
 
 @pytest.mark.long

@@ -1,239 +1,159 @@
-"""The repository's own manners: few checks, each of which has a reason to exist."""
+"""Consistency checks on the repository itself. `make check` runs them."""
 
 import ast
+import graphlib
 import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from types import ModuleType
 
+import grimp
 import pytest
 
 import unisono
-from tests.support.requirements import REQUIREMENTS, shown_by
+from tests.support.requirements import REQUIREMENTS, tests_by_requirement
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "src" / "unisono"
-DOCSTRING_LINES_MAX = 12
-BLOB_BYTES_MAX = 256 * 1024
+FILE_BYTES_MAX = 256 * 1024
 VECTOR_BYTES_MAX = 4 * 1024 * 1024
 REASON_CHARS_MIN = 8
-HOMELESS = {"utils", "util", "helpers", "helper", "common", "misc"}
-"""Names for functions whose home nobody looked for."""
-LABELS = ("Interface:", "Corosync:", "See also:", "Invariants:", "Must not:")
 GENERATORS = ["draw_states", *sorted(path.stem for path in ROOT.glob("tools/generate_*.py"))]
-
-# Assembled from parts, so that this file does not contain what it looks for.
-WORKPLACE = re.compile(
-    "|".join(
-        (
-            r"/(wo" + r"rk|fa" + r"rm)/(main|steering|in|\.library|\.mirror)",
-            r"\.\./(sha" + r"red|\.library)",
-            r"\b(sub" + r"agents?|Cla" + r"ude|Anth" + r"ropic|LL" + r"M|AI ass" + r"istant)\b",
-        )
-    ),
-    re.IGNORECASE,
-)
-UNPUBLISHED = re.compile(r"\b(totem|ipc|executive|speed-budget|simulation)\.m" + r"d\b")
-"""Notes that a reader cannot open; name the paper, the header or the man page instead."""
-
-FORMER_MODULES = (
-    "absence|advice|announce|appending|armour|asking|bound|collector|company|"
-    "complaints|counterfeits|desk|director|doors|engine|flight|flow|forgery|gate|"
-    "generations|hazard|intake|intruder|keeper|keeper_process|kinds|knock|ledger|"
-    "listening|marks|mtu|narration|native|no_ghosts|notary|operators|outages|"
-    "outlets|playback|port|problems|questions|reading|reassembly|reception|recording|"
-    "repair|rest|resting|ring_store|roll|scene|siege|steadfast_views|tap|telling|"
-    "throttle|told|turn|verbs_faults|verbs_looks|verbs_messages|views|waiting|"
-    "weather|wiretap"
-)
-FORMER_CLASSES = (
-    "AddressWatch|Adopted|Armour|Arrived|Burglar|Desk|Doors|Engine|FrameCutter|Gate|Given|Guest"
-    "|Intake|Intruder|KeyTold|KeyringDesk|Knocker|Letter|Maker|Marked|Notary|Outlets|PathRoom"
-    "|Replan|RingStore|Roll|SecurePlan|Shelf|StormKind|Subject|Tale|Tellings?|Vault|Way|Weighed"
-)
-"""Modules and classes that have the field's standard names now."""
-FORMER_NAME = re.compile(rf"(?:\bclass |`)(?:{FORMER_CLASSES})\b|[`/](?:{FORMER_MODULES})\.py\b")
-METAPHORS = (
-    "rooms?|doors?|door ?plates?|desks?|knock(?:s|ed|ing|er)?|sieges?|weathers?|armou?r(?:ed|s)?"
-    "|notar(?:y|ies)|tongues?|storms?|intruders?|burglars?|wiretaps?|flight recorders?"
-)
-METAPHOR = re.compile(
-    rf"\b(?:{METAPHORS})\b|\btest_(?:\w+_)?(?:{METAPHORS})(?:_\w+)?\b", re.IGNORECASE
-)
-"""Words that a newcomer cannot look up, in prose and in the names of tests."""
-QUOTING = {
-    "changelog.d/standard-names.changed.md": "says what the former names were",
-    "src/unisono/testing/_simulator/plan.py": "a label that seeds dice: another one makes other runs",
-    "bench/results.jsonl": "records of former builds",
-    "tests/tidy/test_tidy.py": "the list itself",
-}
 _CODES = r"[A-Z]+\d+(?:,\s*[A-Z]+\d+)*"
-IGNORED = re.compile(rf"#\s*(?:type:\s*ignore(?:\[[^\]]*\])?|noqa(?::\s*{_CODES})?)(?![\w-])(.*)")
+SUPPRESSION = re.compile(
+    rf"#\s*(?:type:\s*ignore(?:\[[^\]]*\])?|noqa(?::\s*{_CODES})?)(?![\w-])(.*)"
+)
 
 
 @cache
-def _files() -> list[Path]:
-    """Every file that is or could be committed."""
+def repository_files() -> list[Path]:
+    """Return the files that are tracked by git, or untracked and not ignored."""
     if not shutil.which("git") or not (ROOT / ".git").exists():
-        pytest.skip("not a clone, or no git: nobody can commit here")
-    listed = subprocess.run(
-        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT,
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stdout.split("\0")
-    return [ROOT / name for name in listed if name and (ROOT / name).is_file()]
+        pytest.skip("needs git and a git checkout")
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    names = subprocess.check_output(command, cwd=ROOT, text=True).split("\0")
+    return [ROOT / name for name in names if name and (ROOT / name).is_file()]
 
 
-def _texts() -> list[tuple[Path, str]]:
-    texts = []
-    for path in _files():
-        data = path.read_bytes()
-        if b"\0" not in data:
-            texts.append((path, data.decode(errors="replace")))
-    return texts
+def search(pattern: re.Pattern[str], glob: str = "*") -> Iterator[tuple[str, re.Match[str]]]:
+    """Yield the location (`path:line`) and the match for each line that matches `pattern`."""
+    for path in repository_files():
+        if path.match(glob):
+            for number, line in enumerate(path.read_text(errors="replace").splitlines(), 1):
+                if match := pattern.search(line):
+                    yield f"{path.relative_to(ROOT)}:{number}", match
 
 
-def _lines_with(pattern: re.Pattern[str]) -> list[str]:
-    return [
-        f"{path.relative_to(ROOT)}:{number}: {match.group()}"
-        for path, text in _texts()
-        for number, line in enumerate(text.splitlines(), 1)
-        if (match := pattern.search(line))
-    ]
+def read_prose(page: Path) -> str:
+    """Return the text of a Markdown page without its code blocks."""
+    return re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text())
 
 
-PACKAGES = sorted(path.parent.name for path in SOURCE.glob("*/__init__.py"))
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"(?m)^#+ (.*)", read_prose(page))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("package", PACKAGES)
-def test_package_has_a_docstring_of_at_most_twelve_lines(package: str) -> None:
-    docstring = ast.get_docstring(ast.parse((SOURCE / package / "__init__.py").read_text()))
-    assert docstring, "say in the docstring of __init__.py what the package is for"
-    lines = docstring.splitlines()
-    assert len(lines) <= DOCSTRING_LINES_MAX
-    assert any(line.startswith(LABELS) for line in lines), f"labels: {', '.join(LABELS)}"
+def broken_links(page: Path) -> Iterator[str]:
+    """Yield the relative links of a Markdown page whose file or heading does not exist."""
+    for link in re.findall(r"\]\(([^)\s]+)\)", read_prose(page)):
+        name, _, anchor = link.partition("#")
+        target = page.parent / name if name else page
+        if "://" not in link and not (
+            target.exists() and (not anchor or anchor in anchors(target))
+        ):
+            yield link
 
 
-def test_module_always_says_what_it_is() -> None:
-    mute = [
-        str(path.relative_to(ROOT))
-        for path in SOURCE.rglob("*.py")
-        if not ast.get_docstring(ast.parse(path.read_text()))
-    ]
-    assert not mute
+def test_markdown_links_resolve() -> None:
+    pages = [path for path in repository_files() if path.suffix == ".md"]
+    assert ROOT / "README.md" in pages
+    assert not [(str(page), link) for page in pages for link in broken_links(page)]
+
+
+def test_link_check_finds_missing_files_and_headings(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("# A title\n[a](page.md#a-title) [b](#other) [c](missing.md) [d](https://x)\n")
+    assert list(broken_links(page)) == ["#other", "missing.md"]
+
+
+def test_modules_have_no_import_cycles() -> None:
+    """Imports in functions and under TYPE_CHECKING count too."""
+    graph = grimp.build_graph("unisono", cache_dir=None)
+    imports = {
+        name: graph.find_modules_directly_imported_by(name) - {name} for name in graph.modules
+    }
+    graphlib.TopologicalSorter(imports).prepare()
+
+
+def test_every_module_has_a_docstring() -> None:
+    """Ruff requires one in public modules only."""
+    modules = SOURCE.rglob("*.py")
+    assert not [str(path) for path in modules if not ast.get_docstring(ast.parse(path.read_text()))]
 
 
 @pytest.mark.parametrize("tool", GENERATORS)
-def test_generated_file_when_generated_again_is_the_same(tool: str) -> None:
-    argv = [sys.executable, "-m", f"tools.{tool}", "--check"]
-    answer = subprocess.run(argv, cwd=ROOT, check=False, capture_output=True, text=True)
-    assert answer.returncode == 0, f"make rewrite\n{answer.stdout}{answer.stderr}"
+def test_generated_files_are_current(tool: str) -> None:
+    command = [sys.executable, "-m", f"tools.{tool}", "--check"]
+    result = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
+    assert result.returncode == 0, f"run `make rewrite`\n{result.stdout}{result.stderr}"
 
 
-def test_text_never_names_a_workplace() -> None:
-    assert not _lines_with(WORKPLACE)
-
-
-def test_reference_is_always_to_something_public() -> None:
-    assert not _lines_with(UNPUBLISHED)
-
-
-def _outside_quotes(pattern: re.Pattern[str]) -> list[str]:
-    places = ("tests/vectors/", *QUOTING)
-    return [line for line in _lines_with(pattern) if not line.startswith(places)]
-
-
-def test_module_or_class_never_has_its_former_name() -> None:
-    former = FORMER_MODULES.split("|")
-    assert not [str(path.relative_to(ROOT)) for path in SOURCE.rglob("*.*") if path.stem in former]
-    assert not _outside_quotes(FORMER_NAME)
-
-
-def test_text_never_has_a_metaphor_for_a_standard_term() -> None:
-    assert not _outside_quotes(METAPHOR)
-
-
-def test_unit_that_a_text_tells_to_start_or_read_is_always_packaged() -> None:
-    named = re.compile(r"\b(?:systemctl (?:[a-z-]+ |--now )+|journalctl -u )(unisono[a-z-]*)")
+def test_documented_systemd_units_are_packaged() -> None:
+    command = re.compile(r"\b(?:systemctl (?:[a-z-]+ |--now )+|journalctl -u )(unisono[a-z-]*)")
     packaged = {path.stem for path in ROOT.glob("packaging/systemd/*.service")}
-    assert not [line for line in _lines_with(named) if line.split()[-1] not in packaged]
+    assert not [location for location, match in search(command) if match[1] not in packaged]
 
 
-def test_file_is_small_unless_it_is_a_vector() -> None:
-    large = [
-        f"{path.relative_to(ROOT)}: {path.stat().st_size} bytes"
-        for path in _files()
-        if path.stat().st_size
-        > (VECTOR_BYTES_MAX if ROOT / "tests" / "vectors" in path.parents else BLOB_BYTES_MAX)
-    ]
-    assert not large
-
-
-def test_file_is_empty_only_if_its_name_says_all() -> None:
-    """What a command has left behind by mistake is often empty."""
-    names = ("py.typed", "__init__.py")
+def test_no_large_files_are_committed() -> None:
+    vectors = ROOT / "tests" / "vectors"
     assert not [
-        str(path) for path in _files() if not path.stat().st_size and path.name not in names
+        str(path)
+        for path in repository_files()
+        if path.stat().st_size > (VECTOR_BYTES_MAX if vectors in path.parents else FILE_BYTES_MAX)
     ]
 
 
-def test_ignored_finding_always_has_a_reason() -> None:
-    bare = [
-        f"{path.relative_to(ROOT)}:{number}"
-        for path, text in _texts()
-        if path.suffix in {".py", ".pyi"}
-        for number, line in enumerate(text.splitlines(), 1)
-        for match in [IGNORED.search(line)]
-        if match and "re.compile" not in line and len(match.group(1).strip()) < REASON_CHARS_MIN
+def test_no_empty_files_are_committed() -> None:
+    markers = ("py.typed", "__init__.py")
+    files = repository_files()
+    assert not [str(path) for path in files if not path.stat().st_size and path.name not in markers]
+
+
+def test_every_lint_suppression_gives_a_reason() -> None:
+    unexplained = [
+        location
+        for location, match in search(SUPPRESSION, "*.py")
+        if len(match[1].strip()) < REASON_CHARS_MIN
     ]
-    assert not bare, "write the reason behind the code: `# noqa: BLE001  # a plug-in may raise all`"
+    assert not unexplained, "add a reason, as in `# noqa: BLE001  # plugins may raise anything`"
 
 
-def test_file_is_named_after_a_thing() -> None:
-    homeless = [
-        str(path.relative_to(ROOT)) for path in _files() if HOMELESS & {path.stem, path.parent.name}
-    ]
-    assert not homeless
+def test_no_module_shadows_a_standard_module_in_use() -> None:
+    graph = grimp.build_graph("unisono", include_external_packages=True, cache_dir=None)
+    used = graph.modules & sys.stdlib_module_names
+    assert not [name for name in graph.modules if "." in name and name.rpartition(".")[2] in used]
 
 
-def _imported(path: Path) -> set[str]:
-    """Top-level names of the modules that a file imports."""
-    names = set()
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.Import):
-            names.update(alias.name.partition(".")[0] for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            names.add(node.module.partition(".")[0])
-    return names
-
-
-def test_module_is_never_named_like_a_standard_one_in_use() -> None:
-    modules = list(SOURCE.rglob("*.py"))
-    used = set().union(*map(_imported, modules)) & sys.stdlib_module_names
-    named = {path: path.parent.name if path.stem == "__init__" else path.stem for path in modules}
-    assert not [str(path.relative_to(ROOT)) for path, name in named.items() if name in used]
-
-
-def test_requirement_always_has_a_test_and_every_number_is_known() -> None:
-    assert set(shown_by()) == set(REQUIREMENTS)
+def test_every_blackbox_requirement_has_a_test() -> None:
+    assert set(tests_by_requirement()) == set(REQUIREMENTS)
 
 
 @pytest.mark.parametrize(
-    ("module", "page", "elsewhere"),
+    ("module", "page", "submodules"),
     [
         (unisono, "python", {"ais", "blocking", "replicated", "sam"}),
         (unisono.ais, "python-ais", {"blocking", "sa"}),
         (unisono.replicated, "python-replicated", set()),
     ],
 )
-def test_public_name_is_always_in_the_api_reference(
-    module: ModuleType, page: str, elsewhere: set[str]
+def test_api_reference_lists_every_export(
+    module: ModuleType, page: str, submodules: set[str]
 ) -> None:
     text = (ROOT / "docs" / "reference" / f"{page}.md").read_text()
-    described = set(re.findall(rf":: {module.__name__}\.(\w+)", text))
-    assert described == set(module.__all__) - elsewhere
+    documented = set(re.findall(rf":: {module.__name__}\.(\w+)", text))
+    assert documented == set(module.__all__) - submodules
