@@ -1,6 +1,6 @@
-"""What every test gets: nothing may leak or block the loop, and what is left out says why.
+"""Shared test set-up: leak checks, blocking-call detection, test selection and reporting.
 
-Asynchronous tests need no mark (anyio's plugin, automatic mode) and run on asyncio.
+Asynchronous tests need no mark. They run on asyncio through anyio's pytest plugin.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support import acceptance, requirements, selection
 from tests.support.cases import EXAMPLES
+from tests.support.quarantine import Quarantine
 
 settings.register_profile("dev", deadline=None, max_examples=EXAMPLES)
 settings.register_profile(
@@ -38,10 +39,10 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.ge
 
 TESTS = Path(__file__).parent
 LONG_SECONDS_MAX = 600
-"""When a long test, or one beside real daemons, hangs; on a slow machine it may take minutes."""
-WITH_DAEMONS = ("interop", "system/life")
+"""Timeout for long tests and tests with real daemons, which may take minutes on a slow machine."""
+DAEMON_DIRECTORIES = ("interop", "system/life")
 REASON_CHARACTERS_MAX = 200
-SPREAD = (
+SPREAD_ACROSS_WORKERS = (
     "tests/ais/services/test_mutants.py",
     "tests/fencing/core/",
     "tests/mutants/",
@@ -51,19 +52,20 @@ SPREAD = (
     "tests/testing/simulator/test_scenarios.py",
     "tests/testing/simulator/test_shrink.py",
 )
-"""Where each test may run on any worker; those of any other file share addresses."""
+"""Tests that may run on any worker. In other files, tests share addresses and stay on one worker.
+"""
 LONGEST = (
     "tests/interop/test_fencing_cluster.py",
     "tests/interop/test_votequorum.py",
     "tests/interop/test_pacemaker_guests.py",
 )
-"""Files that take about a minute begin first: at the end, the other workers would wait for them."""
-GARBAGE_OBJECTS = 20_000
-"""New objects after which the youngest are looked through."""
+"""Files that take about a minute. They start first, so that no worker is idle at the end."""
+GC_THRESHOLD = 20_000
+"""Number of allocations between garbage collections of the youngest generation."""
 THREAD_SECONDS_MAX = 2.0
-LOOP_TURNS_MAX = 50
+LOOP_ITERATIONS_MAX = 50
 KERNEL_OBJECTS = ("socket:", "pipe:", "anon_inode:", "/memfd:", "/dev/shm/")
-"""What a test must close itself; ordinary files may belong to pytest, hypothesis or coverage."""
+"""Kinds of descriptor that a test must close. Regular files may belong to pytest or its plugins."""
 
 
 @pytest.fixture(scope="session")
@@ -71,7 +73,7 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
-# -- what is left out, and how to repeat what failed ---------------------------------------------
+# -- selection and reporting -----------------------------------------------------------------------
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -80,12 +82,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
-LEFT_OUT: pytest.StashKey[Counter[str]] = pytest.StashKey()
-"""Kinds of tests that the marks of this run left out; with workers, each of them counts."""
+DESELECTED: pytest.StashKey[Counter[str]] = pytest.StashKey()
+"""Number of deselected tests by mark. Every xdist worker arrives at the same counts."""
 
 
-class _FailuresAtOnce:
-    """Names a test when it fails, not only at the end of the run."""
+class _ImmediateFailureReporter:
+    """A plugin that prints each failure as soon as it happens."""
 
     def __init__(self, reporter: pytest.TerminalReporter) -> None:
         self._reporter = reporter
@@ -101,32 +103,34 @@ class _FailuresAtOnce:
 @pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        # As in whatever a script starts in the background; programs of tests inherit it.
+        # Background jobs of a shell ignore SIGINT, and the processes that tests start would inherit
+        # that.
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    config.stash[LEFT_OUT] = Counter()
+    config.stash[DESELECTED] = Counter()
+    config.pluginmanager.register(Quarantine())
     reporter = config.pluginmanager.get_plugin("terminalreporter")
     if reporter is not None and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(_FailuresAtOnce(reporter))
+        config.pluginmanager.register(_ImmediateFailureReporter(reporter))
     if config.getoption("--record"):
         config.pluginmanager.register(acceptance.Recorder(is_worker=hasattr(config, "workerinput")))
 
 
 @cache
-def _folder(path: Path) -> str:
-    """That of `tests` in which a file is."""
+def _directory_of(path: Path) -> str:
+    """Return the directory of a test file, relative to `tests`."""
     return str(path.parent.relative_to(TESTS)) if TESTS in path.parents else ""
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        folder = _folder(item.path)
-        if folder == "interop":
+        directory = _directory_of(item.path)
+        if directory == "interop":
             item.add_marker(pytest.mark.interop)
         if not item.get_closest_marker("timeout"):
-            if folder in WITH_DAEMONS or item.get_closest_marker("long"):
+            if directory in DAEMON_DIRECTORIES or item.get_closest_marker("long"):
                 item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
-        if reason := selection.why_skipped(item, folder):
+        if reason := selection.skip_reason(item, directory):
             item.add_marker(pytest.mark.skip(reason=reason))
         if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
             _guard_loop(item.fixturenames)
@@ -134,7 +138,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Looking for garbage among what collecting makes, and keeps, took a quarter of its time."""
+    """Disable the garbage collector during collection, where it took a quarter of the time."""
     gc.disable()
     try:
         return (yield)
@@ -144,21 +148,21 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_finish() -> None:
-    """What is loaded now stays: without this much of the time goes into looking for garbage."""
+    """Exempt everything loaded so far from garbage collection, which would slow down every test."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GARBAGE_OBJECTS, 20, 20)
+    gc.set_threshold(GC_THRESHOLD, 20, 20)
 
 
 def pytest_deselected(items: Sequence[pytest.Item]) -> None:
     if items and not items[0].config.option.keyword:
-        items[0].config.stash[LEFT_OUT].update(selection.kinds(items))
+        items[0].config.stash[DESELECTED].update(selection.count_by_mark(items))
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
     output = getattr(session.config, "workeroutput", None)
     if output is not None:
-        output["left_out"] = dict(session.config.stash[LEFT_OUT])
+        output["deselected"] = dict(session.config.stash[DESELECTED])
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -167,10 +171,14 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
     class ByFile(LoadFileScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            return nodeid if nodeid.startswith(SPREAD) else str(super()._split_scope(nodeid))
+            return (
+                nodeid
+                if nodeid.startswith(SPREAD_ACROSS_WORKERS)
+                else str(super()._split_scope(nodeid))
+            )
 
         def _assign_work_unit(self, node: Any) -> None:
-            """The next file for a worker; the others are in the order of their tests' number."""
+            """Schedule the `LONGEST` files first. xdist orders the rest by their number of tests."""
             if first := next((file for file in LONGEST if file in self.workqueue), ""):
                 self.workqueue.move_to_end(first, last=False)
             super()._assign_work_unit(node)
@@ -180,14 +188,17 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """A worker has ended; each of them collected, and left out, the same tests."""
-    node.config.stash[LEFT_OUT] = Counter(getattr(node, "workeroutput", {}).get("left_out", {}))
+    """Copy the counts of deselected tests from a worker that has finished."""
+    node.config.stash[DESELECTED] = Counter(getattr(node, "workeroutput", {}).get("deselected", {}))
 
 
 def _guard_loop(names: list[str]) -> None:
-    """Let the guards of the loop enclose all but those of the process. The list is shared."""
+    """Insert the event loop guards directly inside `no_leaked_resources`, before other fixtures.
+
+    Parametrized tests share the list, so it may contain the guards already.
+    """
     if "no_leaked_tasks" not in names:
-        first = names.index("nothing_left_behind") + 1
+        first = names.index("no_leaked_resources") + 1
         names[first:first] = ["loop_never_blocked", "no_leaked_tasks"]
 
 
@@ -197,15 +208,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     for report in [*reporter.stats.get("failed", []), *reporter.stats.get("error", [])]:
         order = f" -p randomly --randomly-seed={seed}" if isinstance(seed, int) else ""
         reporter.write_line(f"repeat: {sys.executable} -m pytest '{report.nodeid}'{order}")
-    for line in requirements.table(reporter.stats):
-        reporter.write_line(line)
-    for line in selection.summary(reporter.config.stash[LEFT_OUT]):
+    if reporter.verbosity > 0:
+        for line in requirements.table(reporter.stats):
+            reporter.write_line(line)
+    for line in selection.summary(reporter.config.stash[DESELECTED]):
         reporter.write_line(line)
 
 
 @pytest.fixture
 def tmp_path() -> Iterator[Path]:
-    """An empty directory with a short name: a socket's path has to fit into 107 bytes."""
+    """Provide a temporary directory with a short path, since socket paths are limited to 107 bytes."""
     with tempfile.TemporaryDirectory(prefix="unisono-") as directory:
         yield Path(directory)
 
@@ -214,7 +226,7 @@ def tmp_path() -> Iterator[Path]:
 
 
 def _descriptors() -> dict[str, str]:
-    """Each open kernel object of this process, by descriptor."""
+    """Map this process's open descriptors to their targets, for the kinds in `KERNEL_OBJECTS`."""
     found = {}
     for entry in os.listdir("/proc/self/fd"):
         try:
@@ -227,9 +239,9 @@ def _descriptors() -> dict[str, str]:
 
 
 def _shared_memory() -> set[str]:
-    """Segments that carry this process's id; others belong to tests that run beside this one."""
-    mine = str(os.getpid())
-    return {name for name in os.listdir("/dev/shm") if mine in name.split("-")}
+    """Return the segments that have this process's pid in their name; the rest are not ours."""
+    pid = str(os.getpid())
+    return {name for name in os.listdir("/dev/shm") if pid in name.split("-")}
 
 
 def _new_descriptors(before: dict[str, str]) -> dict[str, str]:
@@ -237,7 +249,7 @@ def _new_descriptors(before: dict[str, str]) -> dict[str, str]:
 
 
 def _new_threads(before: set[threading.Thread]) -> list[threading.Thread]:
-    """Threads that the test started and that do not end soon."""
+    """Return the threads that the test started and that do not exit within a grace period."""
     end = time.monotonic() + THREAD_SECONDS_MAX
     left = [thread for thread in threading.enumerate() if thread not in before]
     for thread in left:
@@ -246,24 +258,26 @@ def _new_threads(before: set[threading.Thread]) -> list[threading.Thread]:
 
 
 @pytest.fixture(autouse=True)
-def nothing_left_behind() -> Iterator[None]:
-    """No descriptor, thread or shared-memory segment survives its test."""
+def no_leaked_resources() -> Iterator[None]:
+    """Fail the test if it leaks a descriptor, a thread or a shared-memory segment."""
     descriptors, threads, segments = _descriptors(), set(threading.enumerate()), _shared_memory()
     yield
     if left := _new_threads(threads):
         pytest.fail(f"threads left running: {[thread.name for thread in left]}")
     if _new_descriptors(descriptors):
-        gc.collect()  # what only a reference cycle holds is not a leak
-    if open_still := _new_descriptors(descriptors):
-        pytest.fail(f"descriptors left open: {open_still}")
+        gc.collect()  # a descriptor that only a reference cycle keeps open is not a leak
+    if leaked := _new_descriptors(descriptors):
+        pytest.fail(f"descriptors left open: {leaked}")
     if mapped := _shared_memory() - segments:
         pytest.fail(f"shared memory left behind: {sorted(mapped)}")
 
 
 @cache
 def _blocking_calls() -> BlockBuster:
-    """Calls that no coroutine of ours may make. Files are left out: small local ones are stored
-    synchronously on purpose (the ring sequence must be on disk before the next datagram leaves).
+    """Return the detector for blocking calls in our coroutines.
+
+    File I/O is allowed: the ring sequence number has to be on disk before the next datagram is
+    sent, so small local files are written synchronously on purpose.
     """
     buster = BlockBuster("unisono")
     buster.functions = {
@@ -276,7 +290,7 @@ def _blocking_calls() -> BlockBuster:
 
 @pytest.fixture
 def loop_never_blocked() -> Iterator[None]:
-    """A sleep or a blocking socket call under the loop raises where it happens."""
+    """Make sleeps and blocking socket calls raise if they are made on the event loop."""
     _blocking_calls().activate()
     try:
         yield
@@ -286,10 +300,10 @@ def loop_never_blocked() -> Iterator[None]:
 
 @pytest.fixture
 async def no_leaked_tasks() -> AsyncIterator[None]:
-    """Every task that the test or its fixtures started has ended when they have."""
+    """Fail the test if a task that it or its fixtures started is still running."""
     before = asyncio.all_tasks()
     yield
-    for _ in range(LOOP_TURNS_MAX):
+    for _ in range(LOOP_ITERATIONS_MAX):
         if not _tasks_since(before):
             return
         await asyncio.sleep(0)
@@ -297,7 +311,7 @@ async def no_leaked_tasks() -> AsyncIterator[None]:
 
 
 def _tasks_since(before: set[asyncio.Task[object]]) -> list[asyncio.Task[object]]:
-    """New tasks, without the one that the test runner makes for each of its own steps."""
+    """Return the tasks created since `before`, except those of anyio's test runner."""
     return [
         task
         for task in asyncio.all_tasks() - before

@@ -1,4 +1,4 @@
-"""How many cases of a test run, where, and whether each needs a test of its own."""
+"""Helpers that make large tables of test cases cheap to run."""
 
 import inspect
 import os
@@ -9,19 +9,19 @@ from typing import Any
 import pytest
 
 EXAMPLES = int(os.environ.get("UNISONO_EXAMPLES", "100"))
-"""How often a test of Hypothesis looks that does not say it itself; `make test` sets fewer."""
+"""Default number of Hypothesis examples per test. `make test` lowers it."""
 FAILURES_MAX = 10
-"""Enough to see what they have in common."""
+"""Number of failing cases after which `in_one_test` stops."""
 CASE_CHARACTERS_MAX = 300
 
 
 def examples(number: int) -> int:
-    """For a test of Hypothesis that looks more or less often: so many in `make test-all`."""
+    """Scale a count of Hypothesis examples, given for `make test-all`, to the current run."""
     return max(1, number * EXAMPLES // 100)
 
 
 def one_in(step: int, cases: Iterable[Any]) -> list[Any]:
-    """For `pytest.mark.parametrize`: each `step`-th in `make test`, the rest in `make test-all`."""
+    """Mark all but every `step`-th case as long, for use with `pytest.mark.parametrize`."""
     return [
         case if number % step == 0 else pytest.param(case, marks=pytest.mark.long)
         for number, case in enumerate(cases)
@@ -31,12 +31,16 @@ def one_in(step: int, cases: Iterable[Any]) -> list[Any]:
 def in_one_test(
     names: str | Sequence[str], cases: Iterable[Any]
 ) -> Callable[[Callable[..., None]], Any]:
-    """As `pytest.mark.parametrize`, but one test: it runs all cases, and names each that fails.
+    """Parametrize a test, but run all cases in a single pytest item and report each failure.
 
-    What pytest does for each test takes longer than most cases. They share the test's fixtures.
+    pytest's overhead per item exceeds the running time of most cases. The cases share the test's
+    fixtures.
     """
-    wanted = names.replace(",", " ").split() if isinstance(names, str) else names
-    table = [dict(zip(wanted, case if len(wanted) > 1 else (case,), strict=True)) for case in cases]
+    parameters = names.replace(",", " ").split() if isinstance(names, str) else names
+    table = [
+        dict(zip(parameters, case if len(parameters) > 1 else (case,), strict=True))
+        for case in cases
+    ]
     assert table, "no cases"
 
     def decorate(check: Callable[..., None]) -> Callable[..., None]:
@@ -46,7 +50,7 @@ def in_one_test(
             for values in table:
                 try:
                     check(**values, **fixtures)
-                except (Exception, pytest.fail.Exception) as failure:  # noqa: BLE001  # they are told of below
+                except (Exception, pytest.fail.Exception) as failure:  # noqa: BLE001  # re-raised below
                     failure.add_note(f"case: {values}"[:CASE_CHARACTERS_MAX])
                     failures.append(failure)
                     if len(failures) == FAILURES_MAX:
@@ -55,9 +59,11 @@ def in_one_test(
                 raise BaseExceptionGroup(f"of {len(table)} cases", failures)
 
         signature = inspect.signature(check)
-        others = [value for name, value in signature.parameters.items() if name not in wanted]
-        # pytest reads there which fixtures are wanted.
-        setattr(test, "__signature__", signature.replace(parameters=others))  # noqa: B010  # for mypy
+        fixture_parameters = [
+            value for name, value in signature.parameters.items() if name not in parameters
+        ]
+        # pytest finds the fixtures to inject in the signature.
+        setattr(test, "__signature__", signature.replace(parameters=fixture_parameters))  # noqa: B010  # mypy rejects a plain assignment
         return test
 
     return decorate

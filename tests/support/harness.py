@@ -1,6 +1,6 @@
-"""A harness for machines of one kind alone: virtual time, and a network that loses nothing.
+"""A harness that runs state machines of one type in virtual time over a lossless network.
 
-What is about a node with its services drives the node core, as the simulator does.
+Tests of a whole node, including its services, use `NodeCore` instead, as the simulator does.
 """
 
 from collections import deque
@@ -27,47 +27,47 @@ M = TypeVar("M", bound=Machine)
 
 
 class Harness(Generic[M]):
-    """Machines by number; derive, and say what an effect does and how a datagram arrives."""
+    """A set of numbered state machines. Subclasses implement `apply` and `arrive`."""
 
     def __init__(self, now: int = 0) -> None:
         self.now = Nanos(now)
         self.machines: dict[int, M] = {}
         self.log_events: dict[int, list[Log]] = {}
-        self.air: deque[tuple[Nanos, int, int, Any]] = deque()
-        """When it arrives, source, target, and what it is."""
+        self.in_flight: deque[tuple[Nanos, int, int, Any]] = deque()
+        """Packets in flight, as (arrival time, source, target, packet)."""
 
     def apply(self, number: int, effect: Any) -> None:
-        """Carry out one effect of machine `number`."""
+        """Execute one effect of machine `number`."""
         raise NotImplementedError
 
-    def arrive(self, source: int, target: int, what: Any) -> None:
-        """Something that was sent comes to a machine that lives."""
+    def arrive(self, source: int, target: int, packet: Any) -> None:
+        """Deliver a packet to a running machine."""
         raise NotImplementedError
 
     def kill(self, number: int) -> None:
-        """The machine is gone without a word."""
+        """Remove a machine without notifying its peers."""
         del self.machines[number]
 
     def submit(self, number: int, request: Any) -> None:
-        """Give machine `number` a request, and carry out what comes of it."""
+        """Submit a request to machine `number` and execute the resulting effects."""
         machine: Any = self.machines[number]
         machine.submit(request, self.now)
         self.carry_out(number)
 
     def carry_out(self, number: int) -> None:
-        """All that machine `number` wants done."""
+        """Execute all pending effects of machine `number`."""
         carry_out(partial(self.drain, self.machines[number]), partial(self.apply, number))
 
     def drain(self, machine: M) -> list[Any]:
-        """Its effects so far."""
+        """Take the pending effects of a machine."""
         return machine.drain()
 
-    def transmit(self, source: int, target: int, what: Any) -> None:
-        """It arrives one hop later."""
-        self.air.append((Nanos(self.now + HOP_NS), source, target, what))
+    def transmit(self, source: int, target: int, packet: Any) -> None:
+        """Schedule a packet for delivery after `HOP_NS`."""
+        self.in_flight.append((Nanos(self.now + HOP_NS), source, target, packet))
 
     def run_until(self, until: Callable[[], bool], *, limit_ms: int = 20_000) -> None:
-        """Let time pass until `until()`; fails when it has not come true within `limit_ms`."""
+        """Advance time until `until()` returns True. Fail if that takes more than `limit_ms`."""
         end = Nanos(self.now + limit_ms * MS)
         for _ in range(ROUNDS_MAX):
             if until() or not self._step(end):
@@ -75,7 +75,7 @@ class Harness(Generic[M]):
         assert until(), self.describe()
 
     def run(self, milliseconds: int) -> None:
-        """Let exactly that much time pass."""
+        """Advance time by exactly `milliseconds`."""
         end = Nanos(self.now + milliseconds * MS)
         for _ in range(ROUNDS_MAX):
             if not self._step(end):
@@ -84,7 +84,7 @@ class Harness(Generic[M]):
         raise AssertionError("the machines spin")
 
     def _step(self, end: Nanos) -> bool:
-        due = self.air[0][0] if self.air else end
+        due = self.in_flight[0][0] if self.in_flight else end
         expires = 0
         for number, machine in self.machines.items():
             deadline = machine.deadline()
@@ -97,15 +97,15 @@ class Harness(Generic[M]):
             self.machines[expires].expire(self.now)
             self.carry_out(expires)
         else:
-            _, source, target, what = self.air.popleft()
+            _, source, target, packet = self.in_flight.popleft()
             if target in self.machines:
-                self.arrive(source, target, what)
+                self.arrive(source, target, packet)
         return True
 
     def logged(self, number: int, event: LogEvent) -> list[Log]:
-        """The log events of one kind of machine `number`."""
-        return [made for made in self.log_events[number] if made.event is event]
+        """Return the log records of type `event` that machine `number` has emitted."""
+        return [record for record in self.log_events[number] if record.event is event]
 
     def describe(self) -> str:
-        """What a failing test wants to know."""
+        """Summarise the state for an assertion message."""
         return f"{self.now / MS} ms: {self.log_events}"

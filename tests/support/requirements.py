@@ -1,8 +1,7 @@
-"""The blackbox's requirements, by number; tests carry the numbers in their names.
+"""The numbered requirements of the blackbox, and the tests that cover them.
 
-Interface:   `test_bb7_bb8_...` shows BB7 and BB8.
-Invariants:  tests/tidy fails when a number has no test, or a test has a number that is not here;
-             a run that has any of these tests ends with a table of what was shown.
+A test named `test_bb7_bb8_...` covers requirements 7 and 8. `make check` fails if a requirement has
+no test or a test names an unknown requirement. `pytest -v` ends with a table of the results.
 """
 
 import ast
@@ -14,46 +13,46 @@ from typing import Any, Final
 
 TESTS: Final = Path(__file__).parents[1]
 REQUIREMENTS: Final = {
-    1: "At no time does a file exist whose name is made of a pid.",
-    2: "Processes with recurring pids, among them further starts and probes, cannot disturb a "
-    "running daemon, its recorder or its clients.",
-    3: "The version, the help, the test of the configuration and every command make, change and "
-    "remove nothing; importing makes nothing.",
-    4: "Files, links, directories and pipes that other users put under any name that a recorder "
-    "could want do not matter, and stay untouched.",
-    5: "The daemon starts and serves with /dev/shm full, read-only, absent or not executable.",
-    6: "Nobody, root included, can cut or grow the recorder's memory under the daemon.",
-    7: "After SIGKILL the last thousand records and more can be read.",
-    8: "After SEGV, ABRT, BUS, FPE and ILL there is a dump that ends with the last record.",
-    9: "A child that the daemon forks writes nothing into the recorder and has no crash dumper.",
-    10: "The dumps that are kept are bounded by number and by bytes; the oldest go first.",
-    11: "A dump that is asked for does not hold up the ring.",
-    12: "Users without rights can neither read dumps nor have them made.",
-    13: "A dump of an earlier boot or of another process is recognised.",
-    14: "Whatever is damaged in a dump, the rest is shown, the exit status is 2, and nothing "
+    1: "No file is ever named after a bare pid.",
+    2: "A process that reuses a pid, including a second daemon or a probe, cannot disturb a "
+    "running daemon, its blackbox or its clients.",
+    3: "Importing the package, --version, --help, the configuration check and the commands "
+    "create, change and remove nothing.",
+    4: "Files, links, directories and pipes that other users place under a name the blackbox "
+    "might use have no effect and are left untouched.",
+    5: "The daemon starts and serves clients if /dev/shm is full, read-only, absent or noexec.",
+    6: "Not even root can truncate or extend the blackbox memory of a running daemon.",
+    7: "After SIGKILL, at least the last thousand records can be read.",
+    8: "SIGSEGV, SIGABRT, SIGBUS, SIGFPE and SIGILL leave a dump that ends with the last record.",
+    9: "A forked child of the daemon does not write to the blackbox and has no crash dumper.",
+    10: "Dumps are limited in number and total size; the oldest are deleted first.",
+    11: "Writing a requested dump does not delay the ring.",
+    12: "Unprivileged users can neither read nor request dumps.",
+    13: "A dump from an earlier boot or from another process is recognised as such.",
+    14: "If a dump is damaged, the intact parts are shown, the exit status is 2, and no exception "
     "escapes.",
-    15: "Dumps of libqb, with and without its marker, are shown as its own tool shows them, and it "
-    "shows ours.",
-    16: "The pid in the log is the daemon's own, in the foreground and in the background.",
-    17: "SIGHUP, SIGUSR1 and SIGUSR2 never end a daemon, nor cost it its place in the ring.",
-    18: "The pid file is written by whoever holds its lock and removed at every end that can be "
-    "handled; the lock decides who lives, not the number in it.",
-    19: "A recorder or crash dumper that fails is told of in the log and counted, and comes back.",
-    20: "No key and no payload gets into the recorder.",
+    15: "libqb's dumps, with or without its marker, print as they do in qb-blackbox, and "
+    "qb-blackbox can print ours.",
+    16: "The log shows the daemon's own pid, in the foreground and in the background.",
+    17: "SIGHUP, SIGUSR1 and SIGUSR2 neither stop the daemon nor make it leave the ring.",
+    18: "The lock holder writes the pid file and removes it on every exit that it can handle. The "
+    "lock, not the pid in the file, tells whether the daemon is running.",
+    19: "A failure of the blackbox or the crash dumper is logged and counted, and it recovers.",
+    20: "Keys and message payloads never reach the blackbox.",
 }
 _NUMBER: Final = re.compile(r"(?<=_)bb(\d+)(?=_)")
 _WORST_FIRST: Final = ("error", "failed", "passed", "skipped")
-_WORDS: Final = {"passed": "passed", "skipped": "not run"}
+_LABELS: Final = {"passed": "passed", "skipped": "not run"}
 
 
 def numbers(name: str) -> list[int]:
-    """The requirements that a test's name says it shows."""
+    """Return the numbers of the requirements in a test's name."""
     return [int(n) for n in _NUMBER.findall(name)] if name.startswith("test_bb") else []
 
 
 @cache
-def shown_by() -> dict[int, list[str]]:
-    """`file: name` of every test, by the number of the requirement."""
+def tests_by_requirement() -> dict[int, list[str]]:
+    """Map each requirement to its tests, given as `file: name`."""
     found: dict[int, list[str]] = {}
     for path in sorted(TESTS.rglob("test_*.py")):
         for name in _functions(path):
@@ -69,23 +68,25 @@ def _functions(path: Path) -> Iterator[str]:
 
 
 def results(stats: dict[str, list[Any]]) -> dict[tuple[int, str], str]:
-    """How each test of a requirement went, by number and name; the worst of its variants counts."""
+    """Map (requirement, test name) to the worst outcome among the test's parametrizations."""
     found: dict[tuple[int, str], str] = {}
     for outcome in reversed(_WORST_FIRST):
         for report in stats.get(outcome, []):
             name = getattr(report, "nodeid", "").rpartition("::")[2].partition("[")[0]
             for number in numbers(name):
-                found[number, name] = _WORDS.get(outcome, "failed")
+                found[number, name] = _LABELS.get(outcome, "failed")
     return found
 
 
 def table(stats: dict[str, list[Any]]) -> Iterable[str]:
-    """The lines that end a run in which any of the tests took part."""
+    """Yield the lines of the summary table, or nothing if no requirement was tested."""
     found = results(stats)
     if not set(found.values()) - {"not run"}:
         return
     yield "requirements of the blackbox"
     for number in REQUIREMENTS:
-        mine = sorted((name, word) for (which, name), word in found.items() if which == number)
-        for name, word in mine or [("", "not run")]:
-            yield f"BB{number:<3} {word:<8} {name}".rstrip()
+        rows = sorted(
+            (name, label) for (requirement, name), label in found.items() if requirement == number
+        )
+        for name, label in rows or [("", "not run")]:
+            yield f"BB{number:<3} {label:<8} {name}".rstrip()

@@ -1,4 +1,4 @@
-"""What a run leaves out, and why: by marks, for want of root, of programs, or of namespaces."""
+"""Decide which tests cannot run on this system, and summarise the tests that were deselected."""
 
 import os
 import shutil
@@ -16,39 +16,40 @@ KINDS: Final = {
     "root": ("need root", "make test-all, as root"),
     "long": ("take longer", "make test-all"),
 }
-"""By mark, the first that fits: what these tests do, and the command that runs them."""
+"""For each mark, in order of precedence: a description of its tests and the command that runs them.
+"""
 NAMESPACES: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--propagation", "private")
 
 
 @cache
-def _refused_namespaces() -> str:
-    """What root may not do here, as in many containers and in a plain chroot; empty if it may."""
-    done = subprocess.run([*NAMESPACES, "true"], check=False, capture_output=True, text=True)
-    return done.stderr.strip()
+def _namespace_error() -> str:
+    """Return the error from creating namespaces, or "" if it works. Many containers forbid it."""
+    result = subprocess.run([*NAMESPACES, "true"], check=False, capture_output=True, text=True)
+    return result.stderr.strip()
 
 
-def why_skipped(item: pytest.Item, folder: str) -> str:
-    """Why this test, though selected, cannot run here; empty if it can."""
+def skip_reason(item: pytest.Item, directory: str) -> str:
+    """Return the reason why a selected test cannot run here, or "" if it can."""
     is_interop = item.get_closest_marker("interop") is not None
     if not is_interop and item.get_closest_marker("root") is None:
         return ""
     if os.geteuid() != 0:
         return "needs root (network namespaces, other users' credentials)"
-    if (is_interop or folder == "system/life") and (refusal := _refused_namespaces()):
-        return f"needs namespaces, which this system refuses: {refusal}"
+    if (is_interop or directory == "system/life") and (error := _namespace_error()):
+        return f"needs namespaces, which this system refuses: {error}"
     if is_interop and not shutil.which("corosync"):
         return "needs Debian's corosync: make daemons"
     return ""
 
 
-def kinds(items: Iterable[pytest.Item]) -> Counter[str]:
-    """How many tests of each kind there are among these."""
+def count_by_mark(items: Iterable[pytest.Item]) -> Counter[str]:
+    """Count the tests by their first mark in `KINDS`."""
     found = (next(filter(item.get_closest_marker, KINDS), "") for item in items)
     return Counter(kind for kind in found if kind)
 
 
-def summary(left_out: Counter[str]) -> Iterator[str]:
-    """Lines about what the marks of this run left out."""
-    for kind, (what, command) in KINDS.items():
-        if count := left_out[kind]:
-            yield f"left out: tests that {what} ({count:,}): {command}"
+def summary(deselected: Counter[str]) -> Iterator[str]:
+    """Yield one line for each kind of deselected test."""
+    for kind, (description, command) in KINDS.items():
+        if count := deselected[kind]:
+            yield f"left out: tests that {description} ({count:,}): {command}"

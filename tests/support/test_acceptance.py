@@ -1,4 +1,4 @@
-"""What has passed with the same source is not run again."""
+"""Tests for resuming an interrupted acceptance run."""
 
 import json
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.support.acceptance import passed
 
 
-def test_run_when_interrupted_then_knows_what_passed_and_with_which_source(
+def test_passed_tests_are_matched_against_the_current_source(
     tmp_path: Path,
 ) -> None:
     results = tmp_path / "results"

@@ -1,4 +1,4 @@
-"""What stands in for a test of pytest's own must fail as one, and start what it says."""
+"""Tests for the parametrization helpers and the forking launcher."""
 
 import os
 import subprocess
@@ -11,18 +11,18 @@ from tests.support import forked
 from tests.support.cases import examples, in_one_test, one_in
 
 
-def test_cases_when_some_fail_then_each_is_named_and_all_have_run() -> None:
+def test_in_one_test_runs_all_cases_and_reports_each_failure() -> None:
     seen = []
 
     @in_one_test("number, word", zip((1, 2, 3, 4), "abcd", strict=True))
-    def check(word: str, number: int, more: str) -> None:
-        seen.append(f"{number}{word}{more}")
+    def check(word: str, number: int, suffix: str) -> None:
+        seen.append(f"{number}{word}{suffix}")
         assert number != 2
         if number == 3:
             pytest.fail("also")
 
     with pytest.raises(BaseExceptionGroup, match="of 4 cases") as caught:
-        check(more="!")
+        check(suffix="!")
     assert seen == ["1a!", "2b!", "3c!", "4d!"]
     assert [failure.__notes__ for failure in caught.value.exceptions] == [
         ["case: {'number': 2, 'word': 'b'}"],
@@ -30,12 +30,12 @@ def test_cases_when_some_fail_then_each_is_named_and_all_have_run() -> None:
     ]
 
 
-def test_cases_when_there_are_none_then_refused() -> None:
+def test_in_one_test_rejects_an_empty_table() -> None:
     with pytest.raises(AssertionError, match="no cases"):
         in_one_test("number", [])
 
 
-def test_one_in_three_is_short_and_the_others_are_long() -> None:
+def test_one_in_marks_the_remaining_cases_long() -> None:
     first, second, _, fourth = one_in(3, "abcd")
     assert (first, fourth) == ("a", "d")
     assert (second.values, [mark.name for mark in second.marks]) == (("b",), ["long"])
@@ -50,18 +50,20 @@ sys.exit({status})
 """
 
 
-@pytest.mark.parametrize(("status", "seen"), [("3", 3), ("None", 0), ("'why'", 1), ("1 / 0", 1)])
-def test_program_when_forked_then_as_with_an_interpreter_of_its_own(
-    tmp_path: Path, status: str, seen: int
+@pytest.mark.parametrize(
+    ("status", "expected_status"), [("3", 3), ("None", 0), ("'why'", 1), ("1 / 0", 1)]
+)
+def test_forked_program_behaves_like_a_new_interpreter(
+    tmp_path: Path, status: str, expected_status: int
 ) -> None:
     file = tmp_path / "program.py"
     file.write_text(PROGRAM.format(status=status))
-    how = {"env": {**os.environ, "COLOUR": "blue"}, "stdin": subprocess.DEVNULL}
-    ours = forked.run(file, "a", "b", **how)
+    options = {"env": {**os.environ, "COLOUR": "blue"}, "stdin": subprocess.DEVNULL}
+    ours = forked.run(file, "a", "b", **options)
     theirs = subprocess.run(
-        [sys.executable, file, "a", "b"], check=False, capture_output=True, text=True, **how
+        [sys.executable, file, "a", "b"], check=False, capture_output=True, text=True, **options
     )
     assert (ours.returncode, ours.stdout) == (theirs.returncode, theirs.stdout)
-    assert ours.returncode == seen
+    assert ours.returncode == expected_status
     assert ours.stderr.splitlines()[0] == theirs.stderr.splitlines()[0] == "told"
     assert ours.stderr.splitlines()[-1] == theirs.stderr.splitlines()[-1]

@@ -1,6 +1,7 @@
-"""The guards that every test gets must bark; each case is run by a pytest of its own."""
+"""Tests for the leak guards and reporting in conftest.py. Each case runs in a nested pytest."""
 
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -37,9 +38,9 @@ LEAKS = {
             await asyncio.sleep(0)
     """,
     "Blocking call to time.sleep": """
-        from unisono._cli.demo import view
+        from unisono._base import ids
         async def test_it():
-            exec(compile("import time; time.sleep(0.01)", view.__file__, "exec"), {})
+            exec(compile("import time; time.sleep(0.01)", ids.__file__, "exec"), {})
     """,
 }
 
@@ -54,7 +55,25 @@ CLEAN = """
 """
 
 
-CHOICE = """
+FAILURE_WITH_DEBRIS = """
+    import gc, socket, threading
+    proceed = threading.Event()
+    def crash_later(connection):
+        proceed.wait()
+        raise OSError("the test has ended")
+    thread = threading.Thread(target=crash_later, args=[socket.socket()], daemon=True)
+    def test_fails():
+        abandoned = socket.socket()
+        thread.start()
+        raise TimeoutError
+    def test_innocent():
+        proceed.set()
+        thread.join()
+        gc.collect()
+    def test_own_warning_still_counts():
+        socket.socket()
+"""
+MARKED_TESTS = """
     import pytest
     @pytest.mark.parametrize("x", ["a@b"])
     def test_fails(x):
@@ -71,13 +90,21 @@ CHOICE = """
 """
 
 
-def _run(case: str, folder: Path, *more: str) -> subprocess.CompletedProcess[str]:
-    """The case, under the guards, in a pytest of its own."""
-    (folder / "conftest.py").write_text("from tests.conftest import *\n")
-    (folder / "test_case.py").write_text(textwrap.dedent(case))
-    options = ["-q", "-p", "no:cacheprovider", "-p", "no:randomly", f"--rootdir={folder}", *more]
+def _run(case: str, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run the test module `case` in a nested pytest that uses our conftest.py."""
+    (directory / "conftest.py").write_text("from tests.conftest import *\n")
+    (directory / "test_case.py").write_text(textwrap.dedent(case))
+    options = [
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "-p",
+        "no:randomly",
+        f"--rootdir={directory}",
+        *arguments,
+    ]
     return subprocess.run(
-        [sys.executable, "-m", "pytest", *options, "-c", ROOT / "pyproject.toml", folder],
+        [sys.executable, "-m", "pytest", *options, "-c", ROOT / "pyproject.toml", directory],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         check=False,
         capture_output=True,
@@ -85,23 +112,23 @@ def _run(case: str, folder: Path, *more: str) -> subprocess.CompletedProcess[str
     )
 
 
-@pytest.mark.parametrize("complaint", LEAKS)
+@pytest.mark.parametrize("message", LEAKS)
 @pytest.mark.long
-def test_guard_when_something_is_left_fails_the_test(complaint: str, tmp_path: Path) -> None:
-    answer = _run(LEAKS[complaint], tmp_path)
-    assert answer.returncode == 1, answer.stdout
-    assert complaint in answer.stdout
+def test_leak_fails_the_test(message: str, tmp_path: Path) -> None:
+    result = _run(LEAKS[message], tmp_path)
+    assert result.returncode == 1, result.stdout
+    assert message in result.stdout
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("workers", [(), ("-n", "2", "--dist", "loadfile")], ids=["one", "two"])
-def test_run_when_marks_choose_then_failures_are_named_at_once_and_the_rest_at_the_end(
+def test_failures_are_reported_immediately_and_deselected_tests_at_the_end(
     workers: tuple[str, ...], tmp_path: Path
 ) -> None:
-    answer = _run(CHOICE, tmp_path, "-m", "not (root or long or slow)", *workers)
-    at_once = answer.stdout.index("FAILED test_case.py::test_fails[a@b]: AssertionError: why")
-    assert at_once < answer.stdout.index("= FAILURES =")
-    left_out = [line for line in answer.stdout.splitlines() if line.startswith("left out:")]
+    result = _run(MARKED_TESTS, tmp_path, "-m", "not (root or long or slow)", *workers)
+    first_report = result.stdout.index("FAILED test_case.py::test_fails[a@b]: AssertionError: why")
+    assert first_report < result.stdout.index("= FAILURES =")
+    left_out = [line for line in result.stdout.splitlines() if line.startswith("left out:")]
     assert left_out == [
         "left out: tests that take minutes or hours (2): make acceptance",
         "left out: tests that need root (1): make test-all, as root",
@@ -109,6 +136,16 @@ def test_run_when_marks_choose_then_failures_are_named_at_once_and_the_rest_at_t
     ]
 
 
-def test_guards_when_nothing_is_left_stay_silent(tmp_path: Path) -> None:
-    answer = _run(CLEAN, tmp_path)
-    assert answer.returncode == 0, answer.stdout
+@pytest.mark.long
+def test_guards_accept_a_clean_test(tmp_path: Path) -> None:
+    result = _run(CLEAN, tmp_path)
+    assert result.returncode == 0, result.stdout
+
+
+@pytest.mark.long
+def test_failure_does_not_spread_to_later_tests(tmp_path: Path) -> None:
+    output = _run(FAILURE_WITH_DEBRIS, tmp_path, "-rA").stdout
+    assert set(re.findall(r"(?m)^(?:FAILED|ERROR) \S+::(\w+)", output)) == {
+        "test_fails",
+        "test_own_warning_still_counts",
+    }, output

@@ -81,7 +81,7 @@ class Docstring:
             expected = example.want
             with redirect_stdout(io.StringIO()) as output:
                 try:
-                    result = eval(code, namespace)  # noqa: S307
+                    result = eval(code, namespace)  # noqa: S307  # our own docstrings
                     if is_async(code):
                         await result
                 except Exception as error:

@@ -277,7 +277,7 @@ def test_recovery_when_who_ended_it_dies_at_once_then_the_other_keeps_what_it_wa
     assert (1, b"last words") in ring.deliveries[3]
     assert ring.machines[2].state is State.RECOVERY
     ring.kill(3)
-    ring.air.clear()  # with the token that would have told it
+    ring.in_flight.clear()  # with the token that would have told it
     ring.form()
     assert (1, b"last words") in ring.deliveries[2]
 
@@ -300,7 +300,7 @@ def test_recovery_when_messages_lie_beyond_a_gap_then_only_survivors_ones_are_de
     ring.send(1, bytes(1300))
     ring.send(1, b"beyond the gap" + bytes(1300))
     ring.run_until(
-        lambda: bool((gap and not ring.air) or ring.logged(2, LogEvent.RETRANSMIT_REQUESTED))
+        lambda: bool((gap and not ring.in_flight) or ring.logged(2, LogEvent.RETRANSMIT_REQUESTED))
     )
     ring.kill(1)
     ring.send(2, b"survivor")
@@ -1192,12 +1192,12 @@ def test_join_when_strangers_blame_each_others_friends_then_the_answers_end() ->
         assert ring.machines[number]._ring._failed == [blamed]
     before = {n: len(ring.effects[n]) for n in ring.machines}
     for _ in range(1000):
-        if not ring.air:
+        if not ring.in_flight:
             break
-        _, source, target, datagram = ring.air.popleft()
+        _, source, target, datagram = ring.in_flight.popleft()
         ring.machines[target].receive(datagram, NodeId(source), ring.now)
         ring.carry_out(target)
-    assert not ring.air
+    assert not ring.in_flight
     assert all(len(ring.effects[n]) - before[n] < 50 for n in ring.machines)
 
 

@@ -57,13 +57,13 @@ class Field:
                 new = one.look([NodeId(n) for n in silent], [], self.now)
                 if new:
                     self.left_out[node].append((self.now / SECOND - 100, sorted(new)))
-            air = deque(
+            in_flight = deque(
                 (node, peer, record)
                 for node, one in self.nodes.items()
                 for peer in self.lists[node]
                 for record in one.told_to(NodeId(peer), self.now)
             )
-            for node, peer, record in air:
+            for node, peer, record in in_flight:
                 assert isinstance(record, Unheard)
                 if self.hears(peer, node):
                     self.nodes[NodeId(peer)].learn(record, NodeId(node), self.now)
