@@ -3,11 +3,15 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
+from unisono._engine.totem.acknowledgements import Acknowledgements
 from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.fast_path import TotemFastPath
 from unisono._engine.totem.machine import Totem
+from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.retransmission import Retransmission
 from unisono._engine.totem.ring import Ring
 from unisono._engine.totem.sort_queue import SortQueue
+from unisono._engine.totem.token_hold import TokenHold
 from unisono._engine.totem.token_visit import TokenVisit
 
 ORDERING: Final = (
@@ -30,24 +34,24 @@ ORDERING: Final = (
     Mutant(
         "safe-after-one-rotation",
         "The safe point is the token's aru of this visit, not the lower one of two visits.",
-        TokenVisit,
-        "take",
+        Ordering,
+        "visit",
         "store.safe_point = seq_min(token.aru, last)",
         "store.safe_point = token.aru",
     ),
     Mutant(
         "one-receipt-for-all",
         "A message is safe when one other member has said that it has it.",
-        TokenVisit,
-        "_confirm",
-        "if len(received) < len(self._members) - 1:",
-        "if not received:",
+        Acknowledgements,
+        "_advance_safe_point",
+        "if len(acked) < len(ordering.members) - 1:",
+        "if not acked:",
     ),
     Mutant(
         "released-when-delivered",
         "Messages are forgotten once delivered here, though others may still ask for them.",
-        TokenVisit,
-        "take",
+        Ordering,
+        "visit",
         "store.release(seq_min(store.safe_point, store.delivered))",
         "store.release(store.delivered)",
     ),
@@ -55,25 +59,25 @@ ORDERING: Final = (
         "visit-starts-no-timer",
         "A visit of the token does not put off the token's time-out.",
         TokenVisit,
-        "take",
-        "self.restart_timers(now)",
+        "on_token",
+        "sender.restart_timers(now)",
         "pass",
     ),
     Mutant(
         "token-seq-not-kept",
         "The token's number is not remembered, so that a repeated token is a new one.",
-        TokenVisit,
-        "take",
-        "self._token_seq = token.token_seq",
+        Ordering,
+        "visit",
+        "self.token_seq = token.token_seq",
         "pass",
     ),
     Mutant(
         "token-accepted-twice",
         "A token with the number of the last one is accepted again.",
-        TokenVisit,
+        Ordering,
         "_token_seq_floor",
-        "return seq_add(self._token_seq, len(self._members) - 1)",
-        "return seq_add(self._token_seq, -1)",
+        "return seq_add(self.token_seq, len(self.members) - 1)",
+        "return seq_add(self.token_seq, -1)",
     ),
     Mutant(
         "token-of-other-ring",
@@ -94,16 +98,16 @@ ORDERING: Final = (
     Mutant(
         "aru-one-too-high",
         "A node says of itself that it has one message more than it has.",
-        TokenVisit,
-        "_lower_aru",
+        Ordering,
+        "update_aru",
         "token.aru = seq_min(store.aru, token.seq)",
         "token.aru = seq_min(store.aru + 1, token.seq)",
     ),
     Mutant(
         "aru-raised-by-anyone",
         "Whoever is visited sets the token's aru, not only who has less or who set it.",
-        TokenVisit,
-        "_lower_aru",
+        Ordering,
+        "update_aru",
         "or lowered_by == 0",
         "or lowered_by != 0",
     ),
@@ -134,9 +138,9 @@ ORDERING: Final = (
     Mutant(
         "rest-has-no-end",
         "The token rests without a timer that makes it go on.",
-        TokenVisit,
-        "_pass_on",
-        "self._deadlines[Timer.REST] = now + keep",
+        TokenHold,
+        "hold_or_forward",
+        "self._deadlines[Timer.REST] = now + duration",
         "pass",
         profile="lossy",
     ),
@@ -167,7 +171,7 @@ ORDERING: Final = (
     Mutant(
         "alone-not-counted",
         "A message that was sent the short way is not counted in the token's fcc.",
-        TokenVisit,
+        TotemFastPath,
         "send_alone",
         "token.fcc += 1",
         "pass",
@@ -175,7 +179,7 @@ ORDERING: Final = (
     Mutant(
         "alone-over-a-gap",
         "The short way is open to any message that is new, though one before it is missing.",
-        TokenVisit,
+        TotemFastPath,
         "receive_alone",
         "not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered",
         "not seq > store.high",
@@ -183,7 +187,7 @@ ORDERING: Final = (
     Mutant(
         "alone-is-never-safe",
         "A safe message is delivered the short way, before all members have it.",
-        TokenVisit,
+        TotemFastPath,
         "receive_alone",
         "or guarantee\n",
         "",

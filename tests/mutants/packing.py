@@ -4,7 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.token_visit import TokenVisit
+from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.totempg_assembly import Assembler
 from unisono._engine.totem.totempg_send import SendQueue, _Waiting
 
@@ -46,7 +46,7 @@ PACKING: Final = (
     Mutant(
         "half-a-message-for-joiners",
         "A message begun on the old ring goes on in the new one, also on an all-Unisono ring.",
-        TokenVisit,
+        Ordering,
         "sync_finished",
         "self.queue.restart_partial()",
         "pass",

@@ -4,9 +4,9 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.ring import Ring
-from unisono._engine.totem.token_visit import TokenVisit
 
 RECOVERY: Final = (
     Mutant(
@@ -77,9 +77,9 @@ RECOVERY: Final = (
     Mutant(
         "token-seq-of-last-ring",
         "The new ring's tokens are compared with the number of the old ring's last one.",
-        TokenVisit,
+        Ordering,
         "begin",
-        "self._token_seq = SEQ_BEFORE_FIRST",
+        "self.token_seq = SEQ_BEFORE_FIRST",
         "pass",
     ),
     Mutant(
@@ -168,7 +168,7 @@ RECOVERY: Final = (
     Mutant(
         "sync-in-the-common-queue",
         "After a configuration, messages that wait are sent among those of synchronisation.",
-        TokenVisit,
+        Ordering,
         "begin_sync",
         "self.is_operational = self.syncing = True",
         "self.is_operational = True",

@@ -86,12 +86,12 @@ async def test_client_when_it_does_not_read_holds_the_ring_until_it_does(ring):
                 await loop.sock_sendall(lazy, message)
             await node.until(lambda: node.counters.of(LogEvent.RING_SLOWED) == 1)
             assert node.facts()["ring_slowed"]
-            assert node._totem._visit._pace
+            assert node._totem._ordering.throttle
             received = 0
             while received < 200 * 100_000:
                 received += len(await loop.sock_recv(lazy, 1 << 20))
             await node.until(lambda: node.counters.of(LogEvent.RING_UNSLOWED) == 1)
-            assert not node._totem._visit._pace
+            assert not node._totem._ordering.throttle
 
 
 async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_is_named(ring):
@@ -112,7 +112,7 @@ async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_i
                 await loop.sock_sendall(lazy, message)
             await node.until(lambda: node.texts(LogEvent.CLIENT_ASLEEP) != [])
             assert node.texts(LogEvent.CLIENT_ASLEEP) == [f"pid {os.getpid()}, group g"]
-            assert node._totem._visit._pace == 0
+            assert node._totem._ordering.throttle == 0
             assert node._engine.status()["groups_held"] == []
             (told,) = node.facts()["unread"]
             assert (told["who"], told["reads"]) == (f"pid {os.getpid()}, group g", False)

@@ -39,9 +39,10 @@ from unisono._engine.limits import (
     STORED_MESSAGES_MAX,
 )
 from unisono._engine.totem import TABLE, Input, Start, State, Totem
+from unisono._engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.ring import DELAYS_PER_TOKEN
-from unisono._engine.totem.token_visit import ASK_AFTER_NS, RECEIPTS_MEMBERS_MAX, RECEIPTS_WITHIN_NS
+from unisono._engine.totem.token_visit import REQUEST_AFTER_NS
 from unisono._engine.totem.wire import srp
 from unisono._engine.totem.wire.srp import (
     CommitEntry,
@@ -405,7 +406,7 @@ def resting_at_two(count: int) -> Ring:
     ring = Ring(count, all_unisono=True)
     ring.form()
     ring.send(2, b"first")
-    ring.run_until(lambda: ring.machines[2]._visit.rest is not None and ring.all_have(1)())
+    ring.run_until(lambda: ring.machines[2]._hold.token is not None and ring.all_have(1)())
     return ring
 
 
@@ -425,21 +426,21 @@ def test_token_when_its_keeper_has_asked_for_receipts_then_comes_at_once_to_who_
     ring.run_until(ring.all_have(2))
     start = ring.now
     ring.send(3, b"answer")
-    assert ring.now - ring.machines[3]._visit._last_visit < ASK_AFTER_NS
+    assert ring.now - ring.machines[3]._visit._last_visit_at < REQUEST_AFTER_NS
     ring.run_until(ring.all_have(3))
-    assert ring.now - start < ASK_AFTER_NS // 4
+    assert ring.now - start < REQUEST_AFTER_NS // 4
 
 
 def renumber(ring: Ring, seq: int) -> None:
     """The ring has sent so many messages; the token rests."""
     for machine in ring.machines.values():
-        visit = machine._visit
-        store, token = visit.store, visit.rest
+        ordering = machine._ordering
+        store, token = ordering.store, machine._hold.token
         assert store is not None
         assert store.aru == store.high == store.delivered
         store.messages.clear()
         store.aru = store.high = store.delivered = store.released = store.safe_point = seq
-        visit.last_seq = visit._last_aru = seq
+        ordering.last_seq = ordering.last_aru = seq
         if token is not None:
             token.seq = token.aru = seq
 
@@ -456,8 +457,8 @@ def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_
             ring.send(number % 2 + 1, b"%d" % number + bytes(number % 3 * 1000))
             ring.run(1)
         sent += 30
-        assert ring.machines[3]._visit.has_said_all()
-        ring.run_until(lambda: ring.machines[2]._visit.rest is not None)
+        assert ring.machines[3]._ordering.is_flushed()
+        ring.run_until(lambda: ring.machines[2]._hold.token is not None)
         effects = ring.machines[2].send_alone(b"g", b"", ring.now)
         assert effects is not None
         for effect in effects:
@@ -474,11 +475,11 @@ def test_safe_when_a_receipt_is_lost_then_the_token_finds_out() -> None:
     start = ring.now
     ring.send(2, b"ledger", safe=True)
     ring.run_until(ring.all_have(2))
-    assert RECEIPTS_WITHIN_NS < ring.now - start < 20 * MS
+    assert ACK_TIMEOUT_NS < ring.now - start < 20 * MS
 
 
 def test_safe_when_the_ring_is_large_then_nobody_sends_receipts() -> None:
-    ring = resting_at_two(RECEIPTS_MEMBERS_MAX + 1)
+    ring = resting_at_two(ACK_MEMBERS_MAX + 1)
     seen: list[RingMessage] = []
     ring.lose = lambda _s, _t, message: seen.append(message) is not None
     ring.send(2, b"ledger", safe=True)
@@ -491,7 +492,7 @@ def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
     two = ring.machines[2]
     ring.lose = lambda source, _t, _m: source == 3
     ring.send(2, b"ledger", safe=True)
-    seq = two._visit.last_seq
+    seq = two._ordering.last_seq
     for sender, place in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
         ring.hand(2, srp.encode_receipt(Receipt(two.ring, NodeId(sender), place)))
     ring.run(3)
@@ -533,7 +534,7 @@ def test_recovery_when_a_member_claims_to_lack_everything_then_only_what_is_kept
         ring.send(1, b"%d" % number)
     ring.run_until(ring.all_have(3))
     one = ring.machines[1]
-    old = one._visit.store
+    old = one._ordering.store
     assert old is not None
     far = (old.aru - (1 << 31)) & SEQ_MASK
     honest, liar = CommitEntry(old.ring, old.aru, old.aru, 1), CommitEntry(old.ring, far, far, 0)
@@ -746,14 +747,14 @@ def test_rest_when_asked_for_while_the_token_was_on_its_way_then_it_goes_on_once
     ring.send(2, b"first")
     ring.run_until(ring.all_have(1))
     two = ring.machines[2]
-    ring.run_until(lambda: two._visit.rest is not None)
-    ring.run_until(lambda: two._visit.rest is None)  # it has rested for long enough, and goes round
+    ring.run_until(lambda: two._hold.token is not None)
+    ring.run_until(lambda: two._hold.token is None)  # it has rested for long enough, and goes round
     ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     visits = two.counters["token_visits"]
     ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
-    assert two._visit.rest is None
+    assert two._hold.token is None
     ring.run_until(lambda: two.counters["token_visits"] == visits + 2)
-    assert two._visit.rest is not None
+    assert two._hold.token is not None
 
 
 def test_rest_when_who_asked_was_heard_meanwhile_then_the_token_rests() -> None:
@@ -762,18 +763,18 @@ def test_rest_when_who_asked_was_heard_meanwhile_then_the_token_rests() -> None:
     ring.send(2, b"first")
     ring.run_until(ring.all_have(1))
     two = ring.machines[2]
-    ring.run_until(lambda: two._visit.rest is not None)
-    ring.run_until(lambda: two._visit.rest is None)
+    ring.run_until(lambda: two._hold.token is not None)
+    ring.run_until(lambda: two._hold.token is None)
     ring.hand(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     ring.send(3, b"second")
     ring.run_until(ring.all_have(2))
     three = ring.machines[3]
-    ring.run_until(lambda: three._visit.rest is not None)
+    ring.run_until(lambda: three._hold.token is not None)
     ring.send(2, b"third")
     ring.run_until(ring.all_have(3))
     visits = two.counters["token_visits"]
     ring.run(1)
-    assert two._visit.rest is not None
+    assert two._hold.token is not None
     assert two.counters["token_visits"] - visits <= 1
 
 
@@ -951,9 +952,9 @@ def test_token_when_it_waits_for_more_and_nothing_comes_then_goes_on_soon() -> N
     ring = Ring(3, all_unisono=True)
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
-    ring.run_until(lambda: ring.machines[1]._visit.early is not None)
+    ring.run_until(lambda: ring.machines[1]._visit.batching.token is not None)
     start = ring.now
-    ring.run_until(lambda: ring.machines[1]._visit.early is None)
+    ring.run_until(lambda: ring.machines[1]._visit.batching.token is None)
     assert ring.now - start < 2 * MS
 
 
@@ -962,10 +963,10 @@ def test_token_when_it_waits_for_more_and_another_asks_for_it_then_goes_on() -> 
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
     one = ring.machines[1]
-    ring.run_until(lambda: one._visit.early is not None)
+    ring.run_until(lambda: one._visit.batching.token is not None)
     ring.hand(1, srp.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
     one.expire(ring.now)
-    assert one._visit.early is None
+    assert one._visit.batching.token is None
 
 
 def test_token_when_slept_over_while_it_waits_for_more_then_is_not_used() -> None:
@@ -973,7 +974,7 @@ def test_token_when_slept_over_while_it_waits_for_more_then_is_not_used() -> Non
     ring.form()
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
     one = ring.machines[1]
-    ring.run_until(lambda: one._visit.early is not None)
+    ring.run_until(lambda: one._visit.batching.token is not None)
     one.submit(Multicast(b"g", b"too late"), ring.now)
     ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
     one.expire(ring.now)
@@ -1205,7 +1206,7 @@ def test_leave_when_synchronisation_is_not_over_then_it_ends_first_and_nothing_s
     ring = Ring(1)
     ring.auto_sync = False
     ring.form()
-    ring.machines[1]._visit.queue.push(b"g", b"accepted before the change", safe=False)
+    ring.machines[1]._ordering.queue.push(b"g", b"accepted before the change", safe=False)
     ring.submit(1, Leave())
     assert ring.machines[1].deadline() > ring.now
     assert ring.send(1, b"part of the synchronisation") is Submitted.ACCEPTED

@@ -30,6 +30,7 @@ from unisono._engine.limits import (
 )
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
+from unisono._engine.totem.fast_path import TotemFastPath
 from unisono._engine.totem.ring import Ring
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.states import Input, State
@@ -74,7 +75,16 @@ class Totem:
     send_join.
     """
 
-    __slots__ = ("_context", "_delivery", "_ring", "_visit", "receive_alone", "send_alone")
+    __slots__ = (
+        "_context",
+        "_delivery",
+        "_hold",
+        "_ordering",
+        "_ring",
+        "_visit",
+        "receive_alone",
+        "send_alone",
+    )
 
     def __init__(
         self,
@@ -89,11 +99,16 @@ class Totem:
         store = SortQueue(RingId(node_id, RingSeq(ring_seq)))
         self._delivery = Delivery(context.effects)
         self._visit = TokenVisit(context, self._delivery, store)
+        self._ordering = self._visit.ordering
+        self._hold = self._visit.hold
         known = None if known is None else frozenset(known)
         self._ring = Ring(context, self._visit, self._delivery, store, known=known, jitter=jitter)
         # Two more verbs, for the message that most are: no call more than need be.
-        self.send_alone = self._visit.send_alone
-        self.receive_alone = self._visit.receive_alone
+        fast_path = TotemFastPath(
+            context, self._ordering, self._delivery, self._hold, self._visit.sender
+        )
+        self.send_alone = fast_path.send_alone
+        self.receive_alone = fast_path.receive_alone
 
     # -- the verbs --------------------------------------------------------------------------------
 
@@ -129,7 +144,7 @@ class Totem:
             case Leave():
                 self._ring.leave(now)
             case Throttle():
-                self._visit.set_pace(request.level, now)
+                self._hold.set_throttle(request.level, now)
             case FormAnew():
                 self._context.effects.append(Log(LogEvent.GATHER_ORDERED))
                 self._ring.step(Input.GATHER_ORDERED, now)
@@ -155,15 +170,17 @@ class Totem:
             if timer is None:
                 break
             self._on_timer(timer, now)
-        self._visit.use_rest(now)
+        self._hold.send_queued(now)
         if self._context.to_self:
             self._run_to_self(now)
 
     def deadline(self) -> Nanos | None:
         """When `expire` wants to be called next; 0 means at once."""
-        visit = self._visit
+        ordering = self._ordering
         if self._context.to_self or (
-            visit.rest is not None and visit.queue_in_use() and not visit.held_back()
+            self._hold.token is not None
+            and ordering.queue_in_use()
+            and not ordering.throttle_level()
         ):
             return Nanos(0)
         deadline = self._context.timers.deadline()
@@ -176,10 +193,10 @@ class Totem:
         together. While the services synchronise, one packet is handed out at a time, so that
         `SyncFinished` takes effect exactly behind the message that caused it, at every member.
         """
-        if now is not None and self._visit.rest is not None:
+        if now is not None and self._hold.token is not None:
             if self._ring.pause.has_missed_token(now):
                 self.expire(now)
-            self._visit.use_rest(now)
+            self._hold.send_queued(now)
             if self._context.to_self:
                 self._run_to_self(now)
         if not self._context.effects and not self._delivery.waiting:
@@ -211,7 +228,7 @@ class Totem:
     @property
     def all_unisono(self) -> bool:
         """Whether every member is known to be Unisono."""
-        return self._visit.all_unisono
+        return self._ordering.all_unisono
 
     @property
     def counters(self) -> dict[str, int]:
@@ -220,7 +237,7 @@ class Totem:
 
     def statistics(self, now: Nanos) -> dict[str, int]:
         """The counters, and what follows from them; nothing else is kept for it."""
-        interval, silence = self._visit.rhythm(now)
+        interval, silence = self._visit.token_times(now)
         return {
             **self._context.counters,
             "token_interval_ns": interval,
@@ -230,7 +247,7 @@ class Totem:
     @property
     def queue_level(self) -> float:
         """How full the send queue is, 0 to 1 (0.75 is critical)."""
-        return self._visit.queue.bytes_waiting / SEND_QUEUE_BYTES_MAX
+        return self._ordering.queue.bytes_waiting / SEND_QUEUE_BYTES_MAX
 
     @property
     def listens_to_all_at(self) -> Nanos:
@@ -252,16 +269,16 @@ class Totem:
         is_first = not queue
         queue.push(request.group, request.payload, safe=bool(request.guarantee))
         if is_first:
-            self._visit.ask(now)
+            self._visit.request_token(now)
         return Submitted.ACCEPTED
 
     def _queue_for_new(self) -> SendQueue:
         """The services' place in time counts: they may still finish with a ring that is gone."""
-        return self._visit.sync_queue if self._delivery.is_told else self._visit.queue
+        return self._ordering.sync_queue if self._delivery.is_told else self._ordering.queue
 
     def _is_closed(self) -> bool:
         """A leaver takes nothing new, except what ends a synchronisation: others wait for it."""
-        return self._visit.is_leaving and not self._visit.syncing
+        return self._ordering.is_leaving and not self._ordering.syncing
 
     def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:
         ring = self._ring
@@ -277,7 +294,7 @@ class Totem:
         match message:
             case Mcast():
                 if message.ring is ring.id or message.ring == ring.id:
-                    self._visit.take_mcast(message, now)
+                    self._visit.on_mcast(message, now)
                 else:
                     ring.hear_foreign(message.system_from, message.ring.seq, now)
             case Token():
@@ -285,9 +302,9 @@ class Totem:
                     self.expire(now)
                 ring.take_token(message, now)
                 if (
-                    self._visit.is_leaving
+                    self._ordering.is_leaving
                     and ring.state is State.OPERATIONAL
-                    and self._visit.has_said_all()
+                    and self._ordering.is_flushed()
                 ):
                     ring.step(Input.LEAVE_DUE, now)
             case Join():
@@ -304,10 +321,10 @@ class Totem:
             case HoldCancel():
                 self._context.counters["hold_cancels_received"] += 1
                 if message.ring == ring.id:
-                    self._visit.take_hold_cancel(message.sender, now)
+                    self._visit.on_hold_cancel(message.sender, now)
             case Receipt():
                 if message.ring == ring.id:
-                    self._visit.take_receipt(message, now)
+                    self._visit.on_ack(message, now)
 
     def _run_to_self(self, now: Nanos) -> None:
         """A ring of one passes its tokens to itself; the bound keeps one call short."""
@@ -330,17 +347,17 @@ class Totem:
                 self._context.effects.append(Log(LogEvent.TOKEN_LOST, *ring.id))
                 ring.step(Input.TOKEN_LOST, now)
             case Timer.RETRANSMIT:
-                self._visit.repeat(now)
+                self._visit.sender.on_retransmit_timer(now)
             case Timer.REST:
-                self._visit.release_rest(now)
+                self._hold.release(now)
             case Timer.GATHER:
-                if self._visit.early is not None:
-                    ring.take_token(self._visit.early, now)
+                if self._visit.batching.token is not None:
+                    ring.take_token(self._visit.batching.token, now)
             case Timer.MERGE:
                 ring.send_merge_detect()
             case Timer.ASK:
-                if self._visit.needs_token:
-                    self._visit.ask(now)
+                if self._ordering.needs_token:
+                    self._visit.request_token(now)
             case Timer.PAUSE_TICK:
                 ring.pause.tick(now)
             case Timer.LEAVE:

@@ -56,9 +56,9 @@ class Ring:
 
     __slots__ = (
         "_alone_ns", "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_differing",
-        "_effects", "_failed", "_failed_to_recv", "_jitter", "_me", "_new_members", "_proc",
-        "_regular", "_token_ring_seq", "_visit", "doubts", "id", "known", "members", "pause",
-        "state",
+        "_effects", "_failed", "_failed_to_recv", "_jitter", "_me", "_new_members", "_ordering",
+        "_proc", "_regular", "_token_ring_seq", "_visit", "doubts", "id", "known", "members",
+        "pause", "state",
     )  # fmt: skip
 
     def __init__(
@@ -77,6 +77,7 @@ class Ring:
         self._deadlines = context.timers.row
         self._me = context.me
         self._visit = visit
+        self._ordering = visit.ordering
         self._delivery = delivery
         self.pause = PauseDetector(context)
         self.state = State.STARTING
@@ -152,17 +153,17 @@ class Ring:
             self._log(LogEvent.TOKEN_DISCARDED, token.sender, token.token_seq)
         elif token.ring != self.id:
             self._log(LogEvent.TOKEN_FOREIGN_RING, token.sender, token.ring.seq)
-        elif not self._visit.is_next(token):
-            self._visit.take_repeated(token, now)
-        elif not self._visit.gathers(token, now):
+        elif not self._ordering.is_next(token):
+            self._visit.on_duplicate_token(token, now)
+        elif not self._visit.try_delay(token, now):
             self._plan_merge(token, now)
-            outcome = self._visit.take(token, now)
+            outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
 
     def _plan_merge(self, token: Token, now: Nanos) -> None:
         """Rings do not hear each other while nobody speaks: an idle one calls now and then."""
-        if token.seq != self._visit.last_seq:
+        if token.seq != self._ordering.last_seq:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
             settings = self._context.settings
@@ -502,7 +503,7 @@ class Ring:
         self.id = commit.ring
         self._token_ring_seq = commit.ring.seq
         self._new_members = tuple(commit.addr)
-        self._visit.store = None
+        self._ordering.store = None
         # The sequence must be on disk before anybody can form a ring with it: a node that starts
         # again must not take it for another one.
         self._effects.append(StoreRingSeq(commit.ring.seq))
@@ -529,12 +530,12 @@ class Ring:
         self._counters["commit_tokens_sent"] += 1
         commit.token_seq += 1
         commit.sender = self._me
-        target = commit.target = self._visit.successor(tuple(commit.addr))
-        self._visit.restart_timers(now)
+        target = commit.target = self._visit.sender.successor(tuple(commit.addr))
+        self._visit.sender.restart_timers(now)
         if target == self._me:
             self._context.to_self.append(commit)
         else:
-            self._visit.send(target, encode_commit(commit))
+            self._visit.sender.send(target, encode_commit(commit))
 
     # -- RECOVERY ---------------------------------------------------------------------------------
 
@@ -553,13 +554,13 @@ class Ring:
     def _originate_token(self, now: Nanos, commit: object) -> None:
         """The commit token has been round twice: the representative starts the regular one."""
         assert isinstance(commit, CommitToken)
-        recovery = self._visit.recovery
+        recovery = self._ordering.recovery
         assert recovery is not None
         token = recovery.first_token(commit)
         if token is not None:
             self._counters["tokens_originated"] += 1
-            self._visit.forward(token, now)
-            self._visit.restart_timers(now)
+            self._visit.sender.forward(token, now)
+            self._visit.sender.restart_timers(now)
 
     # -- OPERATIONAL ------------------------------------------------------------------------------
 
@@ -568,7 +569,7 @@ class Ring:
         old ring, the new one: at each member that comes from the old ring the same (extended
         virtual synchrony).
         """
-        recovery, old, delivery = self._visit.recovery, self._regular, self._delivery
+        recovery, old, delivery = self._ordering.recovery, self._regular, self._delivery
         assert recovery is not None
         ring, trans = recovery.store.ring, recovery.trans
         recovery.unwrap()
@@ -590,7 +591,7 @@ class Ring:
         self._regular = recovery.store
         # A message that never comes must not keep the services waiting for ever.
         self._deadlines[Timer.SYNC] = now + 2 * patience + settings.device_sync_timeout_ns
-        self._visit.begin_sync()
+        self._ordering.begin_sync()
         delivery.deliver(self._regular)
 
     def _gather_deaf(self, now: Nanos, _subject: object) -> None:
@@ -603,18 +604,18 @@ class Ring:
 
     def leave(self, now: Nanos) -> None:
         """Say the last words first: what is queued leaves before this node does, within a bound."""
-        visit = self._visit
-        visit.is_leaving = True
-        waits = visit.keeps_token_when_leaving and visit.rest is None
-        if self.state is not State.OPERATIONAL or (visit.has_said_all() and not waits):
+        ordering, hold = self._ordering, self._visit.hold
+        ordering.is_leaving = True
+        waits = ordering.keeps_token_when_leaving and hold.token is None
+        if self.state is not State.OPERATIONAL or (ordering.is_flushed() and not waits):
             self.step(Input.LEAVE_DUE, now)
             return
         self._deadlines[Timer.LEAVE] = now + LEAVE_WITHIN_NS
-        if visit.rest is not None:
-            visit.use_rest(now)
-            visit.release_rest(now)
+        if hold.token is not None:
+            hold.send_queued(now)
+            hold.release(now)
         else:
-            visit.ask(now)
+            self._visit.request_token(now)
 
     def _enter_left(self, now: Nanos, _subject: object) -> None:
         proc = [node for node in self._proc if node != self._me]

@@ -40,6 +40,10 @@ class SortQueue:
         """Whether `seq` lies in the window that a store may hold."""
         return 0 < seq_distance(self.released, seq) <= STORED_MESSAGES_MAX
 
+    def has_unsafe(self, token_seq: int) -> bool:
+        """Return True if a safe message is unconfirmed, ignoring forged ones above `token_seq`."""
+        return seq_less(self.safe_point, seq_min(self.safe_high, token_seq))
+
     def add(self, message: Mcast) -> bool:
         """Keep `message` under its number; False when it is known already or outside the window."""
         messages = self.messages

@@ -108,7 +108,7 @@ def _compare(short: Totem, long: Totem, effects: list[Any] | None, now: Nanos) -
         expected = sorted(long.drain(now), key=_urgency)
         if effects != expected:
             raise Violation("short way", now, f"gives {effects} instead of {expected}")
-    found, expected_state = _state_of(short), _state_of(long)
+    found, expected_state = _state_of(short, {}), _state_of(long, {})
     if found != expected_state:
         raise Violation("short way", now, f"leaves {_difference(found, expected_state)}")
 
@@ -118,7 +118,7 @@ def _urgency(effect: object) -> int:
     return 0 if isinstance(effect, Delivered) else 1 + isinstance(effect, Log)
 
 
-def _state_of(value: object) -> object:
+def _state_of(value: object, memo: dict[int, object]) -> object:
     """All that a machine knows, as lists and dictionaries that can be compared."""
     if value is None or isinstance(value, int | float | str | bytes | Enum):
         return value
@@ -127,15 +127,20 @@ def _state_of(value: object) -> object:
     if isinstance(value, set | frozenset):
         return sorted(value)
     if isinstance(value, list | tuple | deque):
-        return [_state_of(each) for each in value]
+        return [_state_of(each, memo) for each in value]
     if isinstance(value, dict):
-        return {key: _state_of(each) for key, each in value.items()}
+        return {key: _state_of(each, memo) for key, each in value.items()}
+    if id(value) in memo:  # the parts of a machine share objects
+        return memo[id(value)]
     names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
     assert names, f"{type(value).__name__} cannot be compared"
     parts = {name: getattr(value, name) for name in names if name not in CACHES}
-    return {
-        name: _state_of(part) for name, part in parts.items() if not isinstance(part, MethodType)
+    memo[id(value)] = {
+        name: _state_of(part, memo)
+        for name, part in parts.items()
+        if not isinstance(part, MethodType)
     }
+    return memo[id(value)]
 
 
 def _difference(found: object, expected: object, where: str = "totem") -> str:
