@@ -6,141 +6,142 @@ from unisono._base.ids import SECOND
 from unisono._base.limits import CPG_ATOMIC_BYTES_MAX, KIB, MIB
 
 AIS_NAME_BYTES_MAX: Final = 256
-"""SA_MAX_NAME_LENGTH."""
+"""The maximum length of an object name (SA_MAX_NAME_LENGTH)."""
 AIS_POLICY_ENTRIES_MAX: Final = 64
-"""Lines of one policy, or of one demand on an owner."""
+"""The maximum number of entries in a policy or in a list of expected owners."""
 AIS_ENTRY_NAMES_BYTES_MAX: Final = 512
-"""Of the user, group and label that one such line names together."""
+"""The maximum combined length of the user, group and label in one policy entry."""
 AIS_LISTED_MAX: Final = 256
-"""Objects that one request for a list looks at."""
+"""The maximum number of objects that one list request examines."""
 AIS_OBJECTS_MAX: Final = 4_096
-"""Objects of one kind; this and what follows can be changed for a cluster."""
+"""The default cluster-wide limit on objects of each kind. Quotas are configurable."""
 AIS_OBJECTS_PER_USER_MAX: Final = 256
 AIS_ROOT_SHARE: Final = 4
-"""Root may have so many times as much of everything as another user."""
+"""The factor by which root's quotas exceed those of other users."""
 AIS_BYTES_MAX: Final = 1024 * MIB
-"""Of all checkpoints, queues and retained events, on every node."""
+"""The default limit on the total size of checkpoints, queues and retained events."""
 AIS_BYTES_PER_USER_MAX: Final = 64 * MIB
 AIS_RETAINED_EVENTS_MAX: Final = 16_384
 AIS_RETAINED_EVENTS_PER_USER_MAX: Final = 1_000
 AIS_LOCKS_MAX: Final = 16_384
-"""Held, orphaned and waiting (SA_LCK_MAX_NUM_LOCKS)."""
+"""The default limit on held, orphaned and waiting locks (SA_LCK_MAX_NUM_LOCKS)."""
 AIS_LOCKS_PER_USER_MAX: Final = 1_024
 AIS_DEADLOCK_STEPS_MAX: Final = 10_000
-"""Locks looked at before a request waits; beyond it the request waits without more ado."""
+"""The number of locks after which deadlock detection gives up and lets the request wait."""
 AIS_CONNECTIONS_MAX: Final = 8_192
 AIS_CONNECTIONS_PER_USER_MAX: Final = 256
-"""On all nodes together."""
+"""The default limit on one user's connections, summed over all nodes."""
 AIS_OPENINGS_PER_CONNECTION_MAX: Final = 1_024
 AIS_REQUESTS_PER_CONNECTION_MAX: Final = 256
-"""Requests of one connection that are unanswered, or whose answers it has not confirmed."""
+"""The maximum number of pending requests and unacknowledged responses per connection."""
 AIS_REQUESTS_AT_ONCE: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
-"""Those of a program that uses the library; besides them some may wait for locks or messages."""
+"""The client library's request window. It leaves room for requests that block."""
 AIS_FORMER_CONNECTIONS_MAX: Final = 1_024
 AIS_FORMER_NS: Final = 60 * SECOND
-"""Connections that ended with their daemon, and how long their answers are kept: programs come
-back, and ask what became of their last requests."""
+"""How long the responses of a lost connection are kept for its client to query."""
 AIS_SECTION_BYTES_MAX: Final = 512 * KIB
-"""Of one section of a checkpoint, and of all that one request reads: fits one message."""
+"""The maximum size of a section and of one read, chosen to fit in one message."""
 AIS_SECTIONS_MAX: Final = 65_536
-"""Of one checkpoint."""
+"""The maximum number of sections in a checkpoint."""
 AIS_EVENT_BYTES_MAX: Final = 64 * KIB
-"""Data of one event (SA_EVT_MAX_EVENT_SIZE_ID)."""
+"""The maximum size of an event's data (SA_EVT_MAX_EVENT_SIZE_ID)."""
 AIS_PATTERNS_MAX: Final = 10
-"""Patterns of an event, filters of a subscription, and entries about its senders or receivers."""
+"""The maximum number of patterns, filters, sender entries or audience entries."""
 AIS_PATTERN_BYTES_MAX: Final = 255
 AIS_RETENTION_NS_MAX: Final = 100_000 * SECOND
-"""How long an event may be kept: a day and some hours, as in OpenSAF."""
+"""The maximum retention time of an event: a little over a day, as in OpenSAF."""
 AIS_SUBSCRIPTIONS_PER_OPENING_MAX: Final = 16
-"""Each may have to be compared with every retained event."""
+"""The subscription limit per handle. Each may have to be compared with every retained event."""
 AIS_DELIVERY_QUEUE_EVENTS_MAX: Final = 1_000
-"""Events that wait for one program; OpenAIS: event.delivery_queue_size."""
+"""The maximum number of undelivered events per client (event.delivery_queue_size in OpenAIS)."""
 AIS_EVENT_BYTES_WAITING_MAX: Final = 64 * MIB
-"""Of events that wait for all programs of one user on a node; beyond it his events are lost."""
+"""The maximum size of one user's undelivered events on a node. Further events are dropped."""
 AIS_EVENTS_ENCODED_MAX: Final = 512
-"""Small events that stay encoded for the next program that is told of them."""
+"""The number of small events whose encoding is cached for delivery to further clients."""
 AIS_EVENT_BYTES_SMALL: Final = KIB
-"""What these may have as data."""
+"""The maximum data size of an event whose encoding is cached."""
 AIS_EVENT_OVERHEAD_BYTES: Final = 512
-"""What a waiting event takes besides its contents."""
+"""The memory overhead charged for each undelivered event."""
 AIS_NOTICES_UNREAD_MAX: Final = 1_000
-"""Notices of one kind that a program has been told and has not looked at."""
+"""The maximum number of unread notifications of one kind in a client."""
 AIS_SECTION_OVERHEAD_BYTES: Final = 128
-"""What a section takes besides its data: reserved for as many as the checkpoint may have."""
+"""The memory overhead reserved for each section that a checkpoint may contain."""
 AIS_MESSAGE_BYTES_MAX: Final = 512 * KIB
-"""Of a message or a reply (SA_MSG_MAX_MESSAGE_SIZE_ID, SA_MSG_MAX_REPLY_SIZE_ID)."""
+"""The maximum message or reply size (SA_MSG_MAX_MESSAGE_SIZE_ID, SA_MSG_MAX_REPLY_SIZE_ID)."""
 AIS_MESSAGES_MAX: Final = 262_144
 AIS_MESSAGES_PER_USER_MAX: Final = 16_384
-"""In all queues, by the user who sent them: who floods others is refused first."""
+"""The default limit on queued messages per sending user, so that a flooder is rejected first."""
 AIS_AREA_BYTES_MAX: Final = 4 * MIB
-"""Of one priority in one queue (SA_MSG_MAX_PRIORITY_AREA_SIZE_ID)."""
+"""The maximum size of one priority area (SA_MSG_MAX_PRIORITY_AREA_SIZE_ID)."""
 AIS_QUEUES_PER_GROUP_MAX: Final = 256
-"""SA_MSG_MAX_NUM_QUEUES_PER_GROUP_ID."""
+"""The maximum number of queues in a group (SA_MSG_MAX_NUM_QUEUES_PER_GROUP_ID)."""
 AIS_NODE_FACTS_NS_MAX: Final = SECOND
-"""How long a new membership waits for what its nodes say of themselves."""
+"""How long a new membership view waits for its nodes to report their start times."""
 AIS_TIMERS_MAX: Final = 4_096
-"""Of one program."""
+"""The maximum number of timers in one process."""
 AIS_REQUEST_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - KIB
-"""Of one request; it travels in one message."""
+"""The maximum size of a request, which must fit in one group message."""
 AIS_FAULTS_MAX: Final = 16
-"""Errors in the services that are remembered until they are logged."""
+"""The maximum number of internal errors that are buffered until they are logged."""
 AIS_AUDIT_LINES_MAX: Final = 100
-"""Lines of one user in the audit log within LOG_WINDOW_SECONDS; the others are counted."""
+"""The maximum number of audit lines per user in LOG_WINDOW_SECONDS. The rest are only counted."""
 AIS_AUDIT_USERS_MAX: Final = 1_024
-"""Users whose lines are counted apart."""
+"""The maximum number of users whose audit lines are rate-limited separately."""
 AIS_AUDIT_OBJECTS_MAX: Final = 4_096
-"""Objects whose denials are counted apart."""
+"""The maximum number of objects whose suppressed denials are counted separately."""
 AIS_OPENINGS_MAX: Final = 65_536
 AIS_OPENINGS_PER_USER_MAX: Final = 4_096
-"""Subscriptions included: each event is compared with all of its channel."""
+"""The default limit on a user's handles. Subscriptions count too, since each costs matching time.
+"""
 AIS_CROWD: Final = 16
-"""Subscriptions to a channel, queues in a group or waiting locks above which a request costs much
-time."""
+"""The number of subscriptions, group members or locks above which a request is expensive."""
 AIS_COMPARISON_BYTES: Final = 256
-"""What each of them counts in a batch, so that no batch takes much longer than 30 milliseconds."""
+"""The batch weight of one comparison, chosen so that a batch takes about 30 ms at most."""
 AIS_FILLED_BYTES: Final = 8 * KIB
-"""Zeros before what is written into a section that take all nodes as long as one comparison."""
+"""The amount of zero padding in a section write that costs as much as one comparison."""
 AIS_FILLED_BYTES_MAX: Final = 4 * MIB
-"""The same of requests that are written together; with more each is written alone."""
+"""The maximum zero padding in a run of writes. A run with more is split into single requests."""
 AIS_ANSWER_BYTES_FREE: Final = 64
-"""An answer up to this size does not count: to count it takes longer than to write a section."""
+"""The size up to which a response is exempt from the quota, because accounting is too slow."""
 AIS_ANSWER_BYTES_MAX: Final = 512 * MIB
 AIS_ANSWER_BYTES_PER_USER_MAX: Final = 16 * MIB
-"""Of answers that are kept until the programs have them."""
+"""The default limit on the size of one user's unacknowledged responses."""
 AIS_PARTS_MAX: Final = 1_024
-"""Parts of one write, ranges of one read, sections of one question."""
+"""The maximum number of parts in a write, ranges in a read or sections in a query."""
 AIS_BATCH_BYTES_MAX: Final = 256 * KIB
-"""Of operations that a daemon writes at once; each user has a turn in every batch. Also of
-the answers to one user's programs for which it looks at the state at once."""
+"""The maximum weight of one batch of operations, and of one user's queries per TICK."""
 AIS_QUESTION_BYTES: Final = KIB
-"""What each of those answers counts besides its own bytes, for the time that most take."""
+"""The weight added to each query response to account for its typical processing time."""
 AIS_TURN_SECONDS: Final = 0.03
-"""How long they may take, since others wait meanwhile: some answers are short and take long."""
+"""The time budget for one user's queries per TICK. Some short responses are slow to compute."""
 AIS_RUN_BYTES_MAX: Final = 64 * KIB
-"""Of requests that go through the daemon together."""
+"""The maximum size of a run of requests that the daemon processes as one operation."""
 AIS_QUEUED_BYTES_PER_USER_MAX: Final = 4 * MIB
-"""Requests of one user that wait for their turn; beyond it his programs are not read."""
+"""The size of a user's queued requests above which the daemon stops reading from its clients."""
 AIS_UNREAD_BYTES_SLOW: Final = MIB
-"""Unread output of one program above which its requests have to wait."""
+"""The amount of unread output above which a client's requests are held back."""
 AIS_UNREAD_BYTES_MAX: Final = 32 * MIB
-"""The same above which it is disconnected."""
+"""The amount of unread output above which a client is disconnected."""
 AIS_UNREAD_BYTES_PER_USER_MAX: Final = 128 * MIB
-"""Of all programs of one user on a node; beyond it those that are slow are disconnected."""
+"""The amount of unread output per user and node above which slow clients are disconnected."""
 AIS_OPERATION_OVERHEAD_BYTES: Final = 256
-"""What a request takes while it waits, besides its contents, and counts in a batch: the smallest
-ones take all nodes some 30 microseconds."""
+"""The overhead charged per request, in memory and in a batch. The cheapest take about 30 µs."""
 AIS_STRANGER_SECONDS: Final = 1.0
-"""How long members of the daemons' group may take to prove that they belong there; half of it with
-each change of the group meanwhile."""
+"""The time that members of the daemons' group have to authenticate.
+
+Each group change in the meantime grants half of this time.
+"""
 AIS_GUESSES_MAX: Final = 1_000
-"""Requests of one connection with handles that it does not have: whoever goes on looks for those of
-others, and is disconnected."""
+"""The number of invalid handles after which a client is disconnected for probing."""
 AIS_COMPARE_SECONDS: Final = 10.0
-"""Between two comparisons of parts of the state by all nodes."""
+"""The interval between cluster-wide comparisons of a part of the state."""
 AIS_DIFFERENCES_MAX: Final = 3
-"""How often a daemon copies the state again because its own was wrong; then it ends."""
+"""The number of state transfers after divergence that a daemon attempts before it exits."""
 AIS_COMPARED_BYTES: Final = 128 * KIB
-"""Size of a part, unless one object is larger: some milliseconds on each node."""
+"""The amount of state hashed per comparison (a few milliseconds), unless one object is larger."""
 AIS_NONCES_MAX: Final = 4
-"""Of one member of the daemons' group while they prove themselves: its own, and some that it sent
-before it lost the ring's daemon. Each makes all prove themselves again."""
+"""The maximum number of nonces accepted per member during authentication.
+
+Besides its current nonce, a member may have sent some before it lost its ring daemon. Each nonce
+forces all members to authenticate again.
+"""

@@ -1,8 +1,10 @@
-"""AIS: checkpoints, events, message queues and locks as one replicated state; membership; timers.
+"""The AIS services as sans-I/O state machines.
 
-Interface:   `state.State` for `unisono.replicated._core`: operations in, answers and notices out.
-             `clm` (membership) and `tmr` (timers) are machines of their own, without replication.
-Invariants:  who calls is what the kernel told the daemon that accepted the caller; every node
-             checks every right again; times are agreed on; nothing waits for a node that is gone.
-See also:    `unisono.ais._wire` for requests and policies, docs/explanation/ais.md for the design.
+Checkpoints, events, message queues and locks form one replicated state, `state.State`, which
+consumes operations and produces responses and notifications. Membership (`clm`) and timers (`tmr`)
+are separate and not replicated.
+
+A caller's identity is what the kernel reported to the daemon that accepted it, and every node
+checks every permission again. All nodes agree on the time, and no request waits for a node that has
+left. See `unisono.ais._wire` for the messages and docs/explanation/ais.md for the design.
 """

@@ -1,9 +1,8 @@
-"""The audit log: one line for each thing that somebody did or tried, and never a flood of them.
+"""Formatting and rate limiting of the audit log.
 
-Interface:   `AuditLog`: `write` gives lines; `flush` what was left out.
-Invariants:  whatever a program chose to be called, a line stays one line, and who it was stands
-             before any name, since logs cut long lines; nothing that programs exchange is in it;
-             what is left out is counted, and told.
+Client-supplied names are escaped, so a record always occupies one line. They come after the
+caller's identity because loggers truncate long lines. Payloads are never logged. Suppressed records
+are counted and reported later.
 """
 
 from collections.abc import Iterator
@@ -20,25 +19,25 @@ _PLAIN: Final = frozenset(b"-./:_@+%") | frozenset(
 
 
 class AuditLog:
-    """Of one node."""
+    """The rate-limited audit log of one node."""
 
     def __init__(self, node: int) -> None:
         self._node = node
         self._number = 0
         self._begun = 0
         self._lines: dict[object, int] = {}
-        """By user, in this window."""
+        """The number of records per user in the current window."""
         self._left: dict[tuple[object, ...], tuple[Audit, int, int]] = {}
-        """What was left out last, when, and how often: of each user and object."""
+        """The last suppressed record, its time and the suppression count, per user and object."""
 
     def write(self, what: Audit, now: int) -> Iterator[str]:
-        """Lines for the log: what was left out before, and this unless its user has had many."""
+        """Yield any summaries that are due, then the line for `record` unless it is rate-limited."""
         if now - self._begun >= LOG_WINDOW_SECONDS * SECOND:
             yield from self.flush()
             self._begun = now
         user: object = (what.who.node, what.who.account)
         if user not in self._lines and len(self._lines) >= AIS_AUDIT_USERS_MAX:
-            user = None  # who comes so late shares one count with others
+            user = None  # users beyond the limit share one counter
         count = self._lines[user] = self._lines.get(user, 0) + 1
         if count <= AIS_AUDIT_LINES_MAX:
             yield self._format(what, now)
@@ -48,14 +47,18 @@ class AuditLog:
             self._left[key] = what, now, before + 1
 
     def _find_place(self, user: object, what: Audit) -> tuple[object, ...]:
-        """Who is denied much on purpose, perhaps by himself, does not hide what else he tried."""
+        """Return the key under which a suppressed record is counted.
+
+        Denials on other users' objects are counted per object, so that a client cannot hide them
+        behind a flood of deliberate denials.
+        """
         key = user, what.kind, what.operation, what.ident
         is_apart = what.kind and what.is_denied and what.ident and not what.is_own
         has_space = key in self._left or len(self._left) < AIS_AUDIT_OBJECTS_MAX
         return key if is_apart and has_space else (user, what.is_denied)
 
     def flush(self) -> Iterator[str]:
-        """The last line that was left out for each user and object, with their number."""
+        """Yield the last suppressed line and its count for each user and object."""
         for what, now, count in self._left.values():
             yield self._format(what, now, count)
         self._left.clear()

@@ -1,7 +1,4 @@
-"""A channel, its subscriptions and the events that it keeps; which events a subscription is for.
-
-Interface:   `Channel`, `Subscription`, `Retained`; `passes`, `check_patterns`.
-"""
+"""Event channel records and pattern matching."""
 
 from unisono._base.errors import CsError
 from unisono._base.event import event
@@ -14,18 +11,18 @@ from unisono.ais._wire.identity import Entry
 
 @event
 class Subscription:
-    """Of an opening."""
+    """A subscription made through a channel handle."""
 
     ident: int
     filters: tuple[Filter, ...]
     senders: tuple[Entry, ...]
     ended: int
-    """Number of the last event that it could have; `END` while it lasts."""
+    """The last event ID that the subscription could have received, or `END` while it is active."""
 
 
 @event
 class Retained:
-    """An event that is kept."""
+    """An event that is retained for later subscribers."""
 
     event: Event
     audience: tuple[Entry, ...]
@@ -34,15 +31,15 @@ class Retained:
 
 @event
 class Channel(Object):
-    """A channel."""
+    """An event channel with its subscriptions and retained events."""
 
     subscriptions: dict[int, list[Subscription]]
-    """By opening."""
+    """The subscriptions of each handle."""
     retained: dict[int, Retained]
 
 
 def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
-    """Whether each filter passes the pattern at its position, or an empty one beyond the last."""
+    """Return True if every filter matches its pattern. A missing pattern counts as empty."""
     for at, (kind, data) in enumerate(filters):
         pattern = patterns[at] if at < len(patterns) else b""
         match kind:
@@ -60,10 +57,13 @@ def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
 
 
 def check_patterns(patterns: tuple[bytes, ...]) -> None:
-    """Refused if there are too many, or long ones."""
+    """Raise `RequestError` if there are too many patterns or one is too long."""
     longest = 0
     for each in patterns:
         longest = max(longest, len(each))
     if len(patterns) > AIS_PATTERNS_MAX or longest > AIS_PATTERN_BYTES_MAX:
         limits = f"{AIS_PATTERNS_MAX} patterns of {AIS_PATTERN_BYTES_MAX} bytes"
-        raise Refused(CsError.INVALID_PARAM, f"there may be {limits}")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"got {len(patterns)} patterns of up to {longest} bytes (maximum {limits})",
+        )

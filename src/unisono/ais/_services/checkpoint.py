@@ -1,8 +1,4 @@
-"""A checkpoint and its sections, and which attributes one can have.
-
-Interface:   `Checkpoint`, `Section`; `check_attributes`, `bytes_max`.
-Invariants:  `memory_used` is the size of all sections.
-"""
+"""Checkpoint and section records, and validation of checkpoint attributes."""
 
 from typing import Final, assert_never
 
@@ -24,24 +20,24 @@ _REPLICAS: Final = int(Update.COLLOCATED | Update.ALL_REPLICAS)
 _POLICIES: Final = (Update.ALL_REPLICAS, Update.ACTIVE_REPLICA, Update.ACTIVE_REPLICA_WEAK)
 
 _SOON_COMPARED: Final = 1_000
-"""So many names can be compared for each new section, and no others wait for it."""
+"""The section count up to which searching for a free name is always fast enough."""
 
 
 @event
 class Section:
-    """Of a checkpoint."""
+    """A section of a checkpoint."""
 
     data: bytes
     expires: int
     updated: int
 
     def open_data(self) -> bytearray:
-        """The data, to be changed in place: only the first time it is copied."""
+        """Return the data as a mutable buffer, copying it only on first use."""
         data: object = self.data
         if isinstance(data, bytearray):
             return data
         opened = bytearray(self.data)
-        self.data = opened  # type: ignore[assignment]  # as good for all who only read
+        self.data = opened  # type: ignore[assignment]  # readers treat it like bytes
         return opened
 
 
@@ -52,49 +48,70 @@ class Checkpoint(Object):
     attributes: CheckpointAttributes
     retention: int
     kept_until: int
-    """`END` while somebody has it open."""
+    """The time at which the checkpoint is deleted, or `END` while it is open."""
     active: int
-    """Node of the active replica, if it is collocated; 0: none."""
+    """The node with the active replica of a collocated checkpoint, or 0 if there is none."""
     sections: dict[bytes, Section]
     memory_used: int
-    """By all sections."""
+    """The total size of all sections, in bytes."""
     trackers: dict[int, bool]
-    """Openings that want to hear of changes."""
+    """The handles that receive change notifications."""
     numbered: int
-    """The last number that became a section's name."""
+    """The last number that was generated as a section name."""
 
     @property
     def is_collocated(self) -> bool:
-        """Whether data can be had only while somebody has activated a replica."""
+        """Whether the data is accessible only while a replica is active."""
         return self.attributes.update & _REPLICAS == Update.COLLOCATED
 
 
 def check_attributes(attributes: CheckpointAttributes) -> None:
-    """Refused unless a checkpoint can have them."""
+    """Raise `RequestError` if the checkpoint attributes are invalid."""
     update, size, retention, sections, section_bytes, name_bytes = attributes
     if update & ~15 or update & 7 not in _POLICIES:
-        raise Refused(CsError.INVALID_PARAM, "choose one of the three kinds of update")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"invalid update flags {update:#x}: expected exactly one update mode",
+        )
     if min(size, retention, section_bytes, name_bytes) < 0 or sections < 1:
-        raise Refused(CsError.INVALID_PARAM, "an attribute is too small")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            "sizes and retention must not be negative and sections_max must be positive, got "
+            f"{attributes}",
+        )
     if name_bytes > AIS_NAME_BYTES_MAX:
-        raise Refused(CsError.INVALID_PARAM, f"names have {AIS_NAME_BYTES_MAX} bytes at most")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"section name limit too large: {name_bytes} bytes (maximum {AIS_NAME_BYTES_MAX})",
+        )
     if sections * (name_bytes + 4) > AIS_REQUEST_BYTES_MAX:
-        raise Refused(CsError.INVALID_PARAM, "the sections' names do not fit into one answer")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"{sections} section names of {name_bytes} bytes do not fit in one response of "
+            f"{AIS_REQUEST_BYTES_MAX} bytes",
+        )
     if size > sections * section_bytes:
-        raise Refused(CsError.INVALID_PARAM, "the sections together cannot become that large")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"checkpoint size {size} exceeds {sections} sections of {section_bytes} bytes",
+        )
     if section_bytes > AIS_SECTION_BYTES_MAX or sections > AIS_SECTIONS_MAX:
         limits = f"{AIS_SECTIONS_MAX} sections of {AIS_SECTION_BYTES_MAX} bytes"
-        raise Refused(CsError.INVALID_PARAM, f"a checkpoint has {limits} at most")
+        raise Refused(
+            CsError.INVALID_PARAM,
+            f"checkpoint too large: {sections} sections of {section_bytes} bytes (maximum "
+            f"{limits})",
+        )
 
 
 def bytes_max(attributes: CheckpointAttributes) -> int:
-    """Memory that such a checkpoint can take."""
+    """Return the most memory that a checkpoint with these attributes can use, in bytes."""
     per_section = AIS_SECTION_OVERHEAD_BYTES + attributes.section_name_bytes_max
     return attributes.size + attributes.sections_max * per_section
 
 
 def is_chosen(section: Section, chosen: Chosen, time: int) -> bool:
-    """Whether an iteration is about it."""
+    """Return True if `section` matches an iteration's filter."""
     match chosen:
         case Chosen.ANY:
             return True
@@ -111,13 +128,18 @@ def is_chosen(section: Section, chosen: Chosen, time: int) -> bool:
 
 
 def free_name(found: Checkpoint) -> int:
-    """A number that is no section's name: the next one, so that none is looked at again and again.
+    """Return an unused number to serve as a section name.
 
-    It begins anew where names are too short for more, or there could have been no more sections.
+    The search resumes after the last generated number, so that taken names are not scanned
+    repeatedly. It wraps around at the longest permitted name or at twice the maximum section count.
     """
     last: int = min(10**found.attributes.section_name_bytes_max - 1, 2 * AIS_SECTIONS_MAX)
-    if len(found.sections) <= max(last // 2, _SOON_COMPARED):  # else all could be taken but one
+    if len(found.sections) <= max(last // 2, _SOON_COMPARED):  # or the scan may be slow
         for number in range(found.numbered, found.numbered + min(last, len(found.sections) + 1)):
             if b"%d" % (number % last + 1) not in found.sections:
                 return number % last + 1
-    raise Refused(CsError.INVALID_PARAM, "names of sections are too short to make one")
+    raise Refused(
+        CsError.INVALID_PARAM,
+        f"cannot generate a section name of at most {found.attributes.section_name_bytes_max} "
+        "bytes: supply a name",
+    )

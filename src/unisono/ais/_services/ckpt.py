@@ -1,9 +1,8 @@
-"""CKPT: checkpoints, whose sections outlive the programs and nodes that write them.
+"""The checkpoint service (CKPT).
 
-Interface:   `Checkpoints`; the requests are in `unisono.ais._wire.ckpt`.
-Invariants:  a write is applied with all its parts or not at all; what a checkpoint takes of its
-             owner's quota is its size by its attributes, so no write fails for lack of quota. All
-             nodes have a replica; which one is active matters only for collocated checkpoints.
+Writes are atomic. A checkpoint's maximum size is charged to its owner's quota at creation, so a
+write never fails for lack of quota. Every node holds a replica; the active replica matters only for
+collocated checkpoints. The requests are defined in `unisono.ais._wire.ckpt`.
 """
 
 from contextlib import suppress
@@ -33,7 +32,7 @@ _SECTION: Final = 1
 
 
 class Checkpoints(Collection[Checkpoint]):
-    """All checkpoints."""
+    """The collection of all checkpoints."""
 
     kind = Kind.CHECKPOINT
     record = Checkpoint
@@ -41,10 +40,9 @@ class Checkpoints(Collection[Checkpoint]):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         self._expired: dict[int, list[bytes]] = {}
-        """Sections whose time is over, by checkpoint, until that is told."""
+        """The expired sections of each checkpoint that trackers have not yet been notified of."""
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
         return {
             wire.OpenCheckpoint: self.open_checkpoint,
             wire.SetRetention: self.set_retention,
@@ -63,31 +61,36 @@ class Checkpoints(Collection[Checkpoint]):
         }
 
     def series_handlers(self) -> SeriesHandlers:
-        """Sections are written again and again."""
         return {wire.Overwrite: self.overwrite_all}
 
-    # -- opening and closing -----------------------------------------------------------------------
+    # -- Opening and closing -----------------------------------------------------------------------
 
     def open_checkpoint(self, connection: ConnectionId, request: wire.OpenCheckpoint) -> Opened:
-        """CREATE needs attributes, which must be those of a checkpoint that is there already."""
+        """Open or create a checkpoint. Any attributes must match those of an existing one."""
         name, flags, attributes, policy, expect, timeout = request
         if not flags or flags & ~7:
-            raise Refused(CsError.BAD_FLAGS, "use READ, WRITE and CREATE")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid open flags {flags:#x}: expected a combination of READ, WRITE and CREATE",
+            )
         if bool(flags & CheckpointFlag.CREATE) != (attributes is not None):
-            raise Refused(CsError.INVALID_PARAM, "attributes belong to CREATE, and only to it")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                "attributes must be given if and only if the CREATE flag is set",
+            )
         if attributes is not None:
             check_attributes(attributes)
         found = self.find(name)
         if timeout <= 0:
             raise Refused(CsError.TIMEOUT)
         self.check_open(connection)
-        rights = Right.OPEN | (flags & 3) << 1  # READ and WRITE have the same order
+        rights = Right.OPEN | (flags & 3) << 1  # maps the READ and WRITE flags to their rights
         if found is not None:
             self.check(connection, found, rights, expect, creating=attributes is not None)
             if attributes and attributes._replace(retention=0) != found.attributes._replace(
                 retention=0
             ):
-                raise Refused(CsError.EXIST, "it exists with other attributes")
+                raise Refused(CsError.EXIST, "checkpoint already exists with different attributes")
             self.context.begin()
         elif attributes is None:
             raise self.no_such(name)
@@ -104,20 +107,24 @@ class Checkpoints(Collection[Checkpoint]):
         return self.open(connection, found, flags, rights)
 
     def set_retention(self, connection: ConnectionId, request: wire.SetRetention) -> Done:
-        """How long it is kept when nobody has it open; that can end or revive what others need."""
+        """Set the retention time. Callers other than the owner need MANAGE, as it affects others."""
         found, _ = self._writable(connection, request.handle)
         if not is_same(self.who(connection), found.owner):
             self.check(connection, found, Right.MANAGE)
         if found.is_unlinked:
-            raise Refused(CsError.BAD_OPERATION, "it is unlinked")
+            raise Refused(
+                CsError.BAD_OPERATION, "cannot set the retention time of an unlinked checkpoint"
+            )
         if request.duration < 0:
-            raise Refused(CsError.INVALID_PARAM, "a duration is not negative")
+            raise Refused(
+                CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
+            )
         self.context.begin()
         found.retention = request.duration
         return DONE
 
     def on_close(self, found: Checkpoint, handle: int) -> None:
-        """A collocated replica is active only while its node has the checkpoint open."""
+        """Stop tracking, and deactivate the replica if its node has no other handle."""
         found.trackers.pop(handle, None)
         self._count_trackers(found)
         nodes = [each.connection.node for at, each in found.openings.items() if at != handle]
@@ -125,14 +132,14 @@ class Checkpoints(Collection[Checkpoint]):
             found.active = 0
 
     def settle(self, found: Checkpoint) -> None:
-        """Kept for a while after the last opening has ended."""
+        """Start the retention period once the last handle is closed."""
         super().settle(found)
         if found.ident in self.objects and not found.openings:
             found.kept_until = later(self.context.now, found.retention)
             self._set_deadline(found)
 
     def expire(self, found: Checkpoint, what: int, name: bytes) -> None:
-        """A section's time is over, or that of a checkpoint that nobody has open."""
+        """Delete an expired section, or a checkpoint whose retention period has ended."""
         if what == _SECTION:
             found.memory_used -= len(found.sections.pop(name).data)
             self._expired.setdefault(found.ident, []).append(name)
@@ -140,7 +147,7 @@ class Checkpoints(Collection[Checkpoint]):
             self.remove(found)
 
     def remove(self, found: Checkpoint) -> None:
-        """No deadline of it stays."""
+        """Delete the checkpoint and cancel all of its deadlines."""
         super().remove(found)
         self.context.deadlines.cancel((self.kind, found.ident, _RETENTION, b""))
         for name in found.sections:
@@ -150,26 +157,27 @@ class Checkpoints(Collection[Checkpoint]):
         self.context.deadlines.set((self.kind, found.ident, _RETENTION, b""), found.kept_until)
 
     def count(self, found: Checkpoint, sign: int) -> None:
-        """Its size is what it may grow to."""
+        """Charge the checkpoint's maximum size to its owner's quota."""
         super().count(found, sign)
         self.context.use(found.owner, Quota.BYTES, sign * bytes_max(found.attributes))
 
     def index(self, found: Checkpoint) -> None:
-        """Deadlines follow from the absolute times in the object."""
+        """Register the checkpoint and derive its deadlines from the stored times."""
         super().index(found)
         self._count_trackers(found)
         self._set_deadline(found)
         for name, section in found.sections.items():
             self.context.deadlines.set((self.kind, found.ident, _SECTION, name), section.expires)
 
-    # -- the checkpoint as a whole -----------------------------------------------------------------
+    # -- Whole-checkpoint requests -----------------------------------------------------------------
 
     def set_active(self, connection: ConnectionId, request: wire.SetActiveReplica) -> Done:
-        """The caller's node has the data that counts."""
+        """Make the caller's node the active replica."""
         found, _ = self._writable(connection, request.handle)
         if not found.is_collocated:
             raise Refused(
-                CsError.BAD_OPERATION, "only collocated, asynchronous checkpoints have it"
+                CsError.BAD_OPERATION,
+                "only collocated checkpoints with asynchronous updates have an active replica",
             )
         self.context.begin()
         found.active = connection.node
@@ -178,23 +186,25 @@ class Checkpoints(Collection[Checkpoint]):
     def status(
         self, connection: ConnectionId, request: wire.AskCheckpoint
     ) -> wire.CheckpointStatus:
-        """Attributes, sections, memory."""
         found, _ = self._opened(connection, request.handle, 0)
         attributes = found.attributes._replace(retention=found.retention)
         return wire.CheckpointStatus(attributes, len(found.sections), found.memory_used)
 
     def synchronize(self, connection: ConnectionId, request: wire.Synchronize) -> Done:
-        """It is an operation: where it is applied, all that was written before is."""
+        """Succeed without further work: total order implies that earlier writes are applied."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.WRITE)
         if found.attributes.update & Update.ALL_REPLICAS:
-            raise Refused(CsError.BAD_OPERATION, "its writes are synchronous")
+            raise Refused(
+                CsError.BAD_OPERATION,
+                "cannot synchronize a checkpoint whose writes are already synchronous",
+            )
         if request.timeout <= 0:
             raise Refused(CsError.TIMEOUT)
         self.context.begin()
         return DONE
 
     def track(self, connection: ConnectionId, request: wire.TrackSections) -> Done:
-        """Tell this opening of changes."""
+        """Enable or disable change notifications for a handle."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.READ)
         self.context.begin()
         found.trackers.pop(request.handle, None)
@@ -208,21 +218,27 @@ class Checkpoints(Collection[Checkpoint]):
         if not found.trackers:
             del self.crowds[found.ident]
 
-    # -- sections ----------------------------------------------------------------------------------
+    # -- Sections ----------------------------------------------------------------------------------
 
     def create(self, connection: ConnectionId, request: wire.CreateSection) -> wire.SectionName:
-        """A new section; without a name it gets one."""
+        """Create a section, generating a name if none is given."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.WRITE)
         _, name, expires, data = request
         attributes = found.attributes
         if len(name) > attributes.section_name_bytes_max:
-            raise Refused(CsError.INVALID_PARAM, "the section's name is too long")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"section name too long: {len(name)} bytes (maximum "
+                f"{attributes.section_name_bytes_max})",
+            )
         if expires <= self.context.now:
-            raise Refused(CsError.INVALID_PARAM, "it would have expired already")
+            raise Refused(CsError.INVALID_PARAM, f"expiration time {expires} is in the past")
         if attributes.sections_max == 1 or name in found.sections:
-            raise Refused(CsError.EXIST, "there is such a section")
+            raise Refused(CsError.EXIST, "section already exists")
         if len(found.sections) >= attributes.sections_max:
-            raise Refused(CsError.NO_SPACE, f"it has {attributes.sections_max} sections at most")
+            raise Refused(
+                CsError.NO_SPACE, f"too many sections (maximum {attributes.sections_max})"
+            )
         self._check_size(found, b"", len(data), CsError.NO_SPACE)
         number = 0 if name else free_name(found)
         self.context.begin()
@@ -235,7 +251,6 @@ class Checkpoints(Collection[Checkpoint]):
         return wire.SectionName(name)
 
     def delete(self, connection: ConnectionId, request: wire.DeleteSection) -> Done:
-        """There is no such section any more."""
         found, _ = self._named(connection, request.handle, request.section)
         self.context.begin()
         found.memory_used -= len(found.sections.pop(request.section).data)
@@ -244,7 +259,7 @@ class Checkpoints(Collection[Checkpoint]):
         return DONE
 
     def set_expiration(self, connection: ConnectionId, request: wire.SetExpiration) -> Done:
-        """When a section ends; a past time ends it with the next operation."""
+        """Set a section's expiration time. A time in the past expires it after this operation."""
         found, section = self._named(connection, request.handle, request.section)
         self.context.begin()
         section.expires = request.expires
@@ -253,22 +268,33 @@ class Checkpoints(Collection[Checkpoint]):
         return DONE
 
     def write(self, connection: ConnectionId, request: wire.Write) -> Done:
-        """All parts, one after the other, or none."""
+        """Write all parts in order, or none if any part is invalid."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.WRITE)
         if not 0 < len(request.parts) <= AIS_PARTS_MAX:
-            raise Refused(CsError.INVALID_PARAM, f"a write has 1 to {AIS_PARTS_MAX} parts")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"invalid number of write parts {len(request.parts)}: expected 1 to "
+                f"{AIS_PARTS_MAX}",
+            )
         sizes: dict[bytes, int] = {}
         for index, (name, offset, data) in enumerate(request.parts):
             section = found.sections.get(name)
             if section is None:
-                raise Refused(CsError.NOT_EXIST, "there is no such section", index)
+                raise Refused(CsError.NOT_EXIST, "section does not exist", index)
             end = offset + len(data)
             if not data or offset < 0 or end > found.attributes.section_bytes_max:
-                raise Refused(CsError.INVALID_PARAM, "it does not fit into the section", index)
+                raise Refused(
+                    CsError.INVALID_PARAM,
+                    f"invalid write of {len(data)} bytes at offset {offset}: expected a "
+                    f"non-empty range within {found.attributes.section_bytes_max} bytes",
+                    index,
+                )
             sizes[name] = max(sizes.get(name, len(section.data)), end)
         grown = sum(size - len(found.sections[name].data) for name, size in sizes.items())
         if found.memory_used + grown > found.attributes.size:
-            raise Refused(CsError.NO_RESOURCES, "the checkpoint is full")
+            raise Refused(
+                CsError.NO_RESOURCES, f"checkpoint is full (maximum {found.attributes.size} bytes)"
+            )
         self.context.begin()
         found.memory_used += grown
         for name, offset, data in request.parts:
@@ -281,7 +307,6 @@ class Checkpoints(Collection[Checkpoint]):
         return Done(len(request.parts))
 
     def overwrite(self, connection: ConnectionId, request: wire.Overwrite) -> Done:
-        """New data and size."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.WRITE)
         self._overwrite(found, *request)
         return DONE
@@ -289,7 +314,7 @@ class Checkpoints(Collection[Checkpoint]):
     def overwrite_all(
         self, connection: ConnectionId, first: wire.Overwrite, strings: list[bytes]
     ) -> list[Answer]:
-        """Sections through one opening."""
+        """Overwrite a series of sections, stopping before the first request that fails."""
         found, _ = self._opened(connection, first.handle, CheckpointFlag.WRITE)
         answers: list[Answer] = []
         with suppress(Refused):
@@ -308,27 +333,38 @@ class Checkpoints(Collection[Checkpoint]):
             self._tell(found, name, but=handle)
 
     def read(self, connection: ConnectionId, request: wire.Read) -> wire.ReadData:
-        """The data of all ranges."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.READ)
         if len(request.ranges) > AIS_PARTS_MAX:
-            raise Refused(CsError.INVALID_PARAM, f"a read has {AIS_PARTS_MAX} ranges at most")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"too many read ranges: {len(request.ranges)} (maximum {AIS_PARTS_MAX})",
+            )
         answers, total = [], 0
         for index, (name, offset, size) in enumerate(request.ranges):
             section = found.sections.get(name)
             if section is None:
-                raise Refused(CsError.NOT_EXIST, "there is no such section", index)
+                raise Refused(CsError.NOT_EXIST, "section does not exist", index)
             if not 0 <= offset <= len(section.data) or size < 0:
-                raise Refused(CsError.INVALID_PARAM, "the section ends before", index)
+                raise Refused(
+                    CsError.INVALID_PARAM,
+                    f"invalid read of {size} bytes at offset {offset}: the section has "
+                    f"{len(section.data)} bytes",
+                    index,
+                )
             answers.append(bytes(section.data[offset : offset + size]))
             total += len(answers[-1])
             if total > AIS_SECTION_BYTES_MAX:
-                raise Refused(CsError.TOO_BIG, "read less at once", index)
+                raise Refused(
+                    CsError.TOO_BIG,
+                    f"read too large: {total} bytes (maximum {AIS_SECTION_BYTES_MAX})",
+                    index,
+                )
         return wire.ReadData(tuple(answers))
 
-    # -- iterations: their state is with the caller, so that none can be left behind ---------------
+    # -- Iteration. The client holds the iterator state, so the service cannot leak any. -----------
 
     def iterate(self, connection: ConnectionId, request: wire.Iterate) -> wire.SectionNames:
-        """Names as they are now."""
+        """Return the current names of the matching sections."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.READ)
         _, chosen, time = request
         names = (name for name, each in found.sections.items() if is_chosen(each, chosen, time))
@@ -337,7 +373,7 @@ class Checkpoints(Collection[Checkpoint]):
     def next_section(
         self, connection: ConnectionId, request: wire.NextSection
     ) -> wire.SectionStatus:
-        """The first of these that is still there."""
+        """Return the status of the first listed section that still exists."""
         found, _ = self._opened(connection, request.handle, CheckpointFlag.READ)
         for position, name in enumerate(request.sections[:AIS_PARTS_MAX]):
             if section := found.sections.get(name):
@@ -347,37 +383,42 @@ class Checkpoints(Collection[Checkpoint]):
                 )
         raise Refused(CsError.NO_SECTIONS)
 
-    # -- what several of them check ----------------------------------------------------------------
+    # -- Shared checks -----------------------------------------------------------------------------
 
     def _writable(self, connection: ConnectionId, handle: int) -> tuple[Checkpoint, Opening]:
         found, opening = self.opening(connection, handle)
         if not opening.flags & CheckpointFlag.WRITE:
-            raise Refused(CsError.ACCESS, "it was not opened for writing")
+            raise Refused(CsError.ACCESS, "checkpoint was not opened for writing")
         return found, opening
 
     def _opened(
         self, connection: ConnectionId, handle: int, flag: int
     ) -> tuple[Checkpoint, Opening]:
-        """A checkpoint with data that was opened for this."""
+        """Resolve a handle that was opened with `flag` and whose data is accessible."""
         found, opening = self.opening(connection, handle)
         if flag & ~opening.flags:
-            raise Refused(CsError.ACCESS, "it was not opened for that")
+            raise Refused(
+                CsError.ACCESS,
+                f"checkpoint was not opened with the {CheckpointFlag(flag).name} flag",
+            )
         if found.is_collocated and not found.active:
-            raise Refused(CsError.NOT_EXIST, "no replica is active: set one")
+            raise Refused(
+                CsError.NOT_EXIST, "collocated checkpoint has no active replica: set one first"
+            )
         return found, opening
 
     def _section(self, found: Checkpoint, name: bytes) -> Section:
         if name not in found.sections:
-            raise Refused(CsError.NOT_EXIST, "there is no such section")
+            raise Refused(CsError.NOT_EXIST, "section does not exist")
         return found.sections[name]
 
     def _named(
         self, connection: ConnectionId, handle: int, name: bytes
     ) -> tuple[Checkpoint, Section]:
-        """A section that can end."""
+        """Resolve a writable section that may be deleted or expire."""
         found, _ = self._opened(connection, handle, CheckpointFlag.WRITE)
         if not name:
-            raise Refused(CsError.INVALID_PARAM, "the section without a name stays")
+            raise Refused(CsError.INVALID_PARAM, "the unnamed section cannot be deleted or expire")
         return found, self._section(found, name)
 
     def _store(self, found: Checkpoint, name: bytes, data: bytes) -> None:
@@ -387,9 +428,13 @@ class Checkpoints(Collection[Checkpoint]):
 
     def _check_size(self, found: Checkpoint, old: bytes, size: int, error: CsError) -> None:
         if size > found.attributes.section_bytes_max:
-            raise Refused(CsError.INVALID_PARAM, "it does not fit into the section")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"section data too large: {size} bytes (maximum "
+                f"{found.attributes.section_bytes_max})",
+            )
         if found.memory_used - len(old) + size > found.attributes.size:
-            raise Refused(error, "the checkpoint is full")
+            raise Refused(error, f"checkpoint is full (maximum {found.attributes.size} bytes)")
 
     def _tell(self, found: Checkpoint, *names: bytes, but: int = 0) -> None:
         for handle in found.trackers:
@@ -398,7 +443,10 @@ class Checkpoints(Collection[Checkpoint]):
                 self.context.notify(to, wire.SectionsChanged(handle, names))
 
     def tell_expired(self) -> None:
-        """Thousands can end at once: one notice has all, or says that they are too many."""
+        """Send one notification per checkpoint for all sections that have just expired.
+
+        Thousands can expire together. If there are too many to list, the notification has no names.
+        """
         expired, self._expired = self._expired, {}
         for ident, names in expired.items():
             if found := self.objects.get(ident):

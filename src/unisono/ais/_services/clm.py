@@ -1,9 +1,8 @@
-"""CLM: the members of the cluster, from the ring's own word. It answers without quorum, too.
+"""The cluster membership service (CLM).
 
-Interface:   `Membership`, one on each node, with its own view: `change_view` when a ring forms,
-             `learn` what a node says of itself; `ask` for programs; `deadline`, `expire`, `drain`.
-Invariants:  a node speaks for itself alone; programs cannot change anything; one notice for each
-             view, when every member has said when it started, or a second has passed.
+Each node derives its own view from the ring, so the service also works without quorum. A node
+reports only its own start time, and clients cannot change anything. Each view is published once,
+when all members have reported their start times or after one second.
 """
 
 from collections.abc import Iterable
@@ -33,26 +32,26 @@ _CHANGES: Final = Track.CHANGES | Track.CHANGES_ONLY
 
 
 class Membership:
-    """What one node knows of all."""
+    """One node's view of the cluster membership."""
 
     def __init__(self, me: int) -> None:
         self._me = me
         self._number = 0
         self._nodes: dict[int, ClusterNode] = {}
-        """Members of the newest view."""
+        """The members of the newest view."""
         self._told: dict[int, ClusterNode] = {}
-        """Those that programs know of."""
+        """The members of the last view that was published to clients."""
         self._booted: dict[int, int] = {}
-        """What members have said."""
+        """The start time that each member has reported."""
         self._trackers: dict[ConnectionId, int] = {}
-        """Their flags."""
+        """The tracking flags of each connection."""
         self._notices: list[Notice] = []
         self._due = END
 
-    # -- what the ring says ------------------------------------------------------------------------
+    # -- Input from the ring -----------------------------------------------------------------------
 
     def change_view(self, number: int, members: Iterable[ClusterNode], now: int) -> None:
-        """A ring has formed. `members` are described as in the configuration."""
+        """Install a new view, given the members as the configuration describes them."""
         self._number = max(number, self._number + 1)
         former = self._nodes
         self._nodes = {}
@@ -66,7 +65,7 @@ class Membership:
         self._publish_if_known()
 
     def learn(self, sender: int, booted: int) -> None:
-        """A node says when it started; it does so in every view."""
+        """Record a node's start time, which it reports in every view."""
         if sender in self._nodes:
             self._booted[sender] = booted
             if self._due < END:
@@ -75,11 +74,11 @@ class Membership:
                 self._publish()
 
     def deadline(self) -> int:
-        """When `expire` has something to do; `END`: never."""
+        """Return the time at which to call `expire`, or `END` if nothing is pending."""
         return self._due
 
     def expire(self, now: int) -> None:
-        """Some member says nothing: its daemon may not run."""
+        """Publish an overdue view without waiting for nodes whose daemons may not be running."""
         if now >= self._due:
             self._publish()
 
@@ -114,18 +113,18 @@ class Membership:
             return False
         return bool(flags & Track.CHANGES) or node.change != Change.NO_CHANGE
 
-    # -- programs of this node ---------------------------------------------------------------------
+    # -- Local clients -----------------------------------------------------------------------------
 
     def ask(
         self, connection: ConnectionId, request: TrackCluster | StopTracking | AskNode
     ) -> ClusterView | ClusterNode | Done:
-        """The result; Refused."""
+        """Return the result of a membership request, or raise `RequestError`."""
         match request:
             case TrackCluster():
                 return self._track(connection, request)
             case StopTracking():
                 if self._trackers.pop(connection, None) is None:
-                    raise Refused(CsError.NOT_EXIST, "nothing is tracked")
+                    raise Refused(CsError.NOT_EXIST, "membership tracking has not been started")
                 return DONE
             case AskNode(node, timeout):
                 if timeout <= 0:
@@ -133,22 +132,29 @@ class Membership:
                 self._check_known()
                 found = self._told.get(self._me if node == LOCAL_NODE else node)
                 if found is None:
-                    raise Refused(CsError.INVALID_PARAM, f"node {node} is no member")
+                    raise Refused(CsError.INVALID_PARAM, f"node {node} is not a cluster member")
                 return found
 
     def _check_known(self) -> None:
         if not self._told:
-            raise Refused(CsError.TRY_AGAIN, "this node has no membership yet")
+            raise Refused(CsError.TRY_AGAIN, "the cluster membership is not known yet")
 
     def _track(self, connection: ConnectionId, request: TrackCluster) -> ClusterView:
         flags, has_callback, nodes_max = request
         changes = flags & _CHANGES
         if not flags & ~Track.LOCAL or flags & ~15 or changes == _CHANGES:
-            raise Refused(CsError.BAD_FLAGS, "use CURRENT, and one of CHANGES and CHANGES_ONLY")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid tracking flags {flags:#x}: expected CURRENT, one of CHANGES and "
+                "CHANGES_ONLY, or both",
+            )
         if nodes_max == 0 or nodes_max < ANY_NUMBER:
-            raise Refused(CsError.INVALID_PARAM, "there is no space for a node")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"nodes_max must be positive or {ANY_NUMBER}, got {nodes_max}",
+            )
         if changes and not has_callback:
-            raise Refused(CsError.INIT, "changes need a callback")
+            raise Refused(CsError.INIT, "tracking changes requires a callback")
         nodes: tuple[ViewNode, ...] = ()
         if flags & Track.CURRENT:
             self._check_known()
@@ -156,16 +162,20 @@ class Membership:
             current = (ViewNode(node, Change.NO_CHANGE) for node in self._told.values())
             nodes = tuple(each for each in current if self._is_wanted(each, everything))
         if ANY_NUMBER < nodes_max < len(nodes):
-            raise Refused(CsError.NO_SPACE, f"there are {len(nodes)} nodes", len(nodes))
+            raise Refused(
+                CsError.NO_SPACE,
+                f"result buffer too small: {len(nodes)} nodes, but room for {nodes_max}",
+                len(nodes),
+            )
         if changes:
             self._trackers[connection] = flags
         return ClusterView(self._number, nodes, len(self._told))
 
     def leave(self, connection: ConnectionId) -> None:
-        """A program is gone."""
+        """Stop tracking for a client that has disconnected."""
         self._trackers.pop(connection, None)
 
     def drain(self) -> list[Notice]:
-        """What programs are to be told."""
+        """Return and clear the pending notifications."""
         notices, self._notices = self._notices, []
         return notices

@@ -1,13 +1,12 @@
-"""The time that a daemon writes into its operations: the same on all nodes, whatever clocks say.
+"""The cluster time with which a daemon stamps its operations.
 
-Interface:   `AgreedClock`: `adopt` after a state transfer, `follow` after an operation, `read`.
-Invariants:  only the node that begins a new state looks at its wall clock, once; afterwards elapsed
-             time counts, so that setting a clock expires nothing.
+Only the node that creates a new state reads its wall clock, and only once. After that the time
+advances with the monotonic clock, so setting a system clock never expires anything.
 """
 
 
 class AgreedClock:
-    """An estimate of the replicated state's `now`. Times of programs are converted with it."""
+    """A local estimate of the replicated state's current time."""
 
     __slots__ = ("_ahead",)
 
@@ -15,17 +14,17 @@ class AgreedClock:
         self._ahead = wall - monotonic
 
     def read(self, monotonic: int) -> int:
-        """Agreed time now."""
+        """Return the cluster time that corresponds to a monotonic time."""
         return monotonic + self._ahead
 
     def follow(self, agreed: int, monotonic: int) -> None:
-        """The state's time is `agreed`: it is never later than ours."""
+        """Advance the clock if the state's time is ahead of it."""
         self._ahead = max(self._ahead, agreed - monotonic)
 
     def adopt(self, agreed: int, monotonic: int) -> None:
-        """The state comes from other nodes, and its time with it."""
+        """Set the clock to the time of a state received from another node."""
         self._ahead = agreed - monotonic
 
     def convert(self, time: int, wall: int, monotonic: int) -> int:
-        """A time of this node's wall clock as agreed time."""
+        """Convert a local wall-clock time to cluster time."""
         return time - wall + self.read(monotonic)

@@ -1,9 +1,8 @@
-"""Named objects of one kind: who may open, close, unlink and see them.
+"""The base class for named objects of one kind, with access control and handles.
 
-Interface:   `Collection`; each service derives one for each of its kinds, with its `handlers`.
-Invariants:  an object is reached through its name and a right, or through an opening of the same
-             connection; a handle of somebody else is as unknown as one that never was. An unlinked
-             object lives until its last opening ends; its name is free at once.
+A client reaches an object either by name, which requires a permission, or through a handle of its
+own connection. Another connection's handle is indistinguishable from an invalid one. Unlinking
+frees the name immediately, but the object exists until its last handle is closed.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -48,18 +47,18 @@ from unisono.ais._wire.records import decode, encode
 
 @event
 class Opening:
-    """A connection's way to an object."""
+    """A connection's reference to an open object."""
 
     connection: ConnectionId
     flags: int
-    """As the service defines them."""
+    """The service-specific open flags."""
     rights: int
-    """That it needs; it ends when the policy grants them no more."""
+    """The permissions that the handle needs. It is closed if the policy stops granting them."""
 
 
 @event
 class Object:
-    """What all kinds have."""
+    """The fields common to all kinds of named objects."""
 
     ident: int
     name: bytes
@@ -72,21 +71,26 @@ class Object:
 
 O = TypeVar("O", bound=Object)  # noqa: E741  one letter, as usual
 Handlers: TypeAlias = dict[type[Any], Callable[[ConnectionId, Any], Any]]
-"""By class of the request: takes who asks and the request; returns the result or `Pending`."""
+"""Handlers by request type. Each takes a connection and a request and returns a result or
+`Pending`.
+"""
 SeriesHandlers: TypeAlias = dict[
     type[Any], Callable[[ConnectionId, Any, list[bytes]], list[Answer]]
 ]
-"""By class of the requests: takes who asks, the first one, and the strings of the others, as
-`unisono.ais._wire.series` has them. Carries out as many as it can, before the first that would be
-refused, and returns their answers."""
+"""Handlers for series of requests, by request type.
+
+Each takes the connection, the first request and the varying strings (see
+`unisono.ais._wire.series`). It executes the requests before the first one that would fail, and
+returns their responses.
+"""
 
 
 class Collection(Generic[O]):
-    """All objects of one kind."""
+    """The collection of all objects of one kind. Each service subclasses it."""
 
     kind: ClassVar[Kind]
     record: ClassVar[type[Any]]
-    """Class of the objects."""
+    """The record class of the objects."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
@@ -94,27 +98,27 @@ class Collection(Generic[O]):
         self.names: dict[bytes, O] = {}
         self.by_handle: dict[int, O] = {}
         self.crowds: dict[int, int] = {}
-        """How many want to hear what happens to an object, by its number."""
+        """The number of subscribers or trackers, by object ID."""
 
-    # -- for services ------------------------------------------------------------------------------
+    # -- Helpers for services ----------------------------------------------------------------------
 
     def who(self, connection: ConnectionId) -> Principal:
-        """The caller."""
         return self.context.connections[connection].principal
 
     def find(self, name: bytes) -> O | None:
-        """The object of this name. Refused INVALID_PARAM if it cannot be a name."""
+        """Return the named object or None. Raise `RequestError` if the name is invalid."""
         if not 0 < len(name) <= AIS_NAME_BYTES_MAX or b"\0" in name:
             raise Refused(
                 CsError.INVALID_PARAM,
-                f"a name has 1 to {AIS_NAME_BYTES_MAX} bytes, none of them zero",
+                f"invalid name of {len(name)} bytes: expected 1 to {AIS_NAME_BYTES_MAX} bytes "
+                "without NUL",
             )
         return self.names.get(name)
 
     def get(
         self, connection: ConnectionId, name: bytes, right: int, *, as_admin: bool = False
     ) -> O:
-        """The object of this name, if the caller has this right to it."""
+        """Return the named object after checking that the caller has `right` on it."""
         found = self.find(name)
         if found is None:
             raise self.no_such(name)
@@ -122,9 +126,9 @@ class Collection(Generic[O]):
         return found
 
     def no_such(self, name: bytes) -> Refused:
-        """The same for all names, whether hidden or not there."""
+        """Return the NOT_EXIST error, which is identical for hidden and missing objects."""
         text = name.decode(errors="backslashreplace")
-        return Refused(CsError.NOT_EXIST, f"there is no {self.kind.name.lower()} {text!r}")
+        return Refused(CsError.NOT_EXIST, f"{self.kind.name.lower()} {text!r} does not exist")
 
     def check(
         self,
@@ -136,7 +140,7 @@ class Collection(Generic[O]):
         as_admin: bool = False,
         creating: bool = False,
     ) -> None:
-        """Refused unless the caller has the rights, and accepts the owner."""
+        """Raise `RequestError` unless the caller has `rights` and accepts the object's owner."""
         who, context = self.who(connection), self.context
         is_root = not (who.uid or who.doubts) and who.realm == found.owner.realm
         if as_admin and is_root and not rights & ~(Right.STATUS | Right.MANAGE):
@@ -157,10 +161,12 @@ class Collection(Generic[O]):
             if not context.settings.is_permissive:
                 raise self._denial(who, found, decision.reason, creating=creating)
         if not satisfies(found.owner, expect, who):
-            raise Refused(CsError.ACCESS, "its owner is not who the caller expects")
+            raise Refused(
+                CsError.ACCESS, "the object's owner does not match the expected principals"
+            )
 
     def _denial(self, who: Principal, found: O, reason: str, *, creating: bool) -> Refused:
-        """What somebody without a right is told: of a hidden name the same as if it were free."""
+        """Return the error for denied access, without revealing that a hidden name is in use."""
         namespaces = self.context.settings.namespaces
         if rule_for(found.name, namespaces).is_hidden:
             if not creating:
@@ -170,13 +176,13 @@ class Collection(Generic[O]):
         return Refused(CsError.ACCESS, reason)
 
     def is_shown(self, connection: ConnectionId, found: O) -> bool:
-        """Whether the caller may know that there is such an object."""
+        """Return True if the caller may know that the object exists."""
         is_hidden = rule_for(found.name, self.context.settings.namespaces).is_hidden
         who = self.who(connection)
         return not is_hidden or decide(who, Right.STATUS, found.owner, found.policy).is_allowed
 
     def check_any(self, connection: ConnectionId, found: O, *rights: Right) -> None:
-        """Refused unless the caller has one of these rights."""
+        """Raise `RequestError` unless the caller has at least one of `rights`."""
         for right in rights[:-1]:
             if decide(self.who(connection), right, found.owner, found.policy).is_allowed:
                 return
@@ -185,7 +191,7 @@ class Collection(Generic[O]):
     def check_new(
         self, connection: ConnectionId, name: bytes, policy: Policy, size: int = 0
     ) -> None:
-        """Refused unless the caller may create an object of this name and size."""
+        """Raise `RequestError` unless the caller may create an object of this name and size."""
         who = self.who(connection)
         decision = may_create(who, name, self.context.settings.namespaces)
         if not decision.is_allowed:
@@ -195,7 +201,7 @@ class Collection(Generic[O]):
         self.context.check_quota(who, Quota.BYTES, size)
 
     def add(self, connection: ConnectionId, name: bytes, policy: Policy, *fields: Any) -> O:
-        """A new object with the record's further fields."""
+        """Create an object, passing `fields` as the kind-specific fields of its record."""
         context, who = self.context, self.who(connection)
         policy = policy or rule_for(name, context.settings.namespaces).policy or SAME_CREDENTIALS
         new: O = self.record(context.new_id(), name, who, policy, context.now, False, {}, *fields)
@@ -204,16 +210,17 @@ class Collection(Generic[O]):
         return new
 
     def check_open(self, connection: ConnectionId) -> None:
-        """Refused if the caller has too many openings."""
+        """Raise `RequestError` if the caller cannot open another handle."""
         if len(self.context.connections[connection].handles) >= AIS_OPENINGS_PER_CONNECTION_MAX:
             raise Refused(
                 CsError.NO_RESOURCES,
-                f"a connection has {AIS_OPENINGS_PER_CONNECTION_MAX} openings at most: close some",
+                "too many open handles on this connection (maximum "
+                f"{AIS_OPENINGS_PER_CONNECTION_MAX})",
             )
         self.context.check_quota(self.who(connection), Quota.OPENINGS)
 
     def open(self, connection: ConnectionId, found: O, flags: int, rights: int) -> Opened:
-        """A new opening."""
+        """Create a handle to the object."""
         handle = self.context.new_id()
         found.openings[handle] = Opening(connection, flags, rights)
         self.by_handle[handle] = found
@@ -222,14 +229,14 @@ class Collection(Generic[O]):
         return Opened(handle)
 
     def opening(self, connection: ConnectionId, handle: int) -> tuple[O, Opening]:
-        """What the caller has opened; Refused BAD_HANDLE for all others."""
+        """Resolve one of the caller's handles, or raise `RequestError` with BAD_HANDLE."""
         found = self.by_handle.get(handle)
         if found is None or found.openings[handle].connection != connection:
-            raise Refused(CsError.BAD_HANDLE, "this connection has no such opening")
+            raise Refused(CsError.BAD_HANDLE, "handle is not open on this connection")
         return found, found.openings[handle]
 
     def close(self, handle: int) -> None:
-        """End an opening, whoever wants it."""
+        """Close a handle without checking its owner."""
         found = self.by_handle.pop(handle)
         self.on_close(found, handle)
         opening = found.openings.pop(handle)
@@ -238,33 +245,33 @@ class Collection(Generic[O]):
         self.settle(found)
 
     def remove(self, found: O) -> None:
-        """There is no such object any more."""
+        """Delete the object and release its quota."""
         self.objects.pop(found.ident)
         self.unname(found)
         self.count(found, -1)
 
     def unname(self, found: O) -> None:
-        """Its name is free."""
+        """Free the object's name."""
         if self.names.get(found.name) is found:
             del self.names[found.name]
 
     def count_listeners(self, handle: int) -> int:
-        """Who may have to be told of what is done through this opening."""
+        """Return the number of subscribers or trackers of the object behind `handle`."""
         found = self.by_handle.get(handle)
         return self.crowds.get(found.ident, 0) if found else 0
 
     def introduce(self, who: Principal, to: Principal, found: O) -> Principal:
-        """What `to` may know of somebody who did something with the object."""
+        """Return `principal` without the details that `recipient` may not see."""
         sees_pid = decide(to, Right.SEE_PID, found.owner, found.policy).is_allowed
         return who._replace(groups=(), group_names=(), pid=who.pid if sees_pid else 0)
 
     def end_denied(self, found: O) -> None:
-        """End openings that the policy does not allow any more."""
+        """Close the handles that the object's policy no longer permits."""
         if self.context.settings.is_permissive:
             return
         decisions: dict[tuple[Principal, int], Decision] = {}
         for handle, opening in list(found.openings.items()):
-            who = self.who(opening.connection)._replace(pid=0, process=0)  # no entry is about them
+            who = self.who(opening.connection)._replace(pid=0, process=0)  # policies ignore both
             case = who, opening.rights
             if case not in decisions:
                 decisions[case] = decide(*case, found.owner, found.policy)
@@ -273,10 +280,10 @@ class Collection(Generic[O]):
                 self.context.notify(opening.connection, Closed(handle, reason))
                 self.close(handle)
 
-    # -- requests about any object -----------------------------------------------------------------
+    # -- Requests for any kind of object -----------------------------------------------------------
 
     def unlink(self, connection: ConnectionId, request: Unlink) -> Done:
-        """The name is free from here on."""
+        """Free the name, and delete the object unless it is open."""
         found = self.get(connection, request.name, Right.MANAGE, as_admin=request.as_admin)
         self.context.begin()
         self.context.audit(self.who(connection), self.kind, "unlink", found.name, found.ident)
@@ -287,10 +294,10 @@ class Collection(Generic[O]):
         return DONE
 
     def set_policy(self, connection: ConnectionId, request: SetPolicy) -> Done:
-        """Openings that are not allowed any more end."""
+        """Replace the policy and close the handles that it no longer permits."""
         found = self.get(connection, request.name, Right.MANAGE, as_admin=request.as_admin)
         if not request.policy:
-            raise Refused(CsError.INVALID_PARAM, "a policy needs an entry")
+            raise Refused(CsError.INVALID_PARAM, "a policy must have at least one entry")
         self.context.begin()
         self.context.audit(self.who(connection), self.kind, "set policy", found.name, found.ident)
         found.policy = request.policy
@@ -298,7 +305,7 @@ class Collection(Generic[O]):
         return DONE
 
     def list_objects(self, connection: ConnectionId, request: AskObjects) -> Objects:
-        """In the order in which they were made: names may not be told to everybody."""
+        """Return one page of objects, ordered by ID so that the cursor reveals no name."""
         who = self.who(connection)
         is_admin = request.as_admin and not (who.uid or who.doubts)
         if is_admin:
@@ -320,43 +327,43 @@ class Collection(Generic[O]):
                     break
         return Objects(tuple(listed), last)
 
-    # -- what a kind defines -----------------------------------------------------------------------
+    # -- Hooks for subclasses ----------------------------------------------------------------------
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
+        """Return the handler for each request type of this service."""
         return {}
 
     def series_handlers(self) -> SeriesHandlers:
-        """Of requests that programs send by the thousand."""
+        """Return the batch handlers for request types that clients send at high rates."""
         return {}
 
     def on_close(self, found: O, handle: int) -> None:
-        """An opening ends; it is still there."""
+        """Release a handle's resources just before it is removed."""
 
     def on_unlink(self, found: O) -> None:
-        """The object has lost its name."""
+        """React to the removal of the object's name."""
 
     def settle(self, found: O) -> None:
-        """An opening has ended, or the name is gone: whether the object stays."""
+        """Delete the object if it is no longer needed after a close or unlink."""
         if found.is_unlinked and not found.openings and found.ident in self.objects:
             self.remove(found)
 
     def expire(self, found: O, what: int, name: bytes) -> None:
-        """A deadline of the object has come."""
+        """Handle one of the object's deadlines."""
 
     def cancel_request(self, found: O, connection: ConnectionId, sequence: int) -> None:
-        """A program does not wait any more, or is gone; the request gets its answer."""
+        """Abort a pending request that was cancelled or whose client has disconnected."""
 
     def catch_up(self, node: int) -> Iterable[Notice]:
-        """After a state transfer: what the programs of this node may have missed."""
+        """Return the notifications that clients on `node` may have missed in a state transfer."""
         return ()
 
     def count(self, found: O, sign: int) -> None:
-        """Count in (1) or out (-1) what the object takes of its owner's quotas."""
+        """Charge (`sign` is 1) or refund (-1) the object to its owner's quotas."""
         self.context.use(found.owner, Quota.OBJECTS, sign, self.kind)
 
     def index(self, found: O) -> None:
-        """An object is there, new or from another node: derive what follows from it."""
+        """Register a new or restored object and rebuild the data derived from it."""
         self.objects[found.ident] = found
         if not found.is_unlinked:
             self.names[found.name] = found
@@ -365,12 +372,12 @@ class Collection(Generic[O]):
             self.by_handle[handle] = found
             self.context.use(self.who(opening.connection), Quota.OPENINGS)
 
-    # -- state transfer ----------------------------------------------------------------------------
+    # -- State transfer ----------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """A record for each object."""
+        """Return an iterator over the encoded objects."""
         return (encode(self.record, found) for found in self.objects.values())
 
     def restore(self, record: bytes) -> None:
-        """One of another node's records."""
+        """Add an object from another node's snapshot."""
         self.index(decode(self.record, record))

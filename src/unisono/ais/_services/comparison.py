@@ -1,11 +1,9 @@
-"""Comparison: whether all nodes have the same contents, a part of the state at a time.
+"""Detection of divergence between replicas, one part of the state at a time.
 
-Equal operations make equal states, unless there is an error in a program or a memory. So all nodes
-say what a part is like at one place of the order. Where the last of them is heard, all know who
-differs from most others, who then needs the state again.
-
-Interface:   `measure` at COMPARE, `hear` at DIGEST; `next` is the part to compare next.
-Invariants:  only what all nodes have said about one place is compared.
+The same operations produce the same state, barring software bugs and memory errors. To detect
+those, all nodes hash the same part at the same point in the operation order and multicast the
+digest. Once all digests for that point have arrived, every node knows which replicas differ from
+the majority and need a state transfer.
 """
 
 from collections import Counter
@@ -20,18 +18,18 @@ from unisono.ais._wire.records import encode
 
 
 class Comparison:
-    """Of one node with the others."""
+    """One node's side of the state comparison. `next` is the part to compare next."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self.next = Part()
         self._place: tuple[ConnectionId, int] | None = None
-        """Which COMPARE was the last one."""
+        """The connection and sequence number of the most recent COMPARE operation."""
         self._digests: dict[int, bytes] = {}
-        """By node."""
+        """The digests received so far, by node ID."""
 
     def measure(self, operation: Operation, part: Part) -> Digest:
-        """What this node has to say."""
+        """Hash the requested part of the local state."""
         digest, size = sha256(), 0
         self.next = Part()
         for here, record in _read(self._state, part):
@@ -45,10 +43,9 @@ class Comparison:
         return Digest(*self._place, digest.digest())
 
     def hear(self, node: int, said: Digest, nodes: Collection[int]) -> list[int]:
-        """Once all these nodes have spoken: those that differ from most others.
+        """Record a node's digest and, once all `nodes` have reported, return the divergent ones.
 
-        If no state has more holders than another, that of the node with the highest number counts,
-        as it does for `unisono.replicated._core`.
+        A tie is won by the state of the node with the highest ID, as in `unisono.replicated._core`.
         """
         if (said.origin, said.number) != self._place:
             return []
@@ -61,7 +58,7 @@ class Comparison:
 
 
 def _read(state: State, part: Part) -> Iterator[tuple[Part, bytes]]:
-    """Records of a state from there on, each with its own place."""
+    """Yield the position and encoding of each record, starting at `part`."""
     if not part.kind:
         for record in state.snapshot():
             if record[0] in state.collections:

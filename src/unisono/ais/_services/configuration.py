@@ -1,8 +1,4 @@
-"""unisono-aisd.conf: text in, `DaemonSettings` and warnings out.
-
-Interface:   `load`; raises ConfigErrors with one line for each fault. The grammar is that of
-             corosync.conf(5).
-"""
+"""The parser for unisono-aisd.conf, which uses the grammar of corosync.conf(5)."""
 
 from collections.abc import Callable
 from typing import Final
@@ -25,7 +21,11 @@ _EVERYBODY: Final = (Entry(0, everybody=True),)
 
 
 def load(text: str | bytes, file: str, accounts: Accounts) -> tuple[DaemonSettings, list[str]]:
-    """Read a whole configuration; the settings, and warnings of one line each. ConfigErrors."""
+    """Parse a configuration file and return its settings and one-line warnings.
+
+    Raises:
+        ConfigErrors: With one line per error, if the configuration is invalid.
+    """
     parsed = parse(text, file)
     report = Diagnostics(file)
     report.errors.extend(parsed.errors)
@@ -36,15 +36,18 @@ def load(text: str | bytes, file: str, accounts: Accounts) -> tuple[DaemonSettin
 
 
 def _read_admitted(text: str, accounts: Accounts) -> Entry:
-    """Who may connect: of him only numbers are known then."""
+    """Parse an `admit` entry. Only numeric IDs are known when a client connects."""
     entry = read_who(text, accounts)
     if entry.user or entry.group:
-        raise ValueError("programs connect by the numbers of this node: write uid= and gid=")
+        raise ValueError(
+            "admission is decided by local numeric IDs: use uid= and gid= instead of user= "
+            "and group="
+        )
     return entry
 
 
 class _Block:
-    """The keys of one section; the last of equal ones counts, unless they can be repeated."""
+    """The values of one section. For a key that is not repeatable, the last value wins."""
 
     def __init__(self, path: str, report: Diagnostics) -> None:
         self._rows = SECTIONS[path].keys
@@ -54,7 +57,7 @@ class _Block:
         self._all: dict[str, list[tuple[str, Place]]] = {}
 
     def add(self, section: Section) -> None:
-        """One more section of this path."""
+        """Merge another occurrence of this section."""
         for entry in section.entries:
             what = f"{self._path}.{shown(entry.key)}"
             row = self._rows.get(entry.key)
@@ -69,17 +72,17 @@ class _Block:
                 self._all.setdefault(entry.key, []).append((entry.value, entry.place))
 
     def text(self, name: str) -> str:
-        """The value in force."""
+        """Return the key's value or default as a string."""
         value = self._given.get(name, self._rows[name].default)
         return "" if value is None else str(value)
 
     def number(self, name: str) -> int:
-        """The same of a number."""
+        """Return the key's value or default as an integer."""
         return int(self._given.get(name, self._rows[name].default or 0))
 
     def entries(self, name: str, read: Callable[[str, Accounts], Entry], accounts: Accounts,
         default: tuple[Entry, ...]) -> tuple[Entry, ...]:  # fmt: skip
-        """All values of a key that says who may do something."""
+        """Parse all values of a repeatable key as policy entries."""
         found = []
         for text, place in self._all.get(name, ()):
             try:
@@ -87,7 +90,7 @@ class _Block:
             except ValueError as fault:
                 self._report.error(place, f"{self._path}.{name}", f"found {shown(text)}: {fault}")
         if len(found) > AIS_POLICY_ENTRIES_MAX:
-            reason = f"found {len(found)}; allowed: {AIS_POLICY_ENTRIES_MAX}"
+            reason = f"too many entries: {len(found)} (maximum {AIS_POLICY_ENTRIES_MAX})"
             self._report.error(self._all[name][-1][1], f"{self._path}.{name}", reason)
         return tuple(found) or default
 
@@ -126,7 +129,11 @@ class _Reader:
             reason = f"found {len(prefix)} bytes; allowed: 1..{AIS_NAME_BYTES_MAX}"
             self._report.error(section.place, "namespace.prefix", reason)
         if prefix in self._namespaces:
-            self._report.error(section.place, "namespace.prefix", "another one has this prefix")
+            self._report.error(
+                section.place,
+                "namespace.prefix",
+                "duplicate prefix: another namespace section already uses it",
+            )
         self._namespaces[prefix] = Namespace(
             prefix,
             block.entries("create", read_who, self._accounts, _EVERYBODY),
@@ -139,13 +146,13 @@ class _Reader:
         block.add(section)
         node = block.number("nodeid")
         if node in self._rules:
-            self._report.error(section.place, "node.nodeid", f"{node} has another section")
+            self._report.error(section.place, "node.nodeid", f"duplicate section for node {node}")
         trust = Trust[block.text("trust").upper()]
         has_names = block.text("users") == "names"
         self._rules[node] = NodeRule(node, block.number("realm"), has_names, trust)
 
     def read(self) -> DaemonSettings:
-        """All settings; meaningless once the report has errors."""
+        """Return the settings, which are valid only if no errors have been reported."""
         ais, quota = self._blocks["ais"], self._blocks["quota"]
         limits = []
         for each in Quota:
@@ -171,5 +178,5 @@ class _Reader:
         )
 
     def _read_logging(self) -> LoggingSettings:
-        """The section `logging` has the keys of unisonod's."""
+        """Parse the `logging` section, which has the same keys as in unisonod."""
         return logging_settings(read_key_map(self._logging, self._report))

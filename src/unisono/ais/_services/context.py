@@ -1,8 +1,7 @@
-"""What the collections of one state share: time, connections, quotas, answers and notices.
+"""State shared by all collections: time, connections, quotas, responses and notifications.
 
-Interface:   `Context`; `Refused` is raised by whoever refuses a request.
-Invariants:  a handler checks everything, then calls `begin`, and changes something only afterwards;
-             a trial ends there. Nothing here depends on anything but the operations.
+A handler first validates its request, then calls `Context.begin_mutation`, and only then changes
+anything. A dry run stops at that call. Everything here depends only on the operations applied.
 """
 
 from itertools import takewhile
@@ -34,97 +33,100 @@ _ALL_ANSWERS: Final = (None, int(Quota.ANSWERS), 0)
 
 
 class Pending(NamedTuple):
-    """What a handler returns whose answer comes later."""
+    """The value that a handler returns when the response will be sent later."""
 
     kind: int
     ident: int
-    """The object that the request waits at; 0 while it is handled."""
+    """The ID of the object that the request waits on, or 0 while its handler is running."""
 
 
 class Refused(Exception):
-    """The answer is an error; nothing has changed."""
+    """An error response to a request that has not changed the state."""
 
     def __init__(self, code: CsError, reason: str = "", part: int = 0) -> None:
         super().__init__(code, reason)
         self.code = code
         self.reason = reason
         self.part = part
-        """Which is wrong, in requests with several."""
+        """The index of the offending part in a multi-part request."""
 
 
 class Valid(Exception):
-    """A trial has passed every check of a request that would change something."""
+    """Raised in a dry run when a mutating request has passed all checks."""
 
 
 @event
 class Connection:
-    """A program, as all nodes know it."""
+    """The replicated record of a client connection."""
 
     principal: Principal
     last: int
-    """Sequence of its last request."""
+    """The sequence number of the last request."""
     pending: dict[int, Pending]
-    """Requests that have no answer yet."""
+    """The requests that are waiting for a response, by sequence number."""
     answers: dict[int, Answer]
-    """That it has not confirmed: if its node misses an operation, it finds the answer here."""
+    """The unacknowledged responses, from which a daemon that missed operations can resend."""
     handles: dict[int, bool]
-    """Its openings, of any kind."""
+    """The connection's open handles of all kinds."""
 
 
 @event
 class Former:
-    """A connection that ended with its daemon."""
+    """A connection that was lost together with its daemon."""
 
     connection: Connection
     until: int
-    """When it is forgotten."""
+    """The cluster time at which the record is discarded."""
 
 
 class Context:
-    """Shared by the collections of one state."""
+    """The state shared by the collections of one replica."""
 
     def __init__(self, node: int = 0) -> None:
         self.node = node
-        """Outputs are for its programs only; 0: for all."""
+        """The node for whose clients outputs are produced, or 0 for all nodes."""
         self.now = 0
-        """Agreed time."""
+        """The current cluster time, in nanoseconds."""
         self.last_id = 1_000
-        """Of objects, openings, events, messages: one sequence. The first thousand are reserved."""
+        """The last ID given to an object, handle, event or message. The first 1,000 are reserved.
+        """
         self.settings = Settings()
         self.connections: dict[ConnectionId, Connection] = {}
         self.former: dict[ConnectionId, Former] = {}
-        """The oldest first."""
+        """The lost connections, oldest first."""
         self.deadlines = Deadlines()
         self.used: dict[tuple[object, int, int], int] = {}
-        """By account (None: all), quota and kind; derived from the objects."""
+        """Quota usage by account (None for the total), quota and kind. Derived from the objects."""
         self.collections: dict[int, Any] = {}
-        """By `Kind`."""
+        """The collections, by `Kind`."""
         self.is_trial = False
         self.outputs: list[Output] = []
 
     def begin(self) -> None:
-        """From here on the request changes something."""
+        """Mark the end of validation. In a dry run, raise `DryRunPassed`."""
         if self.is_trial:
             raise Valid
 
     def is_here(self, connection: ConnectionId) -> bool:
-        """Whether this node delivers what the program is told."""
+        """Return True if this replica produces the outputs for `connection`."""
         return self.node in (0, connection.node)
 
     def new_id(self) -> int:
-        """The next number."""
         return self.new_ids(1)[0]
 
     def new_ids(self, count: int) -> range:
-        """The next numbers."""
+        """Allocate `count` consecutive IDs."""
         first = self.last_id + 1
         self.last_id += count
         return range(first, first + count)
 
-    # -- what programs are told --------------------------------------------------------------------
+    # -- Output to clients -------------------------------------------------------------------------
 
     def answer(self, to: ConnectionId, sequence: int, result: Any) -> None:
-        """`result` is a value or `Refused`. Who has gone, or has its answer, is told nothing."""
+        """Complete a pending request with a result or a `RequestError`.
+
+        Do nothing if the client has disconnected or the request is no longer pending.
+        """
         connection = self.connections.get(to)
         if connection is None or connection.pending.pop(sequence, None) is None:
             return
@@ -140,9 +142,12 @@ class Context:
             self.outputs.append(Reply(to, sequence, answer))
 
     def has_space_for_answer(self, connection: Connection, size: int = 0, count: int = 1) -> bool:
-        """Whether the program, and its user, have not too many that are not confirmed.
+        """Return True if the connection and its user can store further unacknowledged responses.
 
-        `count`: of requests that do not wait already.
+        Args:
+            connection: The connection that the responses are for.
+            size: The size of the response, in bytes.
+            count: The number of requests that are not already pending.
         """
         total = len(connection.pending) + len(connection.answers) + count
         if total > AIS_REQUESTS_PER_CONNECTION_MAX:
@@ -156,7 +161,10 @@ class Context:
         return True
 
     def forget_answers(self, connection: Connection, confirmed: int) -> None:
-        """The program has all up to this one. One that came late goes with those before it."""
+        """Discard the responses up to `confirmed`.
+
+        A response that was stored late is discarded only together with those stored before it.
+        """
         answers = connection.answers
         gone = list(takewhile(confirmed.__ge__, answers))
         if _ALL_ANSWERS in self.used:
@@ -166,7 +174,10 @@ class Context:
             del answers[sequence]
 
     def is_in_the_way(self, connection: Connection, after: int, confirmed: int) -> bool:
-        """Whether a large answer behind `after`, and confirmed, leaves its user little space."""
+        """Return True if a large acknowledged response is using scarce quota.
+
+        Only sequence numbers above `after` and up to `confirmed` are considered.
+        """
         who = connection.principal
         used = self.used.get((who.account, int(Quota.ANSWERS), 0), 0)
         if not used:
@@ -181,17 +192,17 @@ class Context:
         return False
 
     def count_answers(self, connection: Connection) -> None:
-        """All that a copied connection has."""
+        """Charge all responses of a restored connection to its user's quota."""
         for answer in connection.answers.values():
             self.count_answer(connection, answer)
 
     def count_answer(self, connection: Connection, answer: Answer, sign: int = 1) -> None:
-        """Large ones count; of small ones there are only so many for each connection."""
+        """Charge or refund a large response. Small ones are bounded by the per-connection limit."""
         if (size := len(answer.body)) > AIS_ANSWER_BYTES_FREE:
             self.use(connection.principal, Quota.ANSWERS, sign * size)
 
     def notify(self, to: ConnectionId, value: Any) -> None:
-        """Tell a program something unasked."""
+        """Queue a notification for a local client."""
         if self.is_here(to):
             self.outputs.append(Notice(to, value))
 
@@ -207,26 +218,26 @@ class Context:
         reason: str = "",
         own: bool = False,
     ) -> None:
-        """A line for the audit log."""
+        """Queue a record for the audit log."""
         words = operation.encode(), name, ident, denied, reason.encode(), own
         self.outputs.append(Audit(who, kind, *words))
 
-    # -- quotas ------------------------------------------------------------------------------------
+    # -- Quotas ------------------------------------------------------------------------------------
 
     def check_quota(self, who: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
-        """Refused NO_RESOURCES if that is more than the user, or all together, may have."""
+        """Raise `RequestError` if `amount` more would exceed the per-user or total quota."""
         limit = self.settings.limits[quota]
         is_root = not who.uid and not who.realm
         per_user = limit.per_user * (AIS_ROOT_SHARE if is_root else 1)
         for account, most in ((who.account, per_user), (None, limit.in_all)):
             if self.used.get((account, quota, kind), 0) + amount > most:
-                whose = "all users" if account is None else "this user"
+                whose = "cluster-wide" if account is None else "per-user"
                 raise Refused(
-                    CsError.NO_RESOURCES, f"{whose} may have {most} ({quota.name}): remove some"
+                    CsError.NO_RESOURCES, f"{whose} quota for {quota.name} exceeded (limit {most})"
                 )
 
     def use(self, who: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
-        """Count what the user has from now on; negative: has no more."""
+        """Add `amount`, which may be negative, to the user's and the total usage."""
         for account in (who.account, None):
             key = account, int(quota), int(kind)
             total = self.used.get(key, 0) + amount

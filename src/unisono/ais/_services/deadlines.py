@@ -1,9 +1,8 @@
-"""What is due when, by agreed time.
+"""A priority queue of deadlines in cluster time.
 
-Interface:   `set`, `cancel`, `next`, `take_due`.
-Invariants:  a deadline belongs to an object's number, which is never used again, so that no late
-             one can meet another object; equal times go by key. The objects hold the truth: after
-             a state transfer these are made again from them.
+Keys contain an object ID, which is never reused, so a stale deadline cannot affect another object.
+Ties are broken by key. The queue is derived data and is rebuilt from the objects after a state
+transfer.
 """
 
 from heapq import heapify, heappop, heappush
@@ -12,22 +11,22 @@ from typing import Final, TypeAlias
 from unisono.ais._wire.objects import END
 
 Key: TypeAlias = tuple[int, int, int, bytes]
-"""Kind of object, its number, and what of it."""
+"""The object's kind and ID, followed by two service-specific values."""
 _STALE_MIN: Final = 64
 
 
 class Deadlines:
-    """One time for each key."""
+    """A priority queue with at most one deadline per key."""
 
     __slots__ = ("_heap", "_times")
 
     def __init__(self) -> None:
         self._times: dict[Key, int] = {}
         self._heap: list[tuple[int, Key]] = []
-        """May have entries that do not hold any more."""
+        """The heap, which may contain entries that have been cancelled or replaced."""
 
     def set(self, key: Key, time: int) -> None:
-        """Replace the deadline of `key`; `END`: it has none."""
+        """Set or replace the deadline of `key`. `END` removes it."""
         self.cancel(key)
         if time < END:
             self._times[key] = time
@@ -37,11 +36,10 @@ class Deadlines:
             heapify(self._heap)
 
     def cancel(self, key: Key) -> None:
-        """It has none."""
         self._times.pop(key, None)
 
     def next(self) -> int:
-        """The earliest; `END` without any."""
+        """Return the earliest deadline, or `END` if there is none."""
         while self._heap:
             time, key = self._heap[0]
             if self._times.get(key) == time:
@@ -50,11 +48,11 @@ class Deadlines:
         return END
 
     def is_due(self, now: int) -> bool:
-        """Whether `take_due` may have something: a quick look that all operations begin with."""
+        """Return True if a deadline may be due. This is cheap enough to call for every operation."""
         return bool(self._heap) and self._heap[0][0] <= now
 
     def take_due(self, now: int) -> Key | None:
-        """The first that is due, removed; None if there is none."""
+        """Remove and return the earliest key that is due, or None."""
         if self.next() > now:
             return None
         _, key = heappop(self._heap)

@@ -1,11 +1,9 @@
-"""Events that wait until a program reads them: the important ones first, and never too many.
+"""Bounded priority queues of events that a client has not yet read.
 
-Interface:   `DeliveryQueue`, one for each connection, on its own node; those of one user share a
-             `Backlog`.
-Invariants:  within a priority events keep their order. When there is no space, the newest of the
-             least important goes, and one event says so to each subscription that loses some,
-             until half of the queue is free again.
-             However many programs a user has, what waits for them has a bound.
+Each connection has a `DeliveryQueue` on its own node, and the queues of one user share a `Backlog`
+that bounds their total size. Events of equal priority stay in order. On overflow the newest event
+of the lowest priority is dropped, and the affected subscription receives one lost-event marker
+until the queue has drained to half its capacity.
 """
 
 from collections import deque
@@ -20,18 +18,18 @@ from unisono.ais._wire.identity import ANY, Principal
 
 
 class Backlog:
-    """Bytes that wait for all programs of one user."""
+    """The number of bytes buffered for all clients of one user."""
 
     __slots__ = ("__weakref__", "event_bytes", "output_bytes")
 
     def __init__(self) -> None:
         self.event_bytes = 0
         self.output_bytes = 0
-        """Of answers and notices on their way."""
+        """The size of the responses and notifications that the clients have not yet read."""
 
 
 class DeliveryQueue:
-    """What one connection has still to be told."""
+    """The undelivered events of one connection."""
 
     __slots__ = ("_backlog", "_lost", "_max", "_queues", "_size")
 
@@ -43,13 +41,13 @@ class DeliveryQueue:
         self._queues: list[deque[EventDelivered]] = [deque() for _ in range(LOWEST_PRIORITY + 1)]
         self._size = 0
         self._lost: set[tuple[int, int]] = set()
-        """Openings and subscriptions that have been told."""
+        """The (handle, subscription) pairs that have already been sent a lost-event marker."""
 
     def __len__(self) -> int:
         return self._size
 
     def put(self, new: EventDelivered) -> None:
-        """It is next of its priority; or it, or others, are lost."""
+        """Enqueue an event, dropping it or lower-priority events if the queue is full."""
         priority, size = new.event.priority, _size(new)
         lost: list[EventDelivered] = []
         while (
@@ -74,7 +72,7 @@ class DeliveryQueue:
         self._backlog.event_bytes += sign * _size(event)
 
     def take(self) -> EventDelivered | None:
-        """The next; None if there is none."""
+        """Remove and return the next event, or None if the queue is empty."""
         for queue in self._queues:
             if queue:
                 event = queue.popleft()
@@ -85,7 +83,7 @@ class DeliveryQueue:
         return None
 
     def forget(self, handle: int, subscription: int | None = None) -> None:
-        """An opening, or one of its subscriptions, has ended: its events are not wanted."""
+        """Discard the events of a closed handle or of one of its subscriptions."""
         self._lost = {
             each for each in self._lost if each[0] != handle or subscription not in (None, each[1])
         }
@@ -99,7 +97,7 @@ class DeliveryQueue:
             self._queues[at] = kept
 
     def clear(self) -> None:
-        """The connection has ended."""
+        """Discard all events and release their share of the backlog."""
         while self.take() is not None:
             pass
 
@@ -120,6 +118,6 @@ def _size(delivered: EventDelivered) -> int:
 
 
 def lost_event(handle: int, subscription: int, node: int, time: int) -> EventDelivered:
-    """The event that says that there were others."""
+    """Return the marker event that tells a subscriber that events were dropped."""
     event = Event(LOST, Principal(node, ANY, ANY), time, (LOST_PATTERN,), 0, 0, b"", b"")
     return EventDelivered(handle, subscription, event)

@@ -1,9 +1,7 @@
-"""Entries of policies as people write them: `open,read gid=staff`, `not uid=guest`, `everybody`.
+"""The text form of policy entries, such as `open,read gid=staff` or `not uid=guest`.
 
-Interface:   `read_entry` with rights in front, `read_who` without; both raise ValueError with text.
-             `write_entry` is the reverse, with numbers instead of names.
-Invariants:  a name of a user or group that does not exist is an error: it would match nobody today,
-             and perhaps somebody tomorrow.
+An unknown user or group name is an error: the entry would match no client today, but could match an
+unintended one later. The parsing functions raise `ValueError`.
 """
 
 from typing import Any, Final, Protocol
@@ -14,23 +12,23 @@ _NUMBERS: Final = ("uid", "gid", "realm", "node")
 _TEXTS: Final = ("user", "group", "label")
 _FLAGS: Final = {"owner": "is_owner", "same": "is_same", "everybody": "everybody"}
 WHO: Final = (
-    "uid=USER, gid=GROUP, user=NAME, group=NAME, node=ID, realm=N, label=TEXT (several of them: "
-    "all must be true), owner, same or everybody, perhaps with `not` in front"
+    "uid=USER, gid=GROUP, user=NAME, group=NAME, node=ID, realm=N, label=TEXT (all given "
+    "conditions must hold), owner, same or everybody, optionally preceded by `not`"
 )
 
 
 class Accounts(Protocol):
-    """Users and groups of this host."""
+    """The user and group database of the local host."""
 
     def user(self, name: str) -> int | None:
-        """Number of a user, None when there is none of that name."""
+        """Return the user's ID, or None if the name is unknown."""
 
     def group(self, name: str) -> int | None:
-        """The same of a group."""
+        """Return the group's ID, or None if the name is unknown."""
 
 
 def read_entry(text: str, accounts: Accounts) -> Entry:
-    """Rights and who has them."""
+    """Parse an entry that consists of permissions followed by conditions."""
     rights, _, who = text.strip().partition(" ")
     granted = 0
     for name in rights.split(","):
@@ -40,12 +38,12 @@ def read_entry(text: str, accounts: Accounts) -> Entry:
             granted |= Right[name.upper()]
         else:
             known = ", ".join(right.name.lower() for right in Right)
-            raise ValueError(f"{name or 'nothing'} is no right; allowed: all, {known}")
+            raise ValueError(f"unknown permission {name!r}; allowed: all, {known}")
     return read_who(who, accounts)._replace(rights=granted)
 
 
 def read_who(text: str, accounts: Accounts) -> Entry:
-    """Whom an entry is about."""
+    """Parse the conditions of an entry."""
     words = text.split()
     denies = words[:1] == ["not"]
     fields: dict[str, Any] = {}
@@ -58,9 +56,9 @@ def read_who(text: str, accounts: Accounts) -> Entry:
         elif name in _TEXTS and value:
             fields[name] = value.encode(errors="surrogateescape")
         else:
-            raise ValueError(f"{word} says nothing about a program; allowed: {WHO}")
+            raise ValueError(f"invalid condition {word}; allowed: {WHO}")
     if not fields:
-        raise ValueError(f"nobody is named; allowed: {WHO}")
+        raise ValueError(f"the entry has no condition; allowed: {WHO}")
     return Entry(0, denies=denies, **fields)
 
 
@@ -72,12 +70,12 @@ def _number(name: str, value: str, accounts: Accounts) -> int:
         found = accounts.user(value) if name == "uid" else accounts.group(value)
     if found is None:
         what = {"uid": "user", "gid": "group"}.get(name, "number")
-        raise ValueError(f"{value}: there is no such {what}")
+        raise ValueError(f"unknown {what} {value}")
     return found
 
 
 def write_entry(entry: Entry) -> str:
-    """The entry as `read_entry` takes it."""
+    """Format an entry in the syntax of `read_entry`, with numeric IDs."""
     granted = [right.name.lower() for right in Right if entry.rights & right]
     rights = "all" if entry.rights == ALL_RIGHTS else ",".join(granted) or "nothing"
     words = ["not"] if entry.denies else []

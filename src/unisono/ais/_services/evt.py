@@ -1,10 +1,11 @@
-"""EVT: channels, subscriptions, and events that are kept for later subscribers.
+"""The event service (EVT): channels, subscriptions and retained events.
 
-Interface:   `Channels`; the requests are in `unisono.ais._wire.evt`. What is delivered goes through
-             the `DeliveryQueue` of its connection, on the node of the connection.
-Invariants:  an event comes once to an opening; live and retained events pass the same tests:
-             filters, wanted senders, audience, and the channel's policy. Which retained events an
-             opening has had follows from its subscriptions, those that ended included.
+An event is delivered at most once per handle. Live and retained events are subject to the same
+checks: filters, accepted senders, audience and the channel's policy. The retained events that a
+handle has already received are inferred from its subscriptions, including ended ones.
+
+Deliveries pass through the connection's `DeliveryQueue` on its own node. The requests are defined
+in `unisono.ais._wire.evt`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -38,17 +39,16 @@ _RIGHTS: Final = {
 }
 _RESERVED: Final = 1_000
 _Receivers: TypeAlias = dict[Principal, list[tuple[ConnectionId, int, int]]]
-"""Connection, handle and subscription of openings, by what they may know of the sender."""
+"""(connection, handle, subscription) triples, grouped by the view of the sender that they get."""
 
 
 class Channels(Collection[Channel]):
-    """All channels. One exists until it is unlinked and nobody has it open."""
+    """The collection of all channels. A channel exists until it is unlinked and closed."""
 
     kind = Kind.CHANNEL
     record = Channel
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
         return {
             wire.OpenChannel: self.open_channel,
             wire.Publish: self.publish,
@@ -58,14 +58,17 @@ class Channels(Collection[Channel]):
         }
 
     def series_handlers(self) -> SeriesHandlers:
-        """Most events of a program differ in their data only."""
         return {wire.Publish: self.publish_all}
 
     def open_channel(self, connection: ConnectionId, request: wire.OpenChannel) -> Opened:
-        """All that the flags ask for, or nothing."""
+        """Open or create a channel, provided that the caller has every requested permission."""
         name, flags, policy, expect, timeout = request
         if not flags or flags & ~7:
-            raise Refused(CsError.BAD_FLAGS, "use PUBLISHER, SUBSCRIBER and CREATE")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid open flags {flags:#x}: expected a combination of PUBLISHER, "
+                "SUBSCRIBER and CREATE",
+            )
         found = self.find(name)
         if timeout <= 0:
             raise Refused(CsError.TIMEOUT)
@@ -84,10 +87,10 @@ class Channels(Collection[Channel]):
         found = found or self.add(connection, name, policy, {}, {})
         return self.open(connection, found, flags, rights)
 
-    # -- publishing --------------------------------------------------------------------------------
+    # -- Publishing --------------------------------------------------------------------------------
 
     def publish(self, connection: ConnectionId, request: wire.Publish) -> wire.Published:
-        """To all who want it and may have it; number, time and sender are ours."""
+        """Publish an event. The service assigns its ID, time and sender."""
         return wire.Published(
             self._publish(connection, request, [request.patterns], [request.data])[0]
         )
@@ -95,7 +98,7 @@ class Channels(Collection[Channel]):
     def publish_all(
         self, connection: ConnectionId, first: wire.Publish, strings: list[bytes]
     ) -> list[Answer]:
-        """Events that differ in their patterns and their data."""
+        """Publish a series of events that differ only in patterns and data."""
         patterns = [first.patterns]
         if any(others := strings[::2]):
             for each in others:
@@ -112,17 +115,29 @@ class Channels(Collection[Channel]):
         patterns: list[tuple[bytes, ...]],
         contents: list[bytes],
     ) -> range:
-        """An event for each of `contents`, or none; their numbers."""
+        """Publish one event per item of `contents`, atomically, and return their IDs."""
         found, _ = self._opened(connection, request.handle, ChannelFlag.PUBLISHER)
         _, _, _, priority, retention, claim, audience = request
         for each in set(patterns):
             check_patterns(each)
         if not all(patterns) or not 0 <= priority <= wire.LOWEST_PRIORITY or retention < 0:
-            raise Refused(CsError.INVALID_PARAM, "an event has a pattern, and priority 0 to 3")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"an event needs a pattern, a priority from 0 to 3 (got {priority}) and a "
+                f"non-negative retention (got {retention})",
+            )
         if max(map(len, contents)) > AIS_EVENT_BYTES_MAX or retention > AIS_RETENTION_NS_MAX:
-            raise Refused(CsError.TOO_BIG, f"an event has {AIS_EVENT_BYTES_MAX} bytes at most")
+            raise Refused(
+                CsError.TOO_BIG,
+                f"event exceeds the maximum size ({AIS_EVENT_BYTES_MAX} bytes) or retention "
+                f"time ({AIS_RETENTION_NS_MAX} ns)",
+            )
         if len(claim) > AIS_PATTERN_BYTES_MAX or len(audience) > AIS_PATTERNS_MAX:
-            raise Refused(CsError.INVALID_PARAM, "the publisher's name or the audience is too long")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"publisher name of {len(claim)} bytes (maximum {AIS_PATTERN_BYTES_MAX}) or "
+                f"audience of {len(audience)} entries (maximum {AIS_PATTERNS_MAX}) is too long",
+            )
         who, context = self.who(connection), self.context
         if retention:
             context.check_quota(who, Quota.RETAINED_EVENTS, len(contents))
@@ -138,7 +153,7 @@ class Channels(Collection[Channel]):
     def _spread(
         self, found: Channel, like: Retained, new: Iterable[tuple[int, tuple[bytes, ...], bytes]]
     ) -> None:
-        """Number, patterns and data of events that are otherwise like this one."""
+        """Deliver and retain events built from `template` and (ID, patterns, data) triples."""
         receivers: _Receivers = {}
         for ident, patterns, data in new:
             if patterns != like.event.patterns:
@@ -152,13 +167,11 @@ class Channels(Collection[Channel]):
                     self._index_event(found, kept)
 
     def _find_receivers(self, found: Channel, like: Retained) -> _Receivers:
-        """Who is told of events that differ from this one in number and data only.
-
-        Each opening by the first subscription that they pass.
-        """
+        """Return the first matching subscription of each local handle."""
         receivers: _Receivers = {}
         for handle, subscriptions in found.subscriptions.items():
-            if self.context.is_here(found.openings[handle].connection):  # other nodes do the same
+            # remote ones: by their nodes
+            if self.context.is_here(found.openings[handle].connection):
                 for each in subscriptions:
                     if each.ended == END and self._wants(found, handle, each, like):
                         self._add_receiver(receivers, found, handle, each, like.event)
@@ -179,41 +192,54 @@ class Channels(Collection[Channel]):
                 self.context.notify(to, EventDelivered(handle, subscription, introduced))
 
     def clear(self, connection: ConnectionId, request: wire.ClearRetention) -> Done:
-        """By its publisher's user, or with MANAGE."""
+        """Discard a retained event. Users other than its publisher need MANAGE."""
         found, _ = self.opening(connection, request.handle)
         if request.event <= _RESERVED:
-            raise Refused(CsError.INVALID_PARAM, f"no event has a number up to {_RESERVED}")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"invalid event ID {request.event}: IDs up to {_RESERVED} are reserved",
+            )
         kept = found.retained.get(request.event)
         if kept is None:
-            raise Refused(CsError.NOT_EXIST, "the channel keeps no such event")
+            raise Refused(
+                CsError.NOT_EXIST, f"event {request.event} is not retained on this channel"
+            )
         if kept.event.sender.account != self.who(connection).account:
             self.check(connection, found, Right.MANAGE)
         self.context.begin()
         self._drop(found, request.event)
         return DONE
 
-    # -- subscriptions -----------------------------------------------------------------------------
+    # -- Subscriptions -----------------------------------------------------------------------------
 
     def subscribe(self, connection: ConnectionId, request: wire.Subscribe) -> Done:
-        """From now on; and the events that are kept, unless the opening has had them."""
+        """Add a subscription and deliver the retained events that the handle has not received."""
         found, _ = self._opened(connection, request.handle, ChannelFlag.SUBSCRIBER)
         handle, ident, filters, senders = request
         check_patterns(tuple(each.data for each in filters))
         if not filters or len(senders) > AIS_PATTERNS_MAX:
-            raise Refused(CsError.INVALID_PARAM, "a subscription needs a filter")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"a subscription needs at least one filter (got {len(filters)}) and at most "
+                f"{AIS_PATTERNS_MAX} sender entries (got {len(senders)})",
+            )
         oldest = min(found.retained, default=END)
         former = [each for each in found.subscriptions.get(handle, []) if each.ended >= oldest]
         if any(each.ident == ident and each.ended == END for each in former):
-            raise Refused(CsError.EXIST, "this opening has a subscription of that number")
+            raise Refused(CsError.EXIST, f"subscription {ident} already exists on this handle")
         if len(former) >= AIS_SUBSCRIPTIONS_PER_OPENING_MAX:
-            raise Refused(CsError.NO_RESOURCES, "too many subscriptions: end some, or open again")
+            raise Refused(
+                CsError.NO_RESOURCES,
+                "too many subscriptions on this handle (maximum "
+                f"{AIS_SUBSCRIPTIONS_PER_OPENING_MAX}): unsubscribe or reopen the channel",
+            )
         self.context.check_quota(self.who(connection), Quota.OPENINGS)
         self.context.begin()
         new = Subscription(ident, filters, senders, END)
         self._count_subscriptions(found, handle, -1)
         found.subscriptions[handle] = [*former, new]
         self._count_subscriptions(found, handle, 1)
-        if not self.context.is_here(connection):  # its own node tells it
+        if not self.context.is_here(connection):  # the client's own node delivers the events
             return DONE
         for number, kept in found.retained.items():
             if self._wants(found, handle, new, kept) and not any(
@@ -225,17 +251,19 @@ class Channels(Collection[Channel]):
         return DONE
 
     def unsubscribe(self, connection: ConnectionId, request: wire.Unsubscribe) -> Done:
-        """The connection's `DeliveryQueue` has to forget its events, too."""
+        """End a subscription. The daemon must also drop its events from the `DeliveryQueue`."""
         found, _ = self.opening(connection, request.handle)
         for each in found.subscriptions.get(request.handle, []):
             if each.ident == request.subscription and each.ended == END:
                 self.context.begin()
                 each.ended = self.context.last_id
                 return DONE
-        raise Refused(CsError.NOT_EXIST, "this opening has no subscription of that number")
+        raise Refused(
+            CsError.NOT_EXIST, f"subscription {request.subscription} does not exist on this handle"
+        )
 
     def _wants(self, found: Channel, handle: int, mine: Subscription, kept: Retained) -> bool:
-        """Whether an event passes a subscription."""
+        """Return True if the event passes the filter, sender and audience checks."""
         new = kept.event
         receiver = self.who(found.openings[handle].connection)
         return (
@@ -245,7 +273,7 @@ class Channels(Collection[Channel]):
         )
 
     def catch_up(self, node: int) -> Iterator[Notice]:
-        """After a state transfer, programs of the node may have missed events: an event says so."""
+        """Yield a lost-event marker for each subscribed handle on `node`."""
         for found in self.objects.values():
             for handle, subscriptions in found.subscriptions.items():
                 to = found.openings[handle].connection
@@ -254,25 +282,25 @@ class Channels(Collection[Channel]):
                         yield Notice(to, lost_event(handle, each.ident, node, self.context.now))
                         break
 
-    # -- what ends ---------------------------------------------------------------------------------
+    # -- Clean-up ----------------------------------------------------------------------------------
 
     def on_close(self, found: Channel, handle: int) -> None:
-        """Its subscriptions end."""
+        """Remove the handle's subscriptions."""
         self._count_subscriptions(found, handle, -1)
         found.subscriptions.pop(handle, None)
 
     def on_unlink(self, found: Channel) -> None:
-        """Nobody will come any more for what is kept."""
+        """Discard the retained events, since no new client can open the channel."""
         for number in list(found.retained):
             self._drop(found, number)
 
     def remove(self, found: Channel) -> None:
-        """With all that was kept since."""
+        """Delete the channel and any events retained since it was unlinked."""
         self.on_unlink(found)
         super().remove(found)
 
     def expire(self, found: Channel, what: int, name: bytes) -> None:
-        """An event has been kept long enough."""
+        """Discard a retained event whose retention time has ended."""
         self._drop(found, what)
 
     def _drop(self, found: Channel, number: int) -> None:
@@ -290,7 +318,7 @@ class Channels(Collection[Channel]):
         self.context.use(kept.event.sender, Quota.BYTES, sign * len(kept.event.data))
 
     def index(self, found: Channel) -> None:
-        """A channel is there, perhaps with events."""
+        """Register the channel with its retained events and subscriptions."""
         super().index(found)
         for kept in found.retained.values():
             self._index_event(found, kept)
@@ -307,12 +335,14 @@ class Channels(Collection[Channel]):
                 del self.crowds[found.ident]
 
     def count_retained(self, handle: int) -> int:
-        """Events with which a new subscription of this opening is compared."""
+        """Return the number of retained events that a new subscription must be matched against."""
         found = self.by_handle.get(handle)
         return len(found.retained) if found else 0
 
     def _opened(self, connection: ConnectionId, handle: int, flag: int) -> tuple[Channel, Opening]:
         found, opening = self.opening(connection, handle)
         if not opening.flags & flag:
-            raise Refused(CsError.ACCESS, "it was not opened for that")
+            raise Refused(
+                CsError.ACCESS, f"channel was not opened with the {ChannelFlag(flag).name} flag"
+            )
         return found, opening

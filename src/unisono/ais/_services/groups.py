@@ -1,9 +1,8 @@
-"""Groups of queues: one name for several, and a rule which of them gets a message.
+"""Queue groups, which distribute messages among several queues under one name.
 
-Interface:   `Groups`; the requests are in `unisono.ais._wire.msg`.
-Invariants:  a queue that goes leaves its groups in the same step; whoever got a message last stands
-             last, so that turns need no position that could be wrong; only queues that admit the
-             sender are chosen, and full ones only if all are.
+A deleted queue leaves its groups in the same operation. The queue that last received a message
+moves to the end of the member list, so round robin needs no separate cursor. Only queues that admit
+the sender are selected, and a full queue only if all are full.
 """
 
 from unisono._base.errors import CsError
@@ -22,21 +21,20 @@ from unisono.ais._wire.objects import Closed, Done, Kind
 
 @event
 class Group(Object):
-    """A group; its openings are those who hear of changes."""
+    """A queue group. Its handles belong to the clients that track it."""
 
     chooses: GroupPolicy
     members: list[int]
-    """Queues; the next one first."""
+    """The IDs of the member queues, in round-robin order."""
 
 
 class Groups(Collection[Group]):
-    """All groups."""
+    """The collection of all queue groups."""
 
     kind = Kind.GROUP
     record = Group
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
         return {
             wire.CreateGroup: self.create,
             wire.InsertQueue: self.insert,
@@ -49,31 +47,31 @@ class Groups(Collection[Group]):
         queues: Queues = self.context.collections[Kind.QUEUE]
         return queues
 
-    # -- requests ----------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def create(self, connection: ConnectionId, request: wire.CreateGroup) -> Done:
-        """An empty group."""
         name, chooses, policy = request
         is_taken = self.find(name) or self._queues.find(name)
         self.check_new(connection, name, policy)
         if is_taken:
-            raise Refused(CsError.EXIST, "a queue or group has this name")
+            raise Refused(CsError.EXIST, "a queue or group with this name already exists")
         self.context.begin()
         self.add(connection, name, policy, chooses, [])
         return DONE
 
     def insert(self, connection: ConnectionId, request: wire.InsertQueue) -> Done:
-        """Nobody can put a queue into a group who could not read or manage it."""
+        """Add a queue to a group. The caller needs RECEIVE or MANAGE on the queue."""
         found = self.get(connection, request.group, Right.MANAGE)
         queue = self._queues.find(request.queue)
         if queue is None:
             raise self._queues.no_such(request.queue)
         if queue.ident in found.members:
-            raise Refused(CsError.EXIST, "the group has this queue")
+            raise Refused(CsError.EXIST, "queue is already a member of the group")
         self._queues.check_any(connection, queue, Right.RECEIVE, Right.MANAGE)
         if len(found.members) >= AIS_QUEUES_PER_GROUP_MAX:
             raise Refused(
-                CsError.NO_RESOURCES, f"a group has {AIS_QUEUES_PER_GROUP_MAX} queues at most"
+                CsError.NO_RESOURCES,
+                f"too many queues in the group (maximum {AIS_QUEUES_PER_GROUP_MAX})",
             )
         self.context.begin()
         found.members.insert(0, queue.ident)
@@ -82,21 +80,25 @@ class Groups(Collection[Group]):
         return DONE
 
     def take_out(self, connection: ConnectionId, request: wire.RemoveQueue) -> Done:
-        """The queue itself stays."""
+        """Remove a queue from a group without deleting the queue."""
         found = self.get(connection, request.group, Right.MANAGE)
         queue = self._queues.find(request.queue)
         if queue is None or queue.ident not in found.members:
-            raise Refused(CsError.NOT_EXIST, "the group does not have this queue")
+            raise Refused(CsError.NOT_EXIST, "queue is not a member of the group")
         self.context.begin()
         self._remove_member(found, queue)
         self._audit(connection, found, "remove")
         return DONE
 
     def track(self, connection: ConnectionId, request: wire.TrackGroup) -> wire.GroupMembers:
-        """The members now, if wanted, and a handle for what follows, if wanted."""
+        """Return the current members, a handle for change notifications, or both."""
         changes = request.flags & (GroupTrack.CHANGES | GroupTrack.CHANGES_ONLY)
         if not request.flags or request.flags & ~7 or changes == 6:
-            raise Refused(CsError.BAD_FLAGS, "use CURRENT, and one of CHANGES and CHANGES_ONLY")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid tracking flags {request.flags:#x}: expected CURRENT, one of CHANGES "
+                "and CHANGES_ONLY, or both",
+            )
         found = self.get(connection, request.name, Right.STATUS)
         self.check_open(connection)
         members = self._members(found) if request.flags & GroupTrack.CURRENT else ()
@@ -106,42 +108,42 @@ class Groups(Collection[Group]):
         handle = self.open(connection, found, request.flags, Right.STATUS).handle
         return wire.GroupMembers(handle, members, len(found.members))
 
-    # -- for queues --------------------------------------------------------------------------------
+    # -- Interface for `Queues` --------------------------------------------------------------------
 
     def choose(self, connection: ConnectionId, request: wire.Send) -> list[Queue]:
-        """Who gets a message. Refused if nobody can."""
+        """Return the queues that receive a message, or raise `RequestError` if there are none."""
         found = self.find(request.destination)
         queues = [self._queues.objects[ident] for ident in found.members] if found else []
         queues = [each for each in queues if self._queues.admits(connection, each, request)]
         if found is None or not (queues or self.is_shown(connection, found)):
-            raise self._queues.no_such(request.destination)  # the same as for a hidden queue
+            raise self._queues.no_such(request.destination)  # same as for a hidden queue
         if found.chooses == GroupPolicy.BROADCAST and request.reply_bytes_max != wire.NO_REPLY:
-            raise Refused(CsError.INVALID_PARAM, "only one can reply: this group sends to all")
+            raise Refused(CsError.INVALID_PARAM, "cannot request a reply from a broadcast group")
         if not found.members:
-            raise Refused(CsError.QUEUE_NOT_AVAILABLE, "the group has no queue")
+            raise Refused(CsError.QUEUE_NOT_AVAILABLE, "queue group is empty")
         if not queues:
-            raise Refused(CsError.ACCESS, "no queue of the group admits the caller")
+            raise Refused(CsError.ACCESS, "no queue in the group accepts messages from the caller")
         if found.chooses == GroupPolicy.BROADCAST:
             return queues
         queues = [each for each in queues if each.has_space(request)] or queues
         return [_next(found.chooses, queues, connection.node, request.priority)]
 
     def served(self, name: bytes, queue: Queue) -> None:
-        """It has had its turn."""
+        """Move a queue that has received a message to the end of the round-robin order."""
         found = self.names[name]
         found.members.remove(queue.ident)
         found.members.append(queue.ident)
 
     def leave(self, ident: int) -> None:
-        """A queue is no more."""
+        """Remove a deleted queue from all groups."""
         for found in self.objects.values():
             if ident in found.members:
                 self._remove_member(found, self._queues.objects[ident])
 
-    # -- what is told ------------------------------------------------------------------------------
+    # -- Notifications -----------------------------------------------------------------------------
 
     def on_unlink(self, found: Group) -> None:
-        """Who tracks it has nothing more to hear."""
+        """Close the handles of all clients that track the group."""
         for handle, opening in list(found.openings.items()):
             self.context.notify(opening.connection, Closed(handle, b"the group is deleted"))
             self.close(handle)
@@ -160,7 +162,7 @@ class Groups(Collection[Group]):
             for handle, opening in found.openings.items()
             if self.context.is_here(opening.connection)
         ]
-        if not trackers:  # the usual case, for which names need not be sorted
+        if not trackers:  # the common case: skip sorting the names
             return
         changed = GroupMember(queue, change)
         unchanged = [each for each in self._members(found) if each.queue != queue]
@@ -174,7 +176,7 @@ class Groups(Collection[Group]):
 
 
 def _next(chooses: GroupPolicy, queues: list[Queue], node: int, priority: int) -> Queue:
-    """The next that is read, on this node if that is wanted; the next of all if none is."""
+    """Select a queue, preferring those with a reader and, if the policy says so, a local one."""
     is_read = [each for each in queues if each.openings]
     if chooses != GroupPolicy.ROUND_ROBIN:
         local = [each for each in is_read if _reader(each).node == node]

@@ -1,9 +1,8 @@
-"""LCK: locks on named resources, granted in the order in which they were asked for.
+"""The lock service (LCK): shared and exclusive locks, granted in FIFO order.
 
-Interface:   `Resources`; the requests are in `unisono.ais._wire.lck`.
-Invariants:  an exclusive lock is alone; nobody overtakes a request that waits, except for a
-             further shared lock of a connection that has one; a lock ends with its connection, or
-             becomes an orphan that only a purge removes; time-outs and grants have one order.
+A request never overtakes a waiting one, except when a connection that holds a shared lock requests
+another. A lock is released with its connection, or becomes an orphan that only a purge removes.
+Timeouts and grants are totally ordered. The requests are defined in `unisono.ais._wire.lck`.
 """
 
 from collections.abc import ValuesView
@@ -28,31 +27,31 @@ _RIGHTS: Final = Right.OPEN | Right.LOCK
 
 @event
 class Lock:
-    """Held, orphaned or waited for."""
+    """A held, orphaned or waiting lock."""
 
     connection: ConnectionId
     who: Principal
     handle: int
-    """The opening that it belongs to; 0: it is an orphan."""
+    """The handle through which the lock was requested, or 0 for an orphan."""
     mode: LockMode
     flags: int
     signal: int
     sequence: int
-    """Of the request."""
+    """The sequence number of the lock request."""
     deadline: int
 
 
 @event
 class Resource(Object):
-    """What is locked."""
+    """A lock resource with its holders and waiters."""
 
     held: dict[int, Lock]
     waiting: dict[int, Lock]
-    """In the order in which they will be granted."""
+    """The waiting locks, in the order in which they will be granted."""
 
 
 class Resources(Collection[Resource]):
-    """All resources. One exists while it is open or locked."""
+    """The collection of all lock resources. A resource exists while it is open or locked."""
 
     kind = Kind.RESOURCE
     record = Resource
@@ -60,12 +59,11 @@ class Resources(Collection[Resource]):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
         self._by_lock: dict[int, Resource] = {}
-        """Of every lock, held or not."""
+        """The resource of each held or waiting lock."""
         self._waits: dict[ConnectionId, dict[int, Resource]] = {}
-        """What each connection waits for."""
+        """The locks that each connection is waiting for, with their resources."""
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
         return {
             wire.OpenResource: self.open_resource,
             wire.Lock: self.lock,
@@ -73,10 +71,10 @@ class Resources(Collection[Resource]):
             wire.Purge: self.purge,
         }
 
-    # -- requests ----------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def open_resource(self, connection: ConnectionId, request: wire.OpenResource) -> Opened:
-        """Whoever may open it may lock it."""
+        """Open or create a resource. Opening requires the LOCK permission as well."""
         name, creates, policy, expect, timeout = request
         found = self.find(name)
         if timeout <= 0:
@@ -93,11 +91,14 @@ class Resources(Collection[Resource]):
         return self.open(connection, found, 0, _RIGHTS)
 
     def lock(self, connection: ConnectionId, request: wire.Lock) -> object:
-        """Granted, refused, or waiting until it is one of them."""
+        """Grant, refuse or enqueue a lock request."""
         found, _ = self.opening(connection, request.handle)
         handle, mode, flags, signal, timeout = request
         if flags & ~3:
-            raise Refused(CsError.BAD_FLAGS, "use NO_QUEUE and ORPHAN")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid lock flags {flags:#x}: expected a combination of NO_QUEUE and ORPHAN",
+            )
         if timeout <= 0:
             raise Refused(CsError.TIMEOUT)
         who, context = self.who(connection), self.context
@@ -129,11 +130,11 @@ class Resources(Collection[Resource]):
         return Pending(self.kind, found.ident)
 
     def unlock(self, connection: ConnectionId, request: wire.Unlock) -> Done:
-        """Those who wait get it."""
+        """Release a lock and grant it to the next waiters."""
         found = self._by_lock.get(request.lock)
         lock = found and found.held.get(request.lock)
         if not found or not lock or not lock.handle or lock.connection != connection:
-            raise Refused(CsError.BAD_HANDLE, "this connection has no such lock")
+            raise Refused(CsError.BAD_HANDLE, "lock is not held by this connection")
         if request.timeout <= 0:
             raise Refused(CsError.TIMEOUT)
         self.context.begin()
@@ -142,7 +143,7 @@ class Resources(Collection[Resource]):
         return DONE
 
     def purge(self, connection: ConnectionId, request: wire.Purge) -> Done:
-        """Orphans of the caller's own user and group; of all with MANAGE."""
+        """Remove all orphan locks. MANAGE is needed if any has another user or group."""
         found, _ = self.opening(connection, request.handle)
         who = self.who(connection)
         orphans = {ident: lock for ident, lock in found.held.items() if not lock.handle}
@@ -156,10 +157,10 @@ class Resources(Collection[Resource]):
         self._grant(found)
         return Done(len(orphans))
 
-    # -- what ends a lock without its program's word -----------------------------------------------
+    # -- Implicit release and cancellation ---------------------------------------------------------
 
     def on_close(self, found: Resource, handle: int) -> None:
-        """Its locks end, or become orphans; who waits through it waits no more."""
+        """Abort the handle's waiting requests and release or orphan its locks."""
         for ident, lock in list(found.waiting.items()):
             if lock.handle == handle:
                 self.cancel(found, ident, CsError.BAD_HANDLE)
@@ -172,46 +173,50 @@ class Resources(Collection[Resource]):
         self._grant(found)
 
     def unlink(self, connection: ConnectionId, request: Unlink) -> Done:
-        """A resource has no life of its own."""
-        raise Refused(CsError.NOT_SUPPORTED, "it ends when nobody has it open or locked")
+        """Reject the request, because a resource exists only while it is in use."""
+        raise Refused(
+            CsError.NOT_SUPPORTED,
+            "a lock resource cannot be unlinked: it is deleted when no longer open or locked",
+        )
 
     def settle(self, found: Resource) -> None:
-        """It ends with the last opening and the last lock."""
+        """Delete the resource once it has no handles and no held locks."""
         if not found.openings and not found.held and found.ident in self.objects:
             self.remove(found)
 
     def expire(self, found: Resource, what: int, name: bytes) -> None:
-        """A request has waited as long as it wanted."""
+        """Fail a waiting request whose timeout has expired."""
         self.cancel(found, int(name), CsError.TIMEOUT)
         self._grant(found)
 
     def cancel_request(self, found: Resource, connection: ConnectionId, sequence: int) -> None:
-        """The program wants to wait no more."""
+        """Fail a waiting request with INTERRUPT."""
         for ident, where in list(self._waits.get(connection, {}).items()):
             if where is found and found.waiting[ident].sequence == sequence:
                 self.cancel(found, ident, CsError.INTERRUPT)
         self._grant(found)
 
     def cancel(self, found: Resource, ident: int, code: CsError) -> None:
-        """End a request that waits."""
+        """Remove a waiting lock and fail its request with `code`."""
         lock = found.waiting[ident]
         self._drop(found, ident)
         self.context.answer(lock.connection, lock.sequence, Refused(code))
 
-    # -- who gets it -------------------------------------------------------------------------------
+    # -- Granting ----------------------------------------------------------------------------------
 
     def _is_blocked(self, found: Resource, lock: Lock) -> bool:
         if _obstacles(found, lock):
             return True
-        # Whoever has one already must not wait for those who wait for it.
+        # A current holder must not queue behind requests that are waiting for it.
         return bool(found.waiting) and all(
             held.connection != lock.connection for held in found.held.values()
         )
 
     def _is_unheard(self, held: Lock, who: Principal) -> bool:
-        """Whether it is the orphan of this very process, which may never have heard of its lock.
+        """Return True if `held` is this process's orphan and the grant was never acknowledged.
 
-        Its daemon was lost with the answer, and now it asks again.
+        This happens when a client retries because its daemon was lost before it received the
+        response.
         """
         former = None if held.handle else self.context.former.get(held.connection)
         if former is None or not who.process or former.connection.principal != who:
@@ -237,9 +242,9 @@ class Resources(Collection[Resource]):
         return None
 
     def _is_circle(self, found: Resource, lock: Lock) -> bool:
-        """Whether those who are before `lock` wait, directly or not, for its connection."""
+        """Return True if queueing `lock` would create a cycle in the wait-for graph."""
         steps = 0
-        reached = {lock.connection}  # what it waits for elsewhere is another task's business
+        reached = {lock.connection}  # its other waits belong to other tasks
         ahead = [(found, lock)]
         while ahead:
             where, waiter = ahead.pop()
@@ -256,24 +261,24 @@ class Resources(Collection[Resource]):
         return False
 
     def _grant(self, found: Resource) -> None:
-        """Whoever is first and conflicts with nobody; then the next."""
+        """Grant waiting locks in order until one conflicts with the holders."""
         for ident, lock in list(found.waiting.items()):
             if _obstacles(found, lock):
                 return
             self._drop(found, ident)
             if lock.sequence not in self.context.connections[lock.connection].pending:
-                continue  # its program is gone, and would leave an orphan that it never had
+                continue  # the client has disconnected, and must not leave an orphan behind
             lock.deadline = END
             found.held[ident] = lock
             self._index_lock(found, ident, lock)
             self.context.answer(lock.connection, lock.sequence, Locked(ident, LockStatus.GRANTED))
 
     def count_others(self, handle: int) -> int:
-        """Requests that wait, or holders: a new one may have to be compared with all."""
+        """Return the number of waiters or holders that a new request may be compared with."""
         found = self.by_handle.get(handle)
         return max(sum(map(len, self._waits.values())), len(found.held) if found else 0)
 
-    # -- derived tables ----------------------------------------------------------------------------
+    # -- Derived indexes ---------------------------------------------------------------------------
 
     def _index_lock(self, found: Resource, ident: int, lock: Lock) -> None:
         self._by_lock[ident] = found
@@ -284,7 +289,7 @@ class Resources(Collection[Resource]):
             self.context.deadlines.set(key, lock.deadline)
 
     def _drop(self, found: Resource, ident: int) -> None:
-        """A lock is held no more, or waited for no more."""
+        """Remove a held or waiting lock and release its quota."""
         self.context.deadlines.cancel((self.kind, found.ident, _TIMEOUT, b"%d" % ident))
         lock = found.held.pop(ident, None) or found.waiting.pop(ident)
         del self._by_lock[ident]
@@ -295,7 +300,7 @@ class Resources(Collection[Resource]):
             self._waits.pop(lock.connection, None)
 
     def index(self, found: Resource) -> None:
-        """A resource is there, perhaps with locks."""
+        """Register the resource and its locks."""
         super().index(found)
         for locks in (found.held, found.waiting):
             for ident, lock in locks.items():
@@ -303,13 +308,13 @@ class Resources(Collection[Resource]):
 
 
 def _earlier(where: Resource, waiter: Lock) -> set[ConnectionId]:
-    """Who waits there before `waiter`."""
+    """Return the connections that are queued ahead of `waiter`."""
     earlier = takewhile(lambda other: other is not waiter, where.waiting.values())
     return {other.connection for other in earlier}
 
 
 def _obstacles(found: Resource, lock: Lock) -> ValuesView[Lock] | tuple[()]:
-    """What keeps `lock` from being granted: all that are held or, if nobody is alone, none."""
+    """Return the held locks that conflict with `lock`: all of them, or none if all are shared."""
     held = found.held.values()
     first = next(iter(held), None)
     if first is None or LockMode.EXCLUSIVE not in (first.mode, lock.mode):

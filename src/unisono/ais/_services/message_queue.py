@@ -1,8 +1,4 @@
-"""A message queue: its messages by priority, and who waits for messages or replies.
-
-Interface:   `Queue`; `check_attributes`, `too_small`.
-Invariants:  `used` is the size of an area's messages, and not above `size`.
-"""
+"""Message queue records and validation of queue attributes."""
 
 from collections import deque
 
@@ -18,12 +14,12 @@ from unisono.ais._wire.msg import PRIORITIES, QueueAttributes, Received
 
 @event
 class Area:
-    """Messages of one priority."""
+    """The messages of one priority. `used` is their total size and never exceeds `size`."""
 
     size: int
     used: int
     full: int
-    """Thresholds; `END`: nobody wants to know."""
+    """The high watermark in bytes, or `END` if none is set."""
     free: int
     is_full: bool
     messages: deque[Received]
@@ -31,7 +27,7 @@ class Area:
 
 @event
 class Getter:
-    """A request that waits for a message."""
+    """A `Get` request that is waiting for a message."""
 
     sequence: int
     bytes_max: int
@@ -40,53 +36,60 @@ class Getter:
 
 @event
 class Call:
-    """Somebody waits for the reply to a message."""
+    """A `Send` request that is waiting for a reply."""
 
     connection: ConnectionId
     sequence: int
     bytes_max: int
     deadline: int
     taker: int
-    """The opening that received the message; 0: it is in the queue."""
+    """The handle that received the message, or 0 while it is still queued."""
 
 
 @event
 class Queue(Object):
-    """A queue."""
+    """A message queue with its pending requests."""
 
     attributes: QueueAttributes
     retention: int
     kept_until: int
-    """`END` while somebody has it open."""
+    """The time at which the queue is deleted, or `END` while it is open."""
     closed: int
     areas: list[Area]
     getters: list[Getter]
-    """In their order."""
+    """The pending `Get` requests, oldest first."""
     calls: dict[int, Call]
-    """By message."""
+    """The requests that are waiting for a reply, by message ID."""
 
     def first(self) -> Received | None:
-        """The next message."""
+        """Return the oldest message of the highest priority, or None."""
         return next((area.messages[0] for area in self.areas if area.messages), None)
 
     def has_space(self, request: wire.Send) -> bool:
-        """For a message of its priority."""
+        """Return True if the message fits in the area for its priority."""
         area = self.areas[request.priority]
         return area.used + len(request.data) <= area.size
 
 
 def too_small(first: Received) -> Refused:
-    """The answer to whoever has no space for the next message; it has its size."""
+    """Return the NO_SPACE error, which carries the size of the next message."""
     size = len(first.data)
-    return Refused(CsError.NO_SPACE, f"the next message has {size} bytes: ask for so many", size)
+    return Refused(
+        CsError.NO_SPACE, f"receive buffer too small: the next message has {size} bytes", size
+    )
 
 
 def check_attributes(attributes: QueueAttributes) -> None:
-    """Refused unless a queue can have them."""
+    """Raise `RequestError` if the queue attributes are invalid."""
     sizes, _, retention = attributes
     if len(sizes) != PRIORITIES or min(*sizes, retention) < 0:
         raise Refused(
-            CsError.INVALID_PARAM, f"a queue has a size for each of {PRIORITIES} priorities"
+            CsError.INVALID_PARAM,
+            f"expected {PRIORITIES} non-negative area sizes and a non-negative retention, "
+            f"got {len(sizes)} sizes and retention {retention}",
         )
     if max(sizes) > AIS_AREA_BYTES_MAX:
-        raise Refused(CsError.TOO_BIG, f"a priority has {AIS_AREA_BYTES_MAX} bytes at most")
+        raise Refused(
+            CsError.TOO_BIG,
+            f"priority area too large: {max(sizes)} bytes (maximum {AIS_AREA_BYTES_MAX})",
+        )

@@ -1,9 +1,10 @@
-"""MSG: queues, from which one program at a time gets what many have sent.
+"""The message service (MSG): queues with many senders and one reader at a time.
 
-Interface:   `Queues`; the requests are in `unisono.ais._wire.msg`. `groups` has the groups.
-Invariants:  a message is in the queue, or in the answer to one `Get`, and not lost with its
-             reader's node; only whoever received a message can reply to it, once; who waits for a
-             reply that cannot come any more is told so at once.
+A message is either queued or part of the response to exactly one `Get`, so it is not lost with its
+reader's node. Only the receiver of a message can reply, and only once. A sender is notified
+immediately when a reply becomes impossible.
+
+The requests are defined in `unisono.ais._wire.msg`, and queue groups in `groups`.
 """
 
 from collections import deque
@@ -36,7 +37,7 @@ _RIGHTS: Final = Right.OPEN | Right.RECEIVE
 
 
 class Queues(Collection[Queue]):
-    """All queues."""
+    """The collection of all message queues."""
 
     kind = Kind.QUEUE
     record = Queue
@@ -45,12 +46,12 @@ class Queues(Collection[Queue]):
         super().__init__(context)
         self._by_call: dict[int, Queue] = {}
         self._by_request: dict[tuple[ConnectionId, int], int] = {}
-        """Messages for which a reply is wanted, by who waits and the sequence of his request."""
+        """The IDs of messages that await a reply, by the sender's connection and sequence number.
+        """
         self._taken: dict[int, set[int]] = {}
-        """The same of those that were received, by opening."""
+        """The IDs of received messages that await a reply, by the receiving handle."""
 
     def handlers(self) -> Handlers:
-        """Of its requests."""
         return {
             wire.OpenQueue: self.open_queue,
             wire.AskQueue: self.status,
@@ -62,16 +63,23 @@ class Queues(Collection[Queue]):
             wire.Reply: self.reply,
         }
 
-    # -- the queue as a whole ----------------------------------------------------------------------
+    # -- Whole-queue requests ----------------------------------------------------------------------
 
     def open_queue(self, connection: ConnectionId, request: wire.OpenQueue) -> Opened:
-        """Its messages come with it, whoever read them before."""
+        """Open or create a queue. Messages left by a previous reader are kept unless EMPTY is set."""
         name, flags, attributes, policy, expect, timeout = request
         if flags & ~7:
-            raise Refused(CsError.BAD_FLAGS, "use CREATE, RECEIVE_CALLBACK and EMPTY")
+            raise Refused(
+                CsError.BAD_FLAGS,
+                f"invalid open flags {flags:#x}: expected a combination of CREATE, "
+                "RECEIVE_CALLBACK and EMPTY",
+            )
         creates = bool(flags & QueueFlag.CREATE)
         if creates != (attributes is not None):
-            raise Refused(CsError.INVALID_PARAM, "attributes belong to CREATE, and only to it")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                "attributes must be given if and only if the CREATE flag is set",
+            )
         if attributes is not None:
             check_attributes(attributes)
         found = self.find(name)
@@ -81,15 +89,15 @@ class Queues(Collection[Queue]):
         if found is not None:
             self.check(connection, found, _RIGHTS, expect, creating=creates)
             if attributes and attributes._replace(retention=0) != found.attributes:
-                raise Refused(CsError.EXIST, "it exists with other attributes")
+                raise Refused(CsError.EXIST, "queue already exists with different attributes")
             if found.openings:
-                raise Refused(CsError.BUSY, "another program reads it")
+                raise Refused(CsError.BUSY, "queue is already open for reading")
         elif attributes is None:
             raise self.no_such(name)
         else:
             self.check_new(connection, name, policy, sum(attributes.sizes))
             if name in self.context.collections[Kind.GROUP].names:
-                raise Refused(CsError.EXIST, "a group has this name")
+                raise Refused(CsError.EXIST, "a queue group with this name already exists")
         self.context.begin()
         if found is None:
             assert attributes is not None
@@ -112,7 +120,7 @@ class Queues(Collection[Queue]):
         return opened
 
     def status(self, connection: ConnectionId, request: wire.AskQueue) -> wire.QueueStatus:
-        """How full it is; open or not."""
+        """Return the status of a queue, which need not be open."""
         found = self.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
         areas = (
             wire.AreaStatus(each.size, each.used, len(each.messages), each.full, each.free)
@@ -122,22 +130,30 @@ class Queues(Collection[Queue]):
         return wire.QueueStatus(persistent, found.retention, found.closed, tuple(areas))
 
     def set_retention(self, connection: ConnectionId, request: wire.SetQueueRetention) -> Done:
-        """How long it is kept when nobody has it open."""
+        """Set how long the queue is kept after it is closed."""
         found, _ = self.opening(connection, request.handle)
         if request.duration < 0:
-            raise Refused(CsError.INVALID_PARAM, "a duration is not negative")
+            raise Refused(
+                CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
+            )
         if found.is_unlinked or found.attributes.is_persistent:
-            raise Refused(CsError.BAD_OPERATION, "it is persistent or unlinked")
+            raise Refused(
+                CsError.BAD_OPERATION,
+                "cannot set the retention time of a persistent or unlinked queue",
+            )
         self.context.begin()
         found.retention = request.duration
         return DONE
 
     def set_thresholds(self, connection: ConnectionId, request: wire.SetThresholds) -> Done:
-        """When the reader is told that a priority is nearly full."""
+        """Set the watermarks at which the reader receives capacity notifications."""
         found, _ = self.opening(connection, request.handle)
         _, full, free = request
         if len(full) != PRIORITIES or len(free) != PRIORITIES:
-            raise Refused(CsError.INVALID_PARAM, f"there are {PRIORITIES} priorities")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"expected {PRIORITIES} thresholds of each kind, got {len(full)} and {len(free)}",
+            )
         for area, high, low in zip(found.areas, full, free, strict=True):
             if not 0 <= low <= high <= area.size:
                 raise Refused(CsError.INVALID_PARAM, "use 0 <= free <= full <= size")
@@ -147,16 +163,28 @@ class Queues(Collection[Queue]):
             self._tell_capacity(found, priority)
         return DONE
 
-    # -- sending -----------------------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------------------
 
     def send(self, connection: ConnectionId, request: wire.Send) -> object:
-        """To one queue, or to those that the group chooses."""
+        """Send a message to a queue, or to the queues that a group selects."""
         if not 0 <= request.priority < PRIORITIES:
-            raise Refused(CsError.INVALID_PARAM, f"priorities are 0 to {PRIORITIES - 1}")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"invalid priority {request.priority}: expected 0 to {PRIORITIES - 1}",
+            )
         if max(len(request.data), request.reply_bytes_max) > AIS_MESSAGE_BYTES_MAX:
-            raise Refused(CsError.TOO_BIG, f"a message has {AIS_MESSAGE_BYTES_MAX} bytes at most")
+            raise Refused(
+                CsError.TOO_BIG,
+                f"message ({len(request.data)} bytes) or reply limit "
+                f"({request.reply_bytes_max} bytes) exceeds the maximum of "
+                f"{AIS_MESSAGE_BYTES_MAX} bytes",
+            )
         if len(request.claim) > AIS_NAME_BYTES_MAX or request.reply_bytes_max < wire.NO_REPLY:
-            raise Refused(CsError.INVALID_PARAM, "the claimed name is too long")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"invalid sender name of {len(request.claim)} bytes (maximum "
+                f"{AIS_NAME_BYTES_MAX}) or reply limit {request.reply_bytes_max}",
+            )
         groups = self.context.collections[Kind.GROUP]
         found = self.find(request.destination)
         if request.timeout <= 0:
@@ -170,10 +198,16 @@ class Queues(Collection[Queue]):
         who, context = self.who(connection), self.context
         context.check_quota(who, Quota.MESSAGES, len(chosen))
         if all(len(request.data) > each.areas[request.priority].size for each in chosen):
-            raise Refused(CsError.TOO_BIG, "it is larger than the queue's space for its priority")
+            raise Refused(
+                CsError.TOO_BIG,
+                f"message of {len(request.data)} bytes exceeds the queue's capacity for "
+                f"priority {request.priority}",
+            )
         chosen = [each for each in chosen if each.has_space(request)]
         if not chosen:
-            raise Refused(CsError.QUEUE_FULL, "send again when its reader has got some")
+            raise Refused(
+                CsError.QUEUE_FULL, "queue is full: retry after the reader has taken some messages"
+            )
         context.begin()
         if found is None:
             groups.served(request.destination, chosen[0])
@@ -183,7 +217,7 @@ class Queues(Collection[Queue]):
         return Pending(self.kind, chosen[0].ident) if expects_reply else Done(len(chosen))
 
     def admits(self, connection: ConnectionId, found: Queue, request: wire.Send) -> bool:
-        """Whether the caller may send there, and wants to."""
+        """Return True if the caller may send to the queue and accepts its owner and reader."""
         who = self.who(connection)
         may = decide(who, Right.SEND, found.owner, found.policy).is_allowed
         readers = (self.who(each.connection) for each in found.openings.values())
@@ -193,7 +227,9 @@ class Queues(Collection[Queue]):
 
     def _check_readers(self, connection: ConnectionId, found: Queue, request: wire.Send) -> None:
         if not self.admits(connection, found, request):
-            raise Refused(CsError.ACCESS, "its reader is not who the caller expects")
+            raise Refused(
+                CsError.ACCESS, "the queue's reader does not match the expected principals"
+            )
 
     def _put(self, connection: ConnectionId, found: Queue, request: wire.Send) -> None:
         _, data, priority, kind, version, claim, reply_bytes_max, _, timeout = request
@@ -213,16 +249,20 @@ class Queues(Collection[Queue]):
                 context.notify(opening.connection, wire.MessageArrived(handle))
         self._tell_capacity(found, priority)
 
-    # -- receiving ---------------------------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------------------
 
     def get_message(self, connection: ConnectionId, request: wire.Get) -> object:
-        """The oldest of the highest priority, now or when it comes."""
+        """Take the oldest message of the highest priority, waiting for one if necessary."""
         found, _ = self.opening(connection, request.handle)
         first = found.first()
         if request.bytes_max < 0 or request.timeout < 0:
-            raise Refused(CsError.INVALID_PARAM, "sizes and times are not negative")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"size limit and timeout must not be negative, got {request.bytes_max} and "
+                f"{request.timeout}",
+            )
         if first is None and not request.timeout:
-            raise Refused(CsError.TIMEOUT, "the queue is empty")
+            raise Refused(CsError.TIMEOUT, "queue is empty")
         refusal = first and self._find_obstacle(connection, first, request.bytes_max)
         if refusal:
             raise refusal
@@ -236,10 +276,10 @@ class Queues(Collection[Queue]):
         return Pending(self.kind, found.ident)
 
     def cancel_gets(self, connection: ConnectionId, request: wire.CancelGets) -> Done:
-        """All of them."""
+        """Fail all pending `Get` requests on the queue with INTERRUPT."""
         found, _ = self.opening(connection, request.handle)
         if not found.getters:
-            raise Refused(CsError.NOT_EXIST, "nothing waits for a message")
+            raise Refused(CsError.NOT_EXIST, "no request is waiting for a message on this queue")
         self.context.begin()
         count = len(found.getters)
         while found.getters:
@@ -247,7 +287,7 @@ class Queues(Collection[Queue]):
         return Done(count)
 
     def _serve(self, found: Queue) -> None:
-        """Those who wait get what is there."""
+        """Complete pending `Get` requests for as long as messages are available."""
         while found.getters and (first := found.first()):
             getter = found.getters[0]
             (opening,) = found.openings.values()
@@ -257,16 +297,18 @@ class Queues(Collection[Queue]):
     def _find_obstacle(
         self, connection: ConnectionId, first: Received, bytes_max: int
     ) -> Refused | None:
-        """Why the program cannot have the message now; it stays in the queue."""
+        """Return the error that keeps the reader from taking `first` now, or None."""
         if len(first.data) > bytes_max:
             return too_small(first)
         reader = self.context.connections[connection]
         if not self.context.has_space_for_answer(reader, len(first.data), 0):
-            return Refused(CsError.TRY_AGAIN, "confirm some answers first")
+            return Refused(
+                CsError.TRY_AGAIN, "too many unacknowledged responses: acknowledge some and retry"
+            )
         return None
 
     def _take(self, found: Queue, first: Received) -> Received:
-        """The reader has it from here on."""
+        """Dequeue `first` and return it as the reader sees it."""
         ((handle, opening),) = found.openings.items()
         area = found.areas[first.priority]
         area.messages.popleft()
@@ -287,25 +329,36 @@ class Queues(Collection[Queue]):
         for opening in found.openings.values():
             self.context.answer(opening.connection, getter.sequence, result)
 
-    # -- replies -----------------------------------------------------------------------------------
+    # -- Replies -----------------------------------------------------------------------------------
 
     def reply(self, connection: ConnectionId, request: wire.Reply) -> Done:
-        """Only by whoever received the message."""
+        """Deliver a reply. Only the connection that received the message may send it."""
         found = self._by_call.get(request.message)
         call = found and found.calls[request.message]
         taker = found and call and found.openings.get(call.taker)
         if not found or not call or not taker or taker.connection != connection:
-            raise Refused(CsError.NOT_EXIST, "nobody waits for this reply")
+            raise Refused(
+                CsError.NOT_EXIST, f"no sender is waiting for a reply to message {request.message}"
+            )
         if len(request.data) > AIS_MESSAGE_BYTES_MAX:
-            raise Refused(CsError.TOO_BIG, f"a reply has {AIS_MESSAGE_BYTES_MAX} bytes at most")
+            raise Refused(
+                CsError.TOO_BIG,
+                f"reply too large: {len(request.data)} bytes (maximum {AIS_MESSAGE_BYTES_MAX})",
+            )
         if len(request.claim) > AIS_NAME_BYTES_MAX:
-            raise Refused(CsError.INVALID_PARAM, "the claimed name is too long")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"sender name too long: {len(request.claim)} bytes (maximum {AIS_NAME_BYTES_MAX})",
+            )
         if request.timeout <= 0:
             raise Refused(CsError.TIMEOUT)
         self.context.begin()
         caller, size = self.context.connections[call.connection], len(request.data)
         if size > call.bytes_max or not self.context.has_space_for_answer(caller, size, 0):
-            refused = Refused(CsError.NO_SPACE, "the sender has no space for such a reply")
+            refused = Refused(
+                CsError.NO_SPACE,
+                f"reply of {size} bytes exceeds the sender's reply limit or response quota",
+            )
             self._end_call(found, request.message, refused)
             raise refused
         who = self.introduce(self.who(connection), self.who(call.connection), found)
@@ -323,7 +376,7 @@ class Queues(Collection[Queue]):
         self.context.answer(call.connection, call.sequence, result)
 
     def cancel_request(self, found: Queue, connection: ConnectionId, sequence: int) -> None:
-        """It waits for a message, or for a reply."""
+        """Fail a request that is waiting for a message or a reply with INTERRUPT."""
         refused = Refused(CsError.INTERRUPT)
         if message := self._by_request.get((connection, sequence)):
             self._end_call(found, message, refused)
@@ -332,10 +385,10 @@ class Queues(Collection[Queue]):
             if is_reader and getter.sequence == sequence:
                 self._end_get(found, getter, refused)
 
-    # -- what ends ---------------------------------------------------------------------------------
+    # -- Clean-up ----------------------------------------------------------------------------------
 
     def on_close(self, found: Queue, handle: int) -> None:
-        """Its messages stay, but whoever waits for a reply from this reader waits in vain."""
+        """Fail pending `Get` requests and the calls that this reader has not replied to."""
         for getter in list(found.getters):
             self._end_get(found, getter, Refused(CsError.BAD_HANDLE))
         for message in sorted(self._taken.get(handle, ())):
@@ -344,11 +397,11 @@ class Queues(Collection[Queue]):
         found.closed = self.context.now
 
     def on_unlink(self, found: Queue) -> None:
-        """Nobody finds it any more, its groups included."""
+        """Remove the queue from its groups."""
         self.context.collections[Kind.GROUP].leave(found.ident)
 
     def settle(self, found: Queue) -> None:
-        """Kept for a while after its reader has closed it, or as long as it has a name."""
+        """Start the retention period of a closed queue, unless it is persistent."""
         super().settle(found)
         if found.ident in self.objects and not found.openings:
             if not found.attributes.is_persistent:
@@ -356,7 +409,7 @@ class Queues(Collection[Queue]):
             self._set_deadline(found)
 
     def expire(self, found: Queue, what: int, name: bytes) -> None:
-        """The queue's time is over, or that of a request."""
+        """Delete the queue after its retention period, or time out one of its requests."""
         if what == _RETENTION:
             self.remove(found)
         elif what == _CALL:
@@ -366,7 +419,7 @@ class Queues(Collection[Queue]):
             self._end_get(found, getter, Refused(CsError.TIMEOUT))
 
     def remove(self, found: Queue) -> None:
-        """With all its messages."""
+        """Delete the queue and all of its messages."""
         self._empty(found)
         self.on_unlink(found)
         self.context.deadlines.cancel((self.kind, found.ident, _RETENTION, b""))
@@ -382,7 +435,7 @@ class Queues(Collection[Queue]):
             area.used = 0
             self._tell_capacity(found, priority)
 
-    # -- derived, and told -------------------------------------------------------------------------
+    # -- Derived data and notifications ------------------------------------------------------------
 
     def _set_deadline(self, found: Queue) -> None:
         self.context.deadlines.set((self.kind, found.ident, _RETENTION, b""), found.kept_until)
@@ -397,7 +450,7 @@ class Queues(Collection[Queue]):
                 self.context.notify(opening.connection, notice)
 
     def catch_up(self, node: int) -> Iterator[Notice]:
-        """Messages may have arrived."""
+        """Yield `MessageArrived` for each non-empty queue whose reader on `node` wants it."""
         for found in self.objects.values():
             for handle, opening in found.openings.items():
                 wants = opening.flags & QueueFlag.RECEIVE_CALLBACK and found.first()
@@ -405,12 +458,12 @@ class Queues(Collection[Queue]):
                     yield Notice(opening.connection, wire.MessageArrived(handle))
 
     def count(self, found: Queue, sign: int) -> None:
-        """Its size is what it may grow to."""
+        """Charge the queue's full capacity to its owner's quota."""
         super().count(found, sign)
         self.context.use(found.owner, Quota.BYTES, sign * sum(found.attributes.sizes))
 
     def index(self, found: Queue) -> None:
-        """Deadlines and quotas follow from the object."""
+        """Register the queue and rebuild its deadlines and quota usage."""
         super().index(found)
         self._set_deadline(found)
         for area in found.areas:
@@ -435,4 +488,6 @@ class Queues(Collection[Queue]):
         self.context.deadlines.set(key, getter.deadline)
 
 
-_NO_REPLY: Final = Refused(CsError.TIMEOUT, "its reader ended without a reply")
+_NO_REPLY: Final = Refused(
+    CsError.TIMEOUT, "the queue was closed or emptied before a reply was sent"
+)

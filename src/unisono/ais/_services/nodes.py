@@ -1,8 +1,8 @@
-"""Who a program is for all nodes, whatever the daemon of its node says about it.
+"""Mapping of the credentials that a daemon reports to a cluster-wide principal.
 
-Interface:   `find_rule` of a node; `recognise` makes the principal that policies are about.
-Invariants:  a daemon chooses neither the realm of its users, nor whether they have names; whoever
-             comes from a node that is not trusted is somebody on that node, and no user of others.
+The shared configuration, not the reporting daemon, determines a node's realm and whether its users
+are compared by name. Clients of an untrusted node are anonymous and never match a user of another
+node.
 """
 
 from collections.abc import Iterable
@@ -11,18 +11,18 @@ from unisono.ais._wire.identity import ANY, Doubt, NodeRule, Principal, Trust
 
 
 def find_rule(node: int, rules: Iterable[NodeRule]) -> NodeRule:
-    """The node's own rule, or else that of all others."""
+    """Return the node's own rule, or the default rule if it has none."""
     found = {rule.node: rule for rule in rules}
     return found.get(node) or found.get(0) or NodeRule(node)
 
 
 def somebody_on(node: int, realm: int = 0) -> Principal:
-    """Whoever it is: no user of any node."""
+    """Return an anonymous principal that is identified only by its node."""
     return Principal(node, ANY, ANY, realm, b"node:%d" % node, doubts=Doubt.SQUASHED)
 
 
 def recognise(who: Principal, rule: NodeRule) -> Principal:
-    """The program of a node with this rule."""
+    """Apply a node's rule to the principal that its daemon reported."""
     if rule.trust != Trust.FULL:
         seen = somebody_on(who.node, rule.realm)
         return seen._replace(pid=who.pid, process=who.process, doubts=seen.doubts | who.doubts)

@@ -1,9 +1,7 @@
-"""Operations that a daemon has still to write: each user has a turn in every batch.
+"""Fair queueing and batching of the operations that a daemon has yet to multicast.
 
-Interface:   `OperationQueue`: `add`, `take`; `size` by user; `drop_requests` when there is no
-             quorum; `withdraw` when a program has gone.
-             `pack` puts operations into messages, `unpack` takes them out.
-Invariants:  operations of one user keep their order; who has many delays others by one batch.
+Users are served round robin and each user's operations stay in order, so a user with a large
+backlog delays the others by at most one batch.
 """
 
 from collections import Counter, deque
@@ -17,29 +15,32 @@ from unisono.ais._wire.messages import Input, Operation
 
 _LENGTH: Final = Struct("<I")
 REQUESTS: Final = (Input.REQUEST, Input.REQUESTS)
-"""Operations that a program wants."""
+"""The operation types that carry client requests."""
 Account: TypeAlias = tuple[int, int, bytes]
-"""`Principal.account`."""
+"""The type of `Principal.account`."""
 
 
 class OperationQueue:
-    """Of one daemon."""
+    """A daemon's unsent operations, served round robin by user."""
 
     def __init__(self) -> None:
         self._waiting: dict[Account, deque[Operation]] = {}
-        """By user; who had a turn last stands last."""
+        """The operations of each user. The most recently served user is last."""
         self._sizes: Counter[Account] = Counter()
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
     def add(self, account: Account, operation: Operation) -> None:
-        """One more; its time is set when it is written."""
+        """Enqueue an operation. Its time is set later, when it is sent."""
         self._waiting.setdefault(account, deque()).append(operation)
         self._sizes[account] += len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
 
     def withdraw(self, account: Account, connection: ConnectionId) -> bool:
-        """Whether a program that is gone had only come: then nobody is told of it at all."""
+        """Remove a disconnected client's CONNECT if that is its only queued operation.
+
+        Return True if it was removed, in which case the cluster never learns of the client.
+        """
         waiting = self._waiting.get(account, deque())
         own = [each for each in waiting if each.connection == connection]
         if [each.input for each in own] != [Input.CONNECT]:
@@ -51,15 +52,15 @@ class OperationQueue:
         return True
 
     def size(self, account: Account) -> int:
-        """Bytes of a user that wait."""
+        """Return the size of a user's queued operations, in bytes."""
         return self._sizes[account]
 
     def take(
         self, bytes_max: int, weigh: Callable[[Operation], int] = lambda each: len(each.body)
     ) -> Iterator[Operation]:
-        """The next ones; at least one if there is any, and then no more than these bytes.
+        """Dequeue operations until their total weight reaches `bytes_max`.
 
-        `weigh`: how many an operation stands for, besides what each takes at least.
+        `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
         """
         total = 0
         while self._waiting and total < bytes_max:
@@ -75,7 +76,7 @@ class OperationQueue:
             yield operation
 
     def drop_requests(self) -> list[Operation]:
-        """What programs have asked and nobody has been told yet; it is forgotten."""
+        """Remove and return all queued client requests, keeping the other operations."""
         kept = OperationQueue()
         dropped = []
         for account, waiting in self._waiting.items():
@@ -89,7 +90,7 @@ class OperationQueue:
 
 
 def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
-    """Messages of the replica, which cost more than most operations in them."""
+    """Pack encoded operations into batches, to amortise the cost of a replica message."""
     message = bytearray()
     for operation in operations:
         if message and len(message) + len(operation) > AIS_BATCH_BYTES_MAX:
@@ -102,7 +103,7 @@ def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def unpack(message: bytes) -> Iterator[bytes]:
-    """The operations again. What is left of a broken message is one that nobody understands."""
+    """Yield the operations in a batch. A truncated one is yielded too and fails to decode."""
     at = 0
     while at < len(message):
         begin = at + _LENGTH.size

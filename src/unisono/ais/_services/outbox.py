@@ -1,13 +1,11 @@
-"""What programs are told only when it is true for good.
+"""Buffering of client outputs until their operations are committed.
 
-A daemon that is being cut off may apply operations that the others never get: what it writes then
-is not written, for the others go on without it. So outputs wait until an operation that comes after
-them is certain: then all have what came before it. Of most operations the ring says so when it
-delivers them; of the others it is known when one of this daemon is committed.
+A daemon that is being partitioned may apply operations that the majority never receives, and these
+are later rolled back. Outputs are therefore held until the same or a later operation is known to be
+committed. For most operations the ring reports this on delivery; otherwise it is known when one of
+this daemon's own operations commits.
 
-Interface:   `Outbox`: `applied` after each operation, `certain` when an own one is committed,
-             `copied` after a state transfer. With `needs_tick` an own operation is missing.
-Invariants:  outputs keep their order; none is given out that a state transfer has taken back.
+Outputs keep their order, and none is released after a state transfer has rolled it back.
 """
 
 from collections import deque
@@ -18,23 +16,23 @@ from unisono.ais._wire.objects import Output
 
 
 class Outbox:
-    """Of one daemon."""
+    """The outputs of one daemon's uncommitted operations."""
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[bytes, Sequence[Output]]] = deque()
-        """Operations with their outputs; empty bytes for those of other daemons."""
+        """Operations and their outputs. Those of other daemons are represented by empty bytes."""
 
     @property
     def needs_tick(self) -> bool:
-        """Whether to write a TICK, unless the daemon has written something that is on its way."""
+        """Whether held outputs need a further operation from this daemon in order to be released."""
         return bool(self._waiting) and not self._waiting[-1][0]
 
     def applied(
         self, operation: bytes, outputs: Sequence[Output], *, is_own: bool, is_certain: bool = False
     ) -> Sequence[Output]:
-        """The state has applied it, and `drain` gave this: what is to be delivered now.
+        """Record the outputs of an applied operation and return those that can be delivered.
 
-        `is_certain`: all daemons have the operation.
+        `is_committed` means that all daemons have received the operation.
         """
         if is_certain:
             released = [*chain.from_iterable(before for _, before in self._waiting), *outputs]
@@ -45,9 +43,9 @@ class Outbox:
         return ()
 
     def certain(self, operation: bytes) -> Iterable[Output]:
-        """An own operation cannot get lost any more: what is to be delivered now."""
+        """Return the outputs released by the commit of one of this daemon's operations."""
         if all(own != operation for own, _ in self._waiting):
-            return []  # it came with the state of another daemon, and its answer with `catch_up`
+            return []  # applied by state transfer; `catch_up` has supplied the response
         released: list[Output] = []
         while True:
             own, outputs = self._waiting.popleft()
@@ -56,6 +54,6 @@ class Outbox:
                 return released
 
     def copied(self, caught_up: Sequence[Output]) -> None:
-        """The state is another one now; `catch_up` has what programs must know of it."""
+        """Replace the held outputs with those from `State.catch_up` after a state transfer."""
         self._waiting.clear()
         self.applied(b"", caught_up, is_own=False)

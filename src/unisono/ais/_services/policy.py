@@ -1,8 +1,7 @@
-"""Whether somebody may do something with an object, and why.
+"""Evaluation of access control policies.
 
-Interface:   `decide` for an object, `may_create` for a name, `rule_for` a name's namespace.
-Invariants:  the first entry that names the caller and the right decides; without one: no. Root has
-             no rights of its own. Who has no number here is nobody.
+The first entry that matches both the caller and the permission decides, and access is denied if
+none does. Root has no implicit permissions. A caller whose user is unmapped matches no entry.
 """
 
 from typing import Any, Final, NamedTuple
@@ -22,29 +21,29 @@ _LISTS: Final = {
     kind: [name for name, annotation in kind.__annotations__.items() if annotation == Policy]
     for kind in MESSAGES.values()
 }
-"""Fields with entries, by kind of request."""
+"""The fields that contain policy entries, by message type."""
 
 
 class Decision(NamedTuple):
-    """The answer, and the entry that it follows from."""
+    """An access decision and the reason for it."""
 
     is_allowed: bool
     reason: str
 
 
 def names(entry: Entry, who: Principal, owner: Principal) -> bool:
-    """Whether an entry of the owner's object is about this caller."""
+    """Return True if an entry in the policy of `owner` applies to `principal`."""
     if who.doubts & Doubt.UNMAPPED:
         return False
     is_personal = entry.uid != ANY or entry.gid != ANY or bool(entry.user or entry.group)
     realm = owner.realm if entry.realm == ANY and is_personal else entry.realm
-    if who.doubts & Doubt.SQUASHED:  # its node vouches for nobody but itself
+    if who.doubts & Doubt.SQUASHED:  # only the node's identity is trusted
         is_about_him = is_personal or entry.is_owner or entry.is_same or bool(entry.label)
         return entry.node == who.node and entry.realm in (ANY, who.realm) and not is_about_him
     if entry[1:-1] == _NOTHING[1:-1]:
         return False
-    # In doubt an entry excludes: by a number where names are compared, and whoever is in a group
-    # whose name was not found.
+    # Deny entries match conservatively: by numeric ID even where names are compared, and for any
+    # caller with a group whose name could not be resolved.
     excludes = entry.denies
     is_unclear = bool(who.group) and len(who.group_names) < len(who.groups)
     return (
@@ -68,26 +67,30 @@ def names(entry: Entry, who: Principal, owner: Principal) -> bool:
 
 
 def is_same(who: Principal, owner: Principal) -> bool:
-    """Whether both have the same effective user and group."""
+    """Return True if both principals have the same effective user and group."""
     return names(Entry(0, is_same=True), who, owner)
 
 
 def check_entries(request: Any) -> None:
-    """Refused if a list in the request is too long to be kept, and gone through again and again."""
+    """Raise `RequestError` if a list of entries is too large to store and evaluate repeatedly."""
     for name in _LISTS.get(type(request), ()):
         entries: Policy = getattr(request, name)
         if len(entries) > AIS_POLICY_ENTRIES_MAX:
-            text = f"{name} has {len(entries)} entries; {AIS_POLICY_ENTRIES_MAX} are possible"
+            text = f"too many entries in {name}: {len(entries)} (maximum {AIS_POLICY_ENTRIES_MAX})"
             raise Refused(CsError.INVALID_PARAM, text)
         for _, _, _, _, _, user, group, label, *_ in entries:
             if len(user) + len(group) + len(label) > AIS_ENTRY_NAMES_BYTES_MAX:
-                raise Refused(CsError.INVALID_PARAM, f"an entry of {name} has a long name")
+                raise Refused(
+                    CsError.INVALID_PARAM,
+                    f"names in an entry of {name} are too long (maximum "
+                    f"{AIS_ENTRY_NAMES_BYTES_MAX} bytes in total)",
+                )
 
 
 def decide(who: Principal, rights: int, owner: Principal, policy: Policy) -> Decision:
-    """Whether `who` has all these rights to what `owner` has with this policy."""
+    """Decide whether `policy` grants `principal` all of `rights` on an object of `owner`."""
     if rights & ~ALL_RIGHTS:
-        return Decision(False, "there is no such right")
+        return Decision(False, f"unknown permission bits in {rights:#x}")
     reasons = []
     for right in Right:
         if not rights & right:
@@ -100,11 +103,11 @@ def decide(who: Principal, rights: int, owner: Principal, policy: Policy) -> Dec
                 break
         else:
             return Decision(False, f"no entry of the policy grants {right.name}")
-    return Decision(True, "; ".join(reasons) or "no right is needed")
+    return Decision(True, "; ".join(reasons) or "no permission is required")
 
 
 def admits(entries: Policy, who: Principal, owner: Principal) -> bool:
-    """Whether the first entry about `who` in a list of `owner` admits him; rights mean nothing."""
+    """Return True if the first entry that matches `principal` allows it, ignoring permissions."""
     for entry in entries:
         if names(entry, who, owner):
             return not entry.denies
@@ -112,29 +115,34 @@ def admits(entries: Policy, who: Principal, owner: Principal) -> bool:
 
 
 def satisfies(owner: Principal, expected: Policy, joiner: Principal) -> bool:
-    """Whether the joiner accepts an object's owner; without entries: everybody."""
+    """Return True if the caller accepts the object's owner. An empty list accepts any owner."""
     return not expected or admits(expected, owner, joiner)
 
 
 def rule_for(name: bytes, namespaces: tuple[Namespace, ...]) -> Namespace:
-    """The rules of this name: those of its longest prefix."""
+    """Return the namespace with the longest prefix of `name`."""
     found = [each for each in namespaces if name.startswith(each.prefix)]
     return max(found, key=lambda each: len(each.prefix), default=_ANYBODY)
 
 
 def may_create(who: Principal, name: bytes, namespaces: tuple[Namespace, ...]) -> Decision:
-    """Whether `who` may create an object of this name."""
+    """Decide whether `principal` may create an object with this name."""
     first, _, rest = name.partition(b"/")
     if who.doubts & (Doubt.UNMAPPED | Doubt.SQUASHED):
-        return Decision(False, "the caller's user is not known here")
+        return Decision(
+            False, "cannot create objects: the caller's user is unmapped or its node is not trusted"
+        )
     mine = (who.user or b"%d" % who.uid) + (b"@%d" % who.realm if who.realm else b"")
     if first == b"system" and rest and (who.uid or who.realm):
-        return Decision(False, "names below system/ are root's")
+        return Decision(False, "names under system/ are reserved for root")
     if first == b"user" and rest and rest.partition(b"/")[0] != mine:
-        return Decision(False, f"names below user/ are for their user: use user/{mine.decode()}/")
+        return Decision(
+            False,
+            f"names under user/ are reserved for the respective user: use user/{mine.decode()}/",
+        )
     rule = rule_for(name, namespaces)
     for entry in rule.creators:
         if names(entry, who, who):
             prefix = rule.prefix.decode(errors="backslashreplace")
-            return Decision(not entry.denies, f"as the namespace {prefix!r} says")
-    return Decision(False, "its namespace has no such creator")
+            return Decision(not entry.denies, f"decided by a create entry of namespace {prefix!r}")
+    return Decision(False, "the namespace does not allow the caller to create objects")

@@ -1,11 +1,10 @@
-"""Requests of a node's programs, until each has an answer or has become an operation.
+"""Scheduling of local client requests until each is answered or becomes an operation.
 
-Questions, and requests that would be refused, need no operation of their own: they are examined
-when a TICK of this daemon is applied that was written after them. So they see all that was certain
-when they were asked, and many of them share one TICK.
+Read-only queries and requests that would be rejected need no operation of their own. They are
+evaluated when the daemon applies a TICK that it sent after receiving them. They therefore see
+everything that was committed when they were made, and many can share one TICK.
 
-Interface:   `Requests`: `add`; `take_waiting` when a TICK is written, `examine` when it is applied.
-Invariants:  operations of a program have its order; what it asks after a request sees the result.
+A client's operations are sent in request order, and its queries see its earlier writes.
 """
 
 from collections import Counter, deque
@@ -39,27 +38,30 @@ QUESTIONS: Final = frozenset(
         msg.AskQueue,
     )
 )
-"""How the bytes of a request begin that never changes anything: one look is enough."""
+"""The prefixes of read-only requests, which never become operations."""
 TOGETHER: Final = frozenset(NUMBERS[kind] for kind in (ckpt.Write, ckpt.Overwrite, evt.Publish))
-"""The same of requests that are written without a look: their rights were checked when something
-was opened, and what is refused costs no more than what is not. Many can be one operation."""
+"""The prefixes of requests that are replicated without a dry run and may share an operation.
+
+Their permissions were checked when the handle was opened, and rejecting one costs no more than
+executing it.
+"""
 _TIMED: Final = {
     NUMBERS[ckpt.CreateSection]: "expires",
     NUMBERS[ckpt.SetExpiration]: "expires",
     NUMBERS[ckpt.Iterate]: "time",
 }
-"""Requests with a time of the wall clock, and its field."""
+"""The name of the wall-clock time field, for each request prefix that has one."""
 
 
 def with_agreed_time(body: bytes, convert: Callable[[int], int]) -> bytes:
-    """The request with its time, if it has one, as all nodes understand it."""
+    """Return the encoded request with any wall-clock time converted to cluster time."""
     name = _TIMED.get(body[:2])
     if name is None:
         return body
     try:
         request = decode_message(body)
     except WireError:
-        return body  # the answer will say what is wrong with it
+        return body  # the error is reported when the request is executed
     time = getattr(request, name)
     if not 0 < time < END:
         return body
@@ -67,7 +69,7 @@ def with_agreed_time(body: bytes, convert: Callable[[int], int]) -> bytes:
 
 
 class _Line:
-    """Requests of one program, in their order."""
+    """The queued requests of one client, in order."""
 
     __slots__ = ("account", "confirmed", "released", "unwritten", "waiting", "was_known")
 
@@ -75,16 +77,16 @@ class _Line:
         self.account = account
         self.waiting: deque[tuple[int, bytes]] = deque()
         self.unwritten = 0
-        """Operations that wait for their batch."""
+        """The number of this client's operations that are waiting for a batch."""
         self.confirmed = 0
         self.released = 0
-        """The last answer that an operation was written for to say that it is confirmed."""
+        """The last acknowledgement for which a dedicated operation was sent."""
         self.was_known = False
-        """Whether the cluster has heard of the program."""
+        """Whether the client's CONNECT operation has been applied."""
 
 
 class Requests:
-    """Of all programs of this node."""
+    """The queued requests of all clients on this node."""
 
     def __init__(
         self,
@@ -93,9 +95,13 @@ class Requests:
         may_answer: Callable[[ConnectionId], bool],
         now: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """`write` queues an operation; `may_answer`: whether the program reads what it is told.
+        """Initialise the scheduler.
 
-        `now`: seconds of any clock, for nothing but whose turn it is.
+        Args:
+            state: The local replica.
+            write: A function that enqueues an operation for sending.
+            may_respond: A function that returns False while a client is not reading its output.
+            now: A clock in seconds, used only to share time fairly between users.
         """
         self._state = state
         self._write = write
@@ -103,24 +109,24 @@ class Requests:
         self._now = now
         self._lines: dict[ConnectionId, _Line] = {}
         self._waiting: dict[ConnectionId, None] = {}
-        """Programs that need a TICK."""
+        """The connections that are waiting for a TICK."""
         self._sizes: Counter[Account] = Counter()
-        """Bytes that wait, by user."""
+        """The size of the queued requests of each user, in bytes."""
 
     def __contains__(self, connection: ConnectionId) -> bool:
         return connection in self._lines
 
     @property
     def need_tick(self) -> bool:
-        """Whether somebody waits for one."""
+        """Whether any client is waiting for a TICK."""
         return any(not self._lines[each].unwritten for each in self._waiting)
 
     def begin(self, connection: ConnectionId, account: Account) -> None:
-        """A program of this user has come."""
+        """Register a new connection of the given user."""
         self._lines[connection] = _Line(account)
 
     def end(self, connection: ConnectionId) -> None:
-        """It is gone."""
+        """Unregister a connection and discard its queued requests."""
         if line := self._lines.get(connection):
             while line.waiting:
                 self._take(line)
@@ -128,11 +134,11 @@ class Requests:
         self._waiting.pop(connection, None)
 
     def count(self, connection: ConnectionId) -> int:
-        """Requests of a program that wait for a TICK."""
+        """Return the number of a client's requests that are waiting for a TICK."""
         return len(self._lines[connection].waiting)
 
     def size(self, account: Account) -> int:
-        """Their bytes, for all programs of a user."""
+        """Return the size of a user's queued requests, in bytes."""
         return self._sizes[account]
 
     def _take(self, line: _Line) -> tuple[int, bytes]:
@@ -143,9 +149,10 @@ class Requests:
         return sequence, body
 
     def confirm(self, connection: ConnectionId, sequence: int) -> None:
-        """The program has all answers up to this one. Its next operation says so to all nodes.
+        """Record that the client has received all responses up to `sequence`.
 
-        It may not write any for long, while its user's programs have no space for large answers.
+        The acknowledgement normally travels with the client's next operation. That may be a long
+        time coming, so an empty operation is sent if the user is short of response quota.
         """
         line = self._lines[connection]
         line.confirmed = max(line.confirmed, sequence)
@@ -155,7 +162,7 @@ class Requests:
             self._write_run(connection, line, 0, b"")
 
     def add(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
-        """The next request."""
+        """Enqueue a client's next request."""
         line = self._lines[connection]
         line.waiting.append((sequence, body))
         self._sizes[line.account] += len(body) + AIS_OPERATION_OVERHEAD_BYTES
@@ -163,7 +170,11 @@ class Requests:
             self.resume(connection)
 
     def add_run(self, connection: ConnectionId, sequence: int, run: bytes) -> bool:
-        """Requests of the kinds `TOGETHER`; False if others wait before them: add each."""
+        """Submit a run of `BATCHABLE` requests as one operation.
+
+        Return False if earlier requests are still queued. The caller must then add them
+        individually.
+        """
         line = self._lines[connection]
         if line.waiting:
             return False
@@ -175,9 +186,9 @@ class Requests:
         self._write(Operation(Input.REQUESTS, connection, 0, sequence, line.confirmed, run))
 
     def resume(self, connection: ConnectionId) -> None:
-        """Write what is to be an operation, up to the first request that is not.
+        """Submit queued requests as operations, up to the first one that needs a TICK.
 
-        To be called, too, when a program reads again that could not be answered.
+        Call this also when a stalled client starts reading again.
         """
         line = self._lines[connection]
         while line.waiting:
@@ -188,9 +199,9 @@ class Requests:
             self._write_first(connection, line)
 
     def _is_valid(self, connection: ConnectionId, body: bytes) -> bool:
-        """By what this node knows now. If it is not, that may be because something is missing."""
+        """Return True if the request passes a dry run against the possibly stale local state."""
         answer = self._state.examine(connection, body)
-        self._state.drain()  # what the audit log would be told too early
+        self._state.drain()  # discard premature audit records
         return answer is None
 
     def _write_first(self, connection: ConnectionId, line: _Line) -> None:
@@ -199,23 +210,23 @@ class Requests:
         self._write(Operation(Input.REQUEST, connection, 0, sequence, line.confirmed, body))
 
     def written(self, operation: Operation) -> None:
-        """It is in a batch now."""
+        """Record that an operation has been added to a batch."""
         if operation.input in REQUESTS and (line := self._lines.get(operation.connection)):
             line.unwritten -= 1
 
     def take_waiting(self) -> list[ConnectionId]:
-        """Programs whose requests can be examined once what is written now is applied."""
+        """Remove and return the connections that the next TICK will serve."""
         taken = [each for each in self._waiting if not self._lines[each].unwritten]
         for connection in taken:
             del self._waiting[connection]
         return taken
 
     def wait_again(self, connections: Iterable[ConnectionId]) -> None:
-        """That TICK came with the state of another daemon: write one more."""
+        """Request another TICK for connections whose TICK was skipped by a state transfer."""
         self._waiting |= dict.fromkeys(each for each in connections if each in self._lines)
 
     def examine(self, connections: Iterable[ConnectionId]) -> list[Output]:
-        """Their TICK is applied: the answers, behind whatever the audit log is to be told."""
+        """Evaluate queued requests after their TICK and return the audit records and responses."""
         outputs: list[Output] = []
         spent: Counter[Account] = Counter()
         for connection in connections:
@@ -234,7 +245,7 @@ class Requests:
         outputs: list[Output],
         spent: Counter[Account],
     ) -> None:
-        """`spent`: what the user's other programs have had of this turn."""
+        """Evaluate one client's requests until its user's budget, tracked in `spent`, runs out."""
         who = line.account
         while line.waiting and spent[who] < AIS_BATCH_BYTES_MAX and self._may_answer(connection):
             sequence, body = line.waiting[0]
@@ -251,7 +262,7 @@ class Requests:
             outputs.append(Reply(connection, sequence, answer))
 
     def refuse(self, code: CsError, reason: bytes) -> list[Reply]:
-        """Answer all that is here; nothing of it is done."""
+        """Fail all queued requests without executing them."""
         replies = []
         for connection, line in self._lines.items():
             while line.waiting:

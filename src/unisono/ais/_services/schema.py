@@ -1,7 +1,7 @@
-"""The schema of unisono-aisd.conf(5): every section and key, one row each.
+"""The schema of unisono-aisd.conf(5).
 
-Interface:   `SECTIONS`. The manual page and the reference page are written from it.
-Invariants:  the only place that knows a default, a bound or a choice.
+This is the only definition of the defaults, bounds and choices. The man page and the reference page
+are generated from it.
 """
 
 from typing import Final
@@ -20,78 +20,75 @@ from unisono.ais._wire.objects import LIMITS, Quota
 
 _MEANINGS: Final = {
     Quota.OBJECTS: "objects of each kind",
-    Quota.BYTES: "bytes that checkpoints and queues may take, and retained events",
+    Quota.BYTES: "bytes reserved by checkpoints, queues and retained events",
     Quota.RETAINED_EVENTS: "retained events",
-    Quota.LOCKS: "locks, held or waited for",
-    Quota.CONNECTIONS: "connected programs",
-    Quota.MESSAGES: "messages that wait in queues, by their senders",
-    Quota.ANSWERS: "bytes of answers that programs have not confirmed",
-    Quota.OPENINGS: "openings of objects",
+    Quota.LOCKS: "held or waiting locks",
+    Quota.CONNECTIONS: "client connections",
+    Quota.MESSAGES: "queued messages, charged to their senders",
+    Quota.ANSWERS: "bytes of responses that clients have not acknowledged",
+    Quota.OPENINGS: "open handles and subscriptions",
 }
 
 
 def _quota(quota: Quota) -> tuple[Directive, Directive]:
     name, meaning, limit = quota.name.lower(), _MEANINGS[quota], LIMITS[quota]
     return (
-        number(f"{name}_per_user", limit.per_user, f"Of one user: {meaning}.", low=1),
-        number(f"{name}_in_all", limit.in_all, f"Of all users: {meaning}.", low=1),
+        number(f"{name}_per_user", limit.per_user, f"Per-user limit on {meaning}.", low=1),
+        number(f"{name}_in_all", limit.in_all, f"Cluster-wide limit on {meaning}.", low=1),
     )
 
 
 # fmt: off
 SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
     section(
-        "ais", "The daemon. What is marked as common is decided alike on all nodes: the daemon "
-        "whose file has the highest `version` tells the others.",
-        number("version", 1, "Number of this configuration. Raise it whenever something common "
+        "ais", "Daemon settings. Those marked as cluster-wide are distributed to all nodes by "
+            "the daemon whose file has the highest `version`.",
+        number("version", 1, "Version of this configuration. Increase it whenever a cluster-wide setting "
             "changes.", low=1, high=U32_MAX),
-        text("admit", "Who may connect, by `uid=` and `gid=`; can be repeated, and the first one "
-            "about a program decides.",
+        text("admit", "Clients that may connect, given as `uid=` and `gid=` conditions. May be "
+            "repeated; the first matching entry decides.",
             derived="uid=0"),
-        text("key_file", "Key that the daemons of all nodes share; `unisono keygen -k FILE` makes "
-            "one.", default="/etc/unisono-aisd.key"),
-        word("allow_insecure_ring", "no", "yes no", "Serve also where the nodes talk to each other "
-            "without authentication, so that whoever reaches the network can pose as any user."),
-        text("instance", "Directory of the unisonod to use.", derived="the daemon of this machine"),
-        text("group", "Process group of the daemons.", default="unisono-aisd"),
-        number("nodes", 0, "Nodes that run unisono-aisd: all of them have to come before the first "
-            "request is served. 0: all nodes of the cluster's configuration.", high=NODES_MAX),
-        word("permissive", "no", "yes no", "Common. Allow what policies deny, and write it to the "
-            "audit log: for finding out what a policy has to say."),
-        word("find_deadlocks", "yes", "yes no", "Common. Refuse a lock for which programs would "
-            "wait for each other for ever."),
+        text("key_file", "Key shared by the daemons of all nodes. Generate it with `unisono keygen -k "
+            "FILE`.", default="/etc/unisono-aisd.key"),
+        word("allow_insecure_ring", "no", "yes no", "Serve clients even if the ring is unauthenticated. Anyone with access to the "
+            "network can then impersonate any user."),
+        text("instance", "Instance directory of the unisonod to use.", derived="the host's default daemon"),
+        text("group", "Name of the process group that the daemons join.", default="unisono-aisd"),
+        number("nodes", 0, "Number of nodes that run unisono-aisd. All of them must have joined before the "
+            "first request is served. 0 means all configured nodes.", high=NODES_MAX),
+        word("permissive", "no", "yes no", "Cluster-wide. Allow access that policies deny and record it in the audit log. "
+            "Useful for developing a policy."),
+        word("find_deadlocks", "yes", "yes no", "Cluster-wide. Refuse lock requests that would cause a deadlock."),
     ),
     section(
-        "namespace", "Common. Rules for the names of objects that begin alike; those of the "
-        "longest such beginning hold. Names below `user/UID/` are that user's and below "
-        "`system/` root's.",
-        text("prefix", "How the names begin; required."),
-        text("create", "Who may create objects there; can be repeated, and the first one about a "
-            "program decides.", derived="everybody who is admitted"),
-        text("policy", "Who may do what with new objects whose creator does not say it: rights and "
-            "who has them, such as `open,read gid=staff`; can be repeated.",
-            derived="the creator's user and group may do everything"),
-        word("hidden", "no", "yes no", "Tell those who may not open an object that there is none."),
+        "namespace", "Cluster-wide. Rules for object names with a given prefix; the longest matching "
+            "prefix applies. Names under `user/UID/` are reserved for that user, and names "
+            "under `system/` for root.",
+        text("prefix", "The name prefix. Required."),
+        text("create", "Clients that may create objects in the namespace. May be repeated; the first "
+            "matching entry decides.", derived="every admitted client"),
+        text("policy", "Policy entry for objects created without a policy: permissions followed by "
+            "conditions, such as `open,read gid=staff`. May be repeated.",
+            derived="all permissions for the creator's user and group"),
+        word("hidden", "no", "yes no", "Report objects as nonexistent to clients that may not open them."),
         repeated=True,
     ),
     section(
-        "node", "How all nodes see the programs of one. These sections are read at the start, and "
-        "have to be the same on all nodes: a daemon with others is left out, as one without the "
-        "key.",
-        number("nodeid", 0, "The node; 0: all that have no section of their own.", high=U32_MAX),
-        number("realm", 0, "Nodes of one realm have the same users. Users of different realms are "
-            "never the same.", high=65_535),
-        word("users", "numbers", "numbers names", "How its users and groups are compared with "
-            "others of the realm. Choose names where a user has another number on each node, and "
-            "write `user=NAME` and `group=NAME` in policies."),
-        word("trust", "full", "full squash deny", "What its daemon's word is worth. squash: its "
-            "programs have no users, own nothing, and may only do what an entry with `node=ID` "
-            "grants. deny: they are not served. Neither protects against a daemon or a ring that "
-            "was modified."),
+        "node", "How the cluster interprets the credentials of a node's clients. These sections "
+            "are read at start-up and must be identical on all nodes: a daemon with "
+            "different ones is excluded, as if it lacked the key.",
+        number("nodeid", 0, "The node ID, or 0 for all nodes that have no section of their own.", high=U32_MAX),
+        number("realm", 0, "Nodes in the same realm share their users. Users in different realms never match.", high=65_535),
+        word("users", "numbers", "numbers names", "How the node's users and groups are compared within the realm. Choose names if "
+            "a user's ID differs between nodes, and write `user=NAME` and `group=NAME` in "
+            "policies."),
+        word("trust", "full", "full squash deny", "How far the node's daemon is trusted. With squash, its clients are anonymous, "
+            "own nothing and have only the permissions that `node=ID` entries grant. With "
+            "deny, they are rejected. Neither protects against a modified daemon or ring."),
         repeated=True,
     ),
-    section("quota", "Common. Limits; root may have four times as much as another user.",
+    section("quota", "Cluster-wide. Resource quotas. The per-user limits are four times as high for root.",
         *(row for quota in Quota for row in _quota(quota))),
 )}
-"""The table."""
+"""All configuration sections, by path."""
 # fmt: on

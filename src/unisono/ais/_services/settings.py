@@ -1,4 +1,4 @@
-"""Settings of one AIS daemon: what unisono-aisd.conf says, with defaults applied and text read."""
+"""The parsed settings of one AIS daemon."""
 
 from typing import NamedTuple
 
@@ -8,18 +8,18 @@ from unisono.ais._wire.objects import Settings
 
 
 class DaemonSettings(NamedTuple):
-    """All of the file."""
+    """The contents of unisono-aisd.conf, with defaults applied."""
 
     common: Settings
-    """What all nodes have to decide alike."""
+    """The settings that must be identical on all nodes."""
     admitted: tuple[Entry, ...]
     key_file: str
     allow_insecure_ring: bool
     instance: str
-    """Empty: the daemon of this machine."""
+    """The unisonod instance directory, or empty for the host's default daemon."""
     group: str
     nodes: int
-    """0: all nodes of the cluster's configuration."""
+    """The number of nodes that run the daemon, or 0 for all configured nodes."""
     rules: tuple[NodeRule, ...]
-    """Of the sections `node`, in the order of their nodes: daemons with others are strangers."""
+    """The `node` sections, sorted by node ID. Daemons with different rules fail to authenticate."""
     logging: LoggingSettings

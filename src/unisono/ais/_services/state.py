@@ -1,11 +1,11 @@
-"""The replicated state of all AIS services: operations in, answers and notices out.
+"""The replicated state machine of the AIS services.
 
-Interface:   `apply`, `snapshot`, `restore` for `unisono.replicated._core`; `drain` for the daemon, which
-             delivers what concerns its own connections; `examine` answers or checks a request
-             without an operation; `deadline` says when TICK is due.
-Invariants:  equal operations make equal states and equal outputs; bytes of a member never raise; a
-             request counts once, however often it comes.
-Must not:    reads a clock or draws random numbers: times and numbers are in the operations.
+`unisono.replicated._core` calls `apply`, `snapshot` and `restore`. The daemon collects outputs with
+`drain`, evaluates requests without replicating them with `dry_run`, and sends a TICK at `deadline`.
+
+The state is deterministic: it reads no clock and uses no randomness, so equal operations produce
+equal states and outputs. Malformed input from a member never raises, and a duplicated request is
+executed only once.
 """
 
 from collections import deque
@@ -81,7 +81,7 @@ _CONNECTION: Final = 255
 _FORMER: Final = 254
 _HANDLED: Final = Pending(0, 0)
 _TIME_MAX: Final = END // 2
-"""Durations can be added to any time."""
+"""The upper bound on operation times, which leaves room to add durations."""
 
 
 class _Shared(NamedTuple):
@@ -94,33 +94,40 @@ class _Shared(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """A connection in a snapshot."""
+    """The snapshot record of a connection."""
 
     ident: ConnectionId
     connection: Connection
 
 
 class _Gone(NamedTuple):
-    """A former connection in a snapshot."""
+    """The snapshot record of a lost connection."""
 
     ident: ConnectionId
     former: Former
 
 
 class State:
-    """What all AIS daemons of a cluster know."""
+    """One replica of the state that all AIS daemons share."""
 
     def __init__(self, node: int = 0, rules: tuple[NodeRule, ...] = ()) -> None:
-        """`node`: whose programs are told something; 0: those of all. `rules`: the same on all."""
+        """Create an empty state.
+
+        Args:
+            node: The node for whose clients outputs are produced, or 0 for all nodes.
+            rules: The node rules, which must be identical on all replicas.
+        """
         self._node = node
         self._rules = rules
         self._begin_anew()
         self.rejected = 0
-        """Operations that no honest daemon sends."""
+        """The number of operations rejected as malformed or forged."""
         self.faults: deque[str] = deque(maxlen=AIS_FAULTS_MAX)
-        """Errors in this package, for the log. All nodes have the same, and go on."""
+        """Tracebacks of internal errors, for the log. All replicas hit the same ones and continue.
+        """
         self.compared: deque[tuple[Operation, Part | Digest]] = deque()
-        """Operations for the daemon's `Comparison`, each to be taken before the next is applied."""
+        """Operations for the daemon's `Comparison`. Each must be consumed before the next `apply`.
+        """
 
     def _begin_anew(self) -> None:
         self.context = Context(self._node)
@@ -147,7 +154,7 @@ class State:
             AskLimits: lambda *_: Limits(self.context.settings.limits),
         }
 
-    # -- operations --------------------------------------------------------------------------------
+    # -- Operations --------------------------------------------------------------------------------
 
     def apply(
         self,
@@ -156,30 +163,38 @@ class State:
         round_name: bytes = b"",
         members: tuple[int, ...] = (),
     ) -> None:
-        """The next operation in the agreed order.
+        """Apply the next operation in the total order.
 
-        `writer`: the node that wrote it, as the group says; 0: any. `round_name`: of the replica;
-        what an operation says about the members is true in its own round only. `members`: nodes of
-        the group in that round; without them MEMBERS is believed.
+        Args:
+            operation: The encoded operation.
+            writer: The sending node according to the group, or 0 to accept any.
+            round_name: The replica's current view ID. A MEMBERS operation from another view is
+                ignored.
+            members: The nodes in the current view. If empty, MEMBERS operations are not verified.
         """
         try:
             decoded = decode_operation(operation)
             if writer not in (0, decoded.connection.node):
-                raise WireError(f"node {writer} speaks for programs of another node")
+                raise WireError(
+                    f"node {writer} sent an operation for a client of node "
+                    f"{decoded.connection.node}"
+                )
             self._apply(decoded, round_name, members)
-            self._advance(self.context.now)  # what has been set to a time that is over
+            self._advance(self.context.now)  # expire deadlines just set in the past
         except WireError as reason:
-            self.rejected += 1  # by all alike
+            self.rejected += 1  # all replicas reject it alike
             if writer:
                 accused = somebody_on(writer)
                 told = Audit(accused, None, b"write", b"", 0, True, str(reason).encode())
                 self.context.outputs.append(told)
-        except Exception:  # noqa: BLE001  # would end the daemons of all nodes at the same operation
+        except Exception:  # noqa: BLE001  # would otherwise crash every daemon at once
             self.faults.append(format_exc())
 
     def _apply(self, operation: Operation, now_in: bytes, members: tuple[int, ...]) -> None:
         if not 0 <= operation.time < _TIME_MAX:
-            raise WireError(f"{operation.time} is no time")
+            raise WireError(
+                f"invalid operation time {operation.time}: expected 0 to {_TIME_MAX - 1}"
+            )
         self._advance(operation.time)
         origin = operation.connection
         match operation.input:
@@ -192,7 +207,9 @@ class State:
             case Input.MEMBERS:
                 nodes, true_in = decode(Members, operation.body)
                 if true_in == now_in and members not in ((), nodes):
-                    raise WireError(f"node {origin.node} counts {nodes} instead of {members}")
+                    raise WireError(
+                        f"node {origin.node} reported members {nodes}, expected {members}"
+                    )
                 if true_in == now_in:
                     gone = [
                         each
@@ -203,7 +220,7 @@ class State:
                     self._leave(gone, may_return=True)
             case Input.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
-                    raise WireError(f"node {origin.node} configures nothing")
+                    raise WireError(f"node {origin.node} is not trusted to change the settings")
                 self._configure(check_settings(decode(Settings, operation.body)))
             case Input.TICK:
                 pass
@@ -212,7 +229,7 @@ class State:
             case Input.DIGEST:
                 self.compared.append((operation, decode(Digest, operation.body)))
             case _:
-                raise WireError(f"operation of kind {operation.input}")
+                raise WireError(f"unknown operation type {operation.input}")
 
     def _configure(self, settings: Settings) -> None:
         former = self.context.settings
@@ -224,7 +241,7 @@ class State:
                         collection.end_denied(found)
 
     def _advance(self, time: int) -> None:
-        """Agreed time only rises. What is due goes before whatever the operation wants."""
+        """Advance the cluster time, which never decreases, and process the deadlines now due."""
         context = self.context
         time, has_ended = max(time, context.now), False
         while context.deadlines.is_due(time) and (due := context.deadlines.next()) <= time:
@@ -235,7 +252,7 @@ class State:
             try:
                 if found := self.collections[kind].objects.get(ident):
                     self.collections[kind].expire(found, what, name)
-            except Exception:  # noqa: BLE001  # as in `apply`; the operation itself goes on
+            except Exception:  # noqa: BLE001  # see `apply`; the operation continues
                 self.faults.append(format_exc())
         if has_ended:
             cast("Checkpoints", self.collections[Kind.CHECKPOINT]).tell_expired()
@@ -244,7 +261,7 @@ class State:
 
     def _on_connect(self, ident: ConnectionId, who: Principal) -> None:
         if who.node != ident.node:
-            raise WireError("a daemon vouches for programs of its own node only")
+            raise WireError(f"node {ident.node} reported a client of node {who.node}")
         if ident in self.context.connections:
             return
         rule = find_rule(ident.node, self._rules)
@@ -263,15 +280,16 @@ class State:
         self.context.use(who, Quota.CONNECTIONS)
 
     def _leave(self, gone: Iterable[ConnectionId], *, may_return: bool = False) -> None:
-        """These programs are no more: all that they held ends here, in one step.
+        """Remove connections and release everything that they held, atomically.
 
-        `may_return`: only their daemon has gone; they may ask later what was done.
+        If `may_return` is set, only their daemon was lost, and their responses are kept so that the
+        clients can query the outcomes.
         """
         context = self.context
         leaving = [(ident, context.connections[ident]) for ident in sorted(gone)]
         waits = [(ident, *each) for ident, who in leaving for each in who.pending.items()]
         for _, connection in leaving:
-            connection.pending.clear()  # none of them is to be told, or given, anything
+            connection.pending.clear()  # so that none of them is granted anything
         for wait in waits:
             self._end_wait(*wait)
         for ident, connection in leaving:
@@ -285,7 +303,7 @@ class State:
                 context.forget_answers(connection, connection.last)
 
     def _forget_former(self) -> None:
-        """Those that are too old, or too many."""
+        """Discard lost connections that have expired or exceed the limit."""
         former = self.context.former
         while former:
             ident, oldest = next(iter(former.items()))
@@ -294,13 +312,13 @@ class State:
             del former[ident]
             self.context.forget_answers(oldest.connection, oldest.connection.last)
 
-    # -- requests ----------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def _on_requests(self, operation: Operation) -> None:
         ident = operation.connection
         connection = self.context.connections.get(ident)
         if connection is None:
-            return  # it went while this was on its way
+            return  # the client disconnected while this was in flight
         self.context.forget_answers(connection, operation.confirmed)
         if operation.input == Input.REQUEST:
             self._on_request(ident, connection, operation.sequence, operation.body)
@@ -315,7 +333,10 @@ class State:
     def _on_series(
         self, ident: ConnectionId, connection: Connection, sequence: int, series: Series
     ) -> int:
-        """Carry out as many requests as can be together; how many. The others need a look each."""
+        """Execute a series in bulk and return how many of its requests were handled.
+
+        The caller executes the remaining ones individually.
+        """
         context = self.context
         if sequence <= connection.last or not context.has_space_for_answer(
             connection, count=series.messages
@@ -326,7 +347,7 @@ class State:
             answers = self._series_handlers[type(request)](ident, request, series.strings)
         except (Refused, WireError):
             return 0
-        except Exception:  # noqa: BLE001  # as in `apply`; some may have been done
+        except Exception:  # noqa: BLE001  # see `apply`; some may have been executed
             self.faults.append(format_exc())
             answers = [Answer(CsError.LIBRARY, FAULT)] * series.messages
         if answers:
@@ -347,7 +368,7 @@ class State:
             return
         if not context.has_space_for_answer(connection):
             refusal = Answer(CsError.TRY_AGAIN, b"confirm some answers first")
-            if context.is_here(ident):  # it may come again: nothing is remembered
+            if context.is_here(ident):  # not recorded, so the client may retry
                 context.outputs.append(Reply(ident, sequence, refusal))
             return
         connection.last = sequence
@@ -357,7 +378,7 @@ class State:
             result = self._handle(ident, body)
         except Refused as refused:
             result = refused
-        except Exception:  # noqa: BLE001  # as in `apply`; the program must not wait for ever
+        except Exception:  # noqa: BLE001  # see `apply`; the client still needs a response
             self.faults.append(format_exc())
             result = Refused(CsError.LIBRARY, FAULT.decode())
         if isinstance(result, Pending):
@@ -370,16 +391,21 @@ class State:
         return self._handlers[type(request)](connection, request)
 
     def _read(self, data: bytes) -> Any:
-        """A request that there is, or Refused."""
+        """Decode and validate a request, or raise `RequestError`."""
         if len(data) > AIS_REQUEST_BYTES_MAX:
-            raise Refused(CsError.TOO_BIG, f"a request has {AIS_REQUEST_BYTES_MAX} bytes at most")
+            raise Refused(
+                CsError.TOO_BIG,
+                f"request too large: {len(data)} bytes (maximum {AIS_REQUEST_BYTES_MAX})",
+            )
         try:
             request = decode_message(data)
         except WireError as reason:
             raise Refused(CsError.INVALID_PARAM, str(reason))
         check_entries(request)
         if type(request) not in self._handlers:
-            raise Refused(CsError.INVALID_PARAM, f"{type(request).__name__} is no request")
+            raise Refused(
+                CsError.INVALID_PARAM, f"message type {type(request).__name__} is not a request"
+            )
         return request
 
     def _collection_of(self, handle: int) -> Collection[Any]:
@@ -387,7 +413,7 @@ class State:
 
     def _close(self, connection: ConnectionId, request: Close) -> Done:
         if request.handle not in self.context.connections[connection].handles:
-            raise Refused(CsError.BAD_HANDLE, "this connection has no such opening")
+            raise Refused(CsError.BAD_HANDLE, "handle is not open on this connection")
         self.context.begin()
         self._collection_of(request.handle).close(request.handle)
         return DONE
@@ -395,7 +421,7 @@ class State:
     def _cancel(self, connection: ConnectionId, request: Cancel) -> Done:
         waiting = self.context.connections[connection].pending.get(request.sequence)
         if not waiting or not waiting.ident:
-            raise Refused(CsError.NOT_EXIST, "this request does not wait")
+            raise Refused(CsError.NOT_EXIST, f"request {request.sequence} is not pending")
         self.context.begin()
         self._end_wait(connection, request.sequence, waiting)
         return DONE
@@ -415,7 +441,11 @@ class State:
         found = collection.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
         who = request.who
         if len(who.groups) + len(who.group_names) > 2 * AIS_GROUPS_MAX:
-            raise Refused(CsError.INVALID_PARAM, f"nobody has {len(who.groups)} groups")
+            raise Refused(
+                CsError.INVALID_PARAM,
+                f"too many groups: {len(who.groups) + len(who.group_names)} IDs and names "
+                f"(maximum {2 * AIS_GROUPS_MAX})",
+            )
         if who.realm == ANY:
             who = recognise(who, find_rule(who.node, self._rules))
         decision = decide(who, request.rights, found.owner, found.policy)
@@ -425,7 +455,10 @@ class State:
         context, who = self.context, self.context.connections[connection].principal
         former = context.former.get(request.connection)
         if former is None or former.connection.principal != who:
-            raise Refused(CsError.NOT_EXIST, "this process had no such connection lately")
+            raise Refused(
+                CsError.NOT_EXIST,
+                "the connection is unknown, has expired or belonged to another process",
+            )
         if answer := former.connection.answers.get(request.sequence):
             return Outcome(Fate.ANSWERED, answer)
         is_later = request.sequence > former.connection.last
@@ -434,13 +467,14 @@ class State:
     def _list(self, connection: ConnectionId, request: AskObjects) -> Objects:
         return self.collections[request.kind].list_objects(connection, request)
 
-    # -- for the daemon ----------------------------------------------------------------------------
+    # -- Interface for the daemon ------------------------------------------------------------------
 
     def examine(self, connection: ConnectionId, data: bytes) -> Answer | None:
-        """The answer to a request that changes nothing, or is refused; None: it must be replicated.
+        """Evaluate a request without changing the state.
 
-        It is true of the operations applied so far: commit a TICK before, since the program may
-        know of later ones. `drain` then has what the audit log is to be told.
+        Return the response to a read-only or rejected request, or None if the request must be
+        replicated. The response reflects only the operations applied so far, so commit a TICK
+        first: the client may know of later ones. Audit records are left for `drain`.
         """
         context = self.context
         if connection not in context.connections:
@@ -452,27 +486,27 @@ class State:
         except Refused as refused:
             return Answer(refused.code, refused.reason.encode(), refused.part)
         except Valid:
-            del context.outputs[told:]  # `apply` says it again
+            del context.outputs[told:]  # `apply` will produce them again
             return None
-        except Exception:  # noqa: BLE001  # as in `apply`, which will tell it of the operation
+        except Exception:  # noqa: BLE001  # `apply` will hit the error again and report it
             del context.outputs[told:]
             return None
         finally:
             context.is_trial = False
 
     def deadline(self) -> int:
-        """When something is due, by agreed time; `END`: nothing is."""
+        """Return the cluster time of the next deadline, or `END` if there is none."""
         return self.context.deadlines.next()
 
     def drain(self) -> list[Output]:
-        """What programs and the audit log are to be told, in this order."""
+        """Return and clear the pending outputs, in order."""
         outputs, self.context.outputs = self.context.outputs, []
         return outputs
 
-    # -- state transfer ----------------------------------------------------------------------------
+    # -- State transfer ----------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """Everything, a record for each connection and object; its first byte says which kind."""
+        """Yield one record per connection and object. The first byte gives the record type."""
         context = self.context
         shared = _Shared(VERSION, context.now, context.last_id, context.settings)
         yield bytes([_COMMON]) + encode(_Shared, shared)
@@ -485,7 +519,11 @@ class State:
                 yield bytes([kind]) + record
 
     def restore(self, records: Iterator[bytes]) -> None:
-        """Replace everything. Deadlines, quotas and tables are derived from the objects."""
+        """Replace the state with a snapshot and rebuild deadlines, quotas and indexes.
+
+        Raises:
+            WireError: If the snapshot is invalid. The state is then unchanged.
+        """
         former = self.__dict__.copy()
         try:
             self._begin_anew()
@@ -493,14 +531,14 @@ class State:
                 self._restore(record[0], record[1:])
         except (WireError, LookupError) as reason:
             self.__dict__ = former
-            raise WireError(f"the state cannot be taken over: {reason}")
+            raise WireError(f"cannot restore snapshot: {reason}")
 
     def _restore(self, kind: int, record: bytes) -> None:
         context = self.context
         if kind == _COMMON:
             version, context.now, context.last_id, context.settings = decode(_Shared, record)
             if version != VERSION:
-                raise WireError(f"a state of version {version}: this is version {VERSION}")
+                raise WireError(f"unsupported snapshot version {version}: expected {VERSION}")
         elif kind == _CONNECTION:
             ident, connection = decode(_Known, record)
             context.connections[ident] = connection
@@ -514,9 +552,10 @@ class State:
             self.collections[kind].restore(record)
 
     def catch_up(self, node: int) -> list[Output]:
-        """After `restore`: what the programs of this node are told, for they may have missed it.
+        """Return the outputs that clients on `node` may have missed before `restore`.
 
-        Answers may come again. Connections that are not in `connections` any more are to be closed.
+        Responses may be duplicates. The caller must close connections that are no longer in
+        `connections`.
         """
         outputs: list[Output] = [
             Reply(ident, sequence, answer)
@@ -530,11 +569,11 @@ class State:
 
     @property
     def connections(self) -> Mapping[ConnectionId, Connection]:
-        """All that the cluster knows."""
+        """The client connections on all nodes."""
         return self.context.connections
 
     def digests(self) -> dict[str, str]:
-        """Of each kind of object: equal on all nodes that have applied the same operations."""
+        """Return a hash per object kind. Replicas that applied the same operations agree."""
         digests = {}
         for kind, collection in self.collections.items():
             digest = sha256()
@@ -545,7 +584,7 @@ class State:
 
 
 def check_settings(settings: Settings) -> Settings:
-    """The same. WireError if it has not all limits."""
+    """Return `settings`, or raise `WireError` unless it has one limit per quota."""
     if len(settings.limits) != len(Quota):
-        raise WireError(f"{len(settings.limits)} limits: there are {len(Quota)}")
+        raise WireError(f"invalid settings: {len(settings.limits)} limits, expected {len(Quota)}")
     return settings

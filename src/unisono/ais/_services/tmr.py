@@ -1,10 +1,8 @@
-"""TMR: timers of one program, single or periodic, by the duration or by the wall clock.
+"""The timer service (TMR): one-shot and periodic timers within one process.
 
-Interface:   `Timers`, within the program itself: `start`, `reschedule`, `skip`, `cancel`;
-             `deadline` says when to call `expire`, which says what has expired.
-Invariants:  the next expiration lies ahead; what was missed is counted, not made up for; a single
-             timer is gone when it has expired.
-Must not:    reads a clock: each call brings the time.
+Missed expirations of a periodic timer are counted rather than delivered, and a one-shot timer is
+removed when it expires. This module reads no clock: the caller passes in the time and calls
+`Timers.expire` at `Timers.deadline`.
 """
 
 from collections.abc import Iterator
@@ -18,32 +16,32 @@ _NEVER: Final = (1 << 63) - 1
 
 
 class Clocks(NamedTuple):
-    """Nanoseconds of both clocks at one moment."""
+    """Simultaneous readings of the monotonic and wall clocks, in nanoseconds."""
 
     monotonic: int
     wall: int
 
 
 class Timing(NamedTuple):
-    """When a timer expires."""
+    """The schedule of a timer."""
 
     first: int
-    """A duration, or a time of the wall clock."""
+    """The first expiration in nanoseconds: a duration, or a wall-clock time if `is_absolute`."""
     period: int = 0
-    """0: once."""
+    """The period in nanoseconds, or 0 for a one-shot timer."""
     is_absolute: bool = False
-    """Follow the wall clock when somebody sets it: then ask for the deadline again."""
+    """Whether the timer follows the wall clock. If that is set, recompute the deadline."""
 
 
 class Expired(NamedTuple):
-    """A timer has expired."""
+    """The report of a timer's expiration."""
 
     timer: int
     data: Any
     times: int
-    """How often in all, with those that were missed."""
+    """The total number of expirations, including missed ones."""
     missed: int
-    """Expirations since the last one that was told."""
+    """The number of expirations missed since the previous report."""
 
 
 @event
@@ -51,72 +49,81 @@ class _Timer:
     timing: Timing
     data: Any
     due: int
-    """By its clock."""
+    """The next expiration, on the clock that the timer follows."""
     count: int
     skips: int
 
 
 class Timers:
-    """All timers of one program."""
+    """The timers of one process."""
 
     def __init__(self) -> None:
         self._timers: dict[int, _Timer] = {}
         self._last = 0
 
     def start(self, timing: Timing, data: Any, now: Clocks) -> int:
-        """The new timer's number. ClusterError INVALID_PARAM, NO_RESOURCES."""
+        """Start a timer and return its ID.
+
+        Raises:
+            ClusterError: With INVALID_PARAM for a negative time, or NO_RESOURCES for too many
+                timers.
+        """
         if len(self._timers) >= AIS_TIMERS_MAX:
-            raise ClusterError(CsError.NO_RESOURCES, f"{AIS_TIMERS_MAX} timers run: cancel some")
+            raise ClusterError(CsError.NO_RESOURCES, f"too many timers (maximum {AIS_TIMERS_MAX})")
         due = _first_due(timing, now)
         self._last += 1
         self._timers[self._last] = _Timer(timing, data, due, 0, 0)
         return self._last
 
     def reschedule(self, timer: int, timing: Timing, now: Clocks) -> None:
-        """Expire at other times from now on. It stays single or periodic."""
+        """Change a timer's schedule. It cannot switch between one-shot and periodic."""
         found = self._find(timer)
         due = _first_due(timing, now)
         if bool(timing.period) != bool(found.timing.period):
             raise ClusterError(
-                CsError.INVALID_PARAM, "a single timer stays single, a periodic one periodic"
+                CsError.INVALID_PARAM,
+                "cannot reschedule a one-shot timer as periodic, or vice versa",
             )
         if due < _clock(timing, now):
-            raise ClusterError(CsError.INVALID_PARAM, "this time is over")
+            raise ClusterError(CsError.INVALID_PARAM, f"expiration time {due} is in the past")
         found.timing, found.due, found.skips = timing, due, 0
 
     def cancel(self, timer: int) -> Any:
-        """It does not expire any more; its data."""
+        """Cancel a timer and return its data."""
         self._find(timer)
         return self._timers.pop(timer).data
 
     def skip(self, timer: int) -> None:
-        """Leave out the next expiration of a periodic timer; twice: the next two."""
+        """Skip the next expiration of a periodic timer. Repeated calls accumulate."""
         found = self._find(timer)
         if not found.timing.period:
-            raise ClusterError(CsError.NOT_EXIST, "a single timer has nothing to skip: cancel it")
+            raise ClusterError(
+                CsError.NOT_EXIST,
+                "cannot skip an expiration of a one-shot timer: cancel it instead",
+            )
         found.skips += 1
 
     def timing(self, timer: int) -> Timing:
-        """As it was started or rescheduled."""
+        """Return the timer's current schedule."""
         return self._find(timer).timing
 
     def remaining(self, timer: int, now: Clocks) -> int:
-        """Until the next expiration."""
+        """Return the time until the next expiration, in nanoseconds."""
         found = self._find(timer)
         return max(0, found.due - _clock(found.timing, now))
 
     @property
     def follow_wall_clock(self) -> bool:
-        """Whether `deadline` changes when somebody sets that clock."""
+        """Whether setting the wall clock changes `deadline`."""
         return any(each.timing.is_absolute for each in self._timers.values())
 
     def deadline(self, now: Clocks) -> int | None:
-        """When `expire` has something to do, by the monotonic clock; None: never."""
+        """Return the monotonic time at which to call `expire`, or None if there are no timers."""
         waits = (each.due - _clock(each.timing, now) for each in self._timers.values())
         return min((now.monotonic + max(0, wait) for wait in waits), default=None)
 
     def expire(self, now: Clocks) -> Iterator[Expired]:
-        """Those whose time has come, the earliest first."""
+        """Yield the timers that are due, earliest first."""
         due = [
             (found.due - _clock(found.timing, now), timer)
             for timer, found in self._timers.items()
@@ -143,7 +150,7 @@ class Timers:
 
     def _find(self, timer: int) -> _Timer:
         if timer not in self._timers:
-            raise ClusterError(CsError.NOT_EXIST, "there is no such timer, or it has expired")
+            raise ClusterError(CsError.NOT_EXIST, f"timer {timer} does not exist or has expired")
         return self._timers[timer]
 
 
@@ -153,6 +160,10 @@ def _clock(timing: Timing, now: Clocks) -> int:
 
 def _first_due(timing: Timing, now: Clocks) -> int:
     if timing.first < 0 or timing.period < 0:
-        raise ClusterError(CsError.INVALID_PARAM, "times are not negative")
+        raise ClusterError(
+            CsError.INVALID_PARAM,
+            f"timer times must not be negative, got first={timing.first} and "
+            f"period={timing.period}",
+        )
     first = timing.first if timing.is_absolute else now.monotonic + timing.first
     return min(first, _NEVER)

@@ -1,7 +1,4 @@
-"""Weight: what requests cost all nodes, by what they are about, so that no batch takes long.
-
-Interface:   `weigh` an operation that is to be written; `is_costly` a run, before it is made one.
-"""
+"""Estimates of the processing cost of requests, used to bound the duration of a batch."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -28,10 +25,10 @@ from unisono.ais._wire.series import decode_run
 
 
 def weigh(state: State, operation: Operation) -> int:
-    """How many bytes of other operations take all nodes as long as this one."""
+    """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
     size, comparisons = len(operation.body), 0
     if operation.input == Input.REQUEST and (count := _COUNTS.get(operation.body[:2])):
-        with suppress(WireError):  # it will be refused
+        with suppress(WireError):  # the request will be rejected
             comparisons = count(state, operation.body)
     return size + AIS_COMPARISON_BYTES * comparisons if comparisons > AIS_CROWD else size
 
@@ -44,7 +41,7 @@ _HEARD: Final = {
         Kind.CHECKPOINT,
     ),
 }
-"""Requests of which others may want to hear, by how they begin."""
+"""The object kind for each request prefix that can trigger notifications."""
 
 
 def _count_listeners(state: State, request: bytes) -> int:
@@ -56,7 +53,7 @@ def _count_write(state: State, request: bytes) -> int:
 
 
 def _count_filled(request: bytes) -> int:
-    """Bytes that a write may add before its own: what is there now can be gone by then."""
+    """Return the most zero padding that a write can add, assuming that its sections are empty."""
     begins: dict[bytes, int] = {}
     for name, offset, _ in decode_message(request).parts:
         begins[name] = max(begins.get(name, 0), min(offset, AIS_SECTION_BYTES_MAX))
@@ -92,11 +89,11 @@ _COUNTS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
         "Resources", state.collections[Kind.RESOURCE]
     ).count_others(_read_handle(body)),
 }
-"""With how many others a request of this kind is compared."""
+"""For each request prefix, a function that estimates the number of comparisons."""
 
 
 def is_costly(state: State, run: bytes) -> bool:
-    """Whether many hear of a run, or it fills much: better one by one, between those of others."""
+    """Return True if a run has so many listeners or so much padding that it should be split."""
     if _WRITE in run and _fills_much(run):
         return True
     crowded = {
@@ -114,11 +111,11 @@ def _fills_much(run: bytes) -> bool:
     filled = 0
     for series in decode_run(run):
         if series.first[:2] == _WRITE:
-            with suppress(WireError):  # it will be refused
+            with suppress(WireError):  # the request will be rejected
                 filled += _count_filled(series.first)
     return filled > AIS_FILLED_BYTES_MAX
 
 
 def _read_handle(request: bytes) -> int:
-    """The first field of requests about an opening."""
+    """Return the handle, which is the first field of any request that uses one."""
     return int.from_bytes(request[2:10], "little")

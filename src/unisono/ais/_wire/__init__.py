@@ -1,6 +1,6 @@
-"""AIS records: what programs ask of the AIS services, what they are told, and what is replicated.
+"""Wire format of the AIS services: requests, results, notifications and replicated operations.
 
-Interface:   `records` has the encoding, by type; `identity` callers and policies; `requests` the
-             table of all requests; `clm`, `ckpt`, `evt`, `msg`, `lck` the values of each service.
-Invariants:  a program that uses the services loads these modules and no state machine.
+`records` derives an encoding from type annotations, `identity` defines principals and policies, and
+`messages` assigns the message numbers. `clm`, `ckpt`, `evt`, `msg` and `lck` define the messages of
+each service. Clients import this package, so it must not import any state machine.
 """

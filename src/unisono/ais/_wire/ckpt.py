@@ -1,6 +1,7 @@
-"""CKPT, the checkpoint service: data that survives the program and the node that wrote it.
+"""Messages of the checkpoint service (CKPT).
 
-Interface:   requests, then results and notices; `Update` and the flags have the numbers of AIS.
+A checkpoint holds data that outlives the process and the node that wrote it. Flag values match the
+AIS specification.
 """
 
 from enum import IntEnum
@@ -11,7 +12,7 @@ from unisono.ais._wire.objects import END
 
 
 class CheckpointFlag(IntEnum):
-    """How it is opened."""
+    """Flags for opening a checkpoint."""
 
     READ = 1
     WRITE = 2
@@ -19,7 +20,7 @@ class CheckpointFlag(IntEnum):
 
 
 class Update(IntEnum):
-    """Creation flags: one of the first three, and perhaps COLLOCATED."""
+    """Checkpoint creation flags: exactly one update mode, optionally combined with COLLOCATED."""
 
     ALL_REPLICAS = 1
     ACTIVE_REPLICA = 2
@@ -28,81 +29,96 @@ class Update(IntEnum):
 
 
 class Chosen(IntEnum):
-    """Sections that an iteration is about, by their expiration."""
+    """A criterion that selects sections by expiration time during iteration."""
 
     FOREVER = 1
     EXPIRING_UNTIL = 2
     EXPIRING_FROM = 3
     CORRUPTED = 4
-    """There are none: a write is applied as a whole or not at all."""
+    """Matches no section, because writes are atomic and cannot leave one corrupted."""
     ANY = 5
 
 
 class CheckpointAttributes(NamedTuple):
-    """Fixed at creation, except `retention`."""
+    """The creation attributes of a checkpoint.
+
+    Only the retention time can be changed after the checkpoint has been created.
+
+    Example:
+        >>> attributes = ais.CheckpointAttributes(
+        ...     update=1,
+        ...     size=4096,
+        ...     retention=0,
+        ...     sections_max=4,
+        ...     section_bytes_max=1024,
+        ...     section_name_bytes_max=32,
+        ... )
+        >>> attributes.size
+        4096
+    """
 
     update: int
     size: int
-    """Of all sections together."""
+    """The maximum total size of all sections, in bytes."""
     retention: int
-    """How long it is kept when nobody has it open."""
+    """How long the checkpoint is kept after its last handle is closed, in nanoseconds."""
     sections_max: int
-    """1: there is one section, without a name, from the beginning on."""
+    """The maximum number of sections. If 1, the checkpoint has one permanent, unnamed section."""
     section_bytes_max: int
     section_name_bytes_max: int
 
 
 class OpenCheckpoint(NamedTuple):
-    """Result: `Opened`."""
+    """A request to open or create a checkpoint. The result is `Opened`."""
 
     name: bytes
     flags: int
     attributes: CheckpointAttributes | None = None
-    """If and only if CREATE is set."""
+    """The creation attributes. Required with the CREATE flag and forbidden without it."""
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
-    """Whom the caller accepts as the owner; empty: everybody."""
+    """The owners that the caller accepts. If empty, any owner is accepted."""
     timeout: int = END
 
 
 class SetRetention(NamedTuple):
-    """Of a checkpoint."""
+    """A request to change a checkpoint's retention time."""
 
     handle: int
     duration: int
 
 
 class SetActiveReplica(NamedTuple):
-    """The caller's node has the active replica of a collocated checkpoint."""
+    """A request to make the caller's node the active replica of a collocated checkpoint."""
 
     handle: int
 
 
 class AskCheckpoint(NamedTuple):
-    """Result: `CheckpointStatus`."""
+    """A request for the status of a checkpoint. The result is `CheckpointStatus`."""
 
     handle: int
 
 
 class CreateSection(NamedTuple):
-    """Result: `SectionName`."""
+    """A request to create a section. The result is `SectionName`."""
 
     handle: int
     section: bytes
-    """Empty: the service finds a name."""
+    """The section name. If empty, the service generates one."""
     expires: int = END
     data: bytes = b""
 
 
 class DeleteSection(NamedTuple):
-    """Not the one without a name."""
+    """A request to delete a named section. The unnamed section cannot be deleted."""
 
     handle: int
     section: bytes
 
 
 class SetExpiration(NamedTuple):
-    """Absolute time; `END`: never."""
+    """A request to set a section's absolute expiration time. `END` means that it never expires."""
 
     handle: int
     section: bytes
@@ -110,7 +126,13 @@ class SetExpiration(NamedTuple):
 
 
 class Part(NamedTuple):
-    """Of a write."""
+    """One part of a checkpoint write: `data` to store in `section` at byte `offset`.
+
+    Example:
+        >>> part = ais.Part(b"state", offset=4, data=b"abc")
+        >>> part.offset + len(part.data)
+        7
+    """
 
     section: bytes
     offset: int
@@ -118,14 +140,17 @@ class Part(NamedTuple):
 
 
 class Write(NamedTuple):
-    """All parts or none; the answer's index names the wrong one."""
+    """A request to write several parts atomically.
+
+    If it fails, `Response.part` is the index of the offending part.
+    """
 
     handle: int
     parts: tuple[Part, ...]
 
 
 class Overwrite(NamedTuple):
-    """Data and size of a section."""
+    """A request to replace the entire contents of a section."""
 
     handle: int
     section: bytes
@@ -133,23 +158,33 @@ class Overwrite(NamedTuple):
 
 
 class Range(NamedTuple):
-    """Of a read."""
+    """One range of a checkpoint read: up to `size` bytes of `section`, from byte `offset`.
+
+    By default the range covers the whole section.
+
+    Example:
+        >>> ais.Range(b"state", offset=4, size=16)
+        Range(section=b'state', offset=4, size=16)
+    """
 
     section: bytes
     offset: int = 0
     size: int = END
-    """At most."""
+    """The maximum number of bytes to read."""
 
 
 class Read(NamedTuple):
-    """Result: `ReadData`."""
+    """A request to read ranges from a checkpoint. The result is `ReadData`."""
 
     handle: int
     ranges: tuple[Range, ...]
 
 
 class Iterate(NamedTuple):
-    """Result: `SectionNames`, as they are now; then ask for each with `NextSection`."""
+    """A request to list the current sections. The result is `SectionNames`.
+
+    The client then fetches the status of each section with `NextSection`.
+    """
 
     handle: int
     chosen: Chosen = Chosen.ANY
@@ -157,9 +192,10 @@ class Iterate(NamedTuple):
 
 
 class NextSection(NamedTuple):
-    """Result: `SectionStatus` of the first of these that still exists; NO_SECTIONS without one.
+    """A request for the status of the first of `sections` that still exists.
 
-    Give only a few of the names that are left.
+    The result is `SectionStatus`, or the error NO_SECTIONS if none exists. Clients should send only
+    a few of the remaining names at a time.
     """
 
     handle: int
@@ -167,24 +203,24 @@ class NextSection(NamedTuple):
 
 
 class Synchronize(NamedTuple):
-    """All replicas have what was written before."""
+    """A request that completes once all replicas have received all earlier writes."""
 
     handle: int
     timeout: int = END
 
 
 class TrackSections(NamedTuple):
-    """From now on, or no more, `SectionsChanged` comes for what others write."""
+    """A request to enable or disable `SectionsChanged` notifications for other handles' writes."""
 
     handle: int
     wanted: bool
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class CheckpointStatus(NamedTuple):
-    """Of a checkpoint."""
+    """The attributes, section count and memory use of a checkpoint."""
 
     attributes: CheckpointAttributes
     sections: int
@@ -192,38 +228,41 @@ class CheckpointStatus(NamedTuple):
 
 
 class SectionName(NamedTuple):
-    """Of a new section."""
+    """The name of a newly created section."""
 
     section: bytes
 
 
 class ReadData(NamedTuple):
-    """For each range."""
+    """The data read from a checkpoint, with one item per requested range."""
 
     data: tuple[bytes, ...]
 
 
 class SectionNames(NamedTuple):
-    """In the order of their creation."""
+    """The names of a checkpoint's sections, in creation order."""
 
     sections: tuple[bytes, ...]
 
 
 class SectionStatus(NamedTuple):
-    """Of a section."""
+    """The expiration time, size and last update time of a section."""
 
     section: bytes
     expires: int
     size: int
     updated: int
-    """Agreed time of the last write."""
+    """The cluster time of the last write, in nanoseconds."""
     is_corrupted: bool = False
     position: int = 0
-    """Where it stands in the question."""
+    """The index of this section in `NextSection.sections`."""
 
 
 class SectionsChanged(NamedTuple):
-    """These were created, written or removed. Without names: any of them may have been."""
+    """A notification that sections were created, written or removed.
+
+    If `sections` is empty, any section may have changed.
+    """
 
     handle: int
     sections: tuple[bytes, ...]
@@ -234,4 +273,4 @@ MESSAGES: Final = (
     SetExpiration, Write, Overwrite, Read, Iterate, NextSection, Synchronize, TrackSections,
     CheckpointStatus, SectionName, ReadData, SectionNames, SectionStatus, SectionsChanged,
 )  # fmt: skip
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

@@ -1,33 +1,38 @@
-"""CLM, the cluster membership service: which nodes are there.
+"""Messages of the cluster membership service (CLM).
 
-Interface:   requests, then results and notices; flags and changes have the numbers of AIS.
+Flag and change values match the AIS specification.
 """
 
 from enum import IntEnum
 from typing import Final, NamedTuple
 
 LOCAL_NODE: Final = 0xFFFF_FFFF
-"""In a question: the node of the program."""
+"""The node ID that stands for the client's own node in a request."""
 UNKNOWN_TIME: Final = -(1 << 63)
-"""SA_TIME_UNKNOWN."""
+"""The value of SA_TIME_UNKNOWN."""
 ANY_NUMBER: Final = -1
 
 
 class Track(IntEnum):
-    """What a program wants to hear."""
+    """Flags that select which membership information a client receives."""
 
     CURRENT = 1
-    """The members now."""
+    """Return the current members."""
     CHANGES = 2
-    """All members at each change, and those that left."""
+    """On each change, report all members and the nodes that left."""
     CHANGES_ONLY = 4
-    """Only what changed."""
+    """On each change, report only the nodes that changed."""
     LOCAL = 8
-    """Only about the program's own node."""
+    """Report only the client's own node."""
 
 
 class Change(IntEnum):
-    """What a view says about a node."""
+    """How a node's membership changed since the previous view.
+
+    Example:
+        >>> ais.Change.JOINED.name
+        'JOINED'
+    """
 
     NO_CHANGE = 1
     JOINED = 2
@@ -36,59 +41,76 @@ class Change(IntEnum):
 
 
 class TrackCluster(NamedTuple):
-    """Result: `ClusterView`; without CURRENT it is empty. It replaces what was wanted before."""
+    """A request to start tracking the membership, replacing any earlier tracking flags.
+
+    The result is a `ClusterView`, which lists no nodes unless CURRENT is set.
+    """
 
     flags: int
     has_callback: bool = True
-    """Whether the program can be told of changes."""
+    """Whether the client can receive change notifications."""
     nodes_max: int = ANY_NUMBER
-    """Space for the result."""
+    """The maximum number of nodes that the client accepts in the result."""
 
 
 class StopTracking(NamedTuple):
-    """No more notices."""
+    """A request to stop membership notifications."""
 
 
 class AskNode(NamedTuple):
-    """Result: `ClusterNode`."""
+    """A request for the description of one node. The result is `ClusterNode`."""
 
     node: int = LOCAL_NODE
     timeout: int = 1
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class ClusterNode(NamedTuple):
-    """One node."""
+    """A cluster node, with its ID, name, addresses and membership status.
+
+    Example:
+        >>> member = ais.ClusterNode(1, b"alpha", (b"192.0.2.1",), True, booted=0, initial_view=4)
+        >>> member.name, member.is_member
+        (b'alpha', True)
+    """
 
     node: int
     name: bytes
     addresses: tuple[bytes, ...]
-    """As text."""
+    """The node's network addresses in text form."""
     is_member: bool
     booted: int
-    """Wall-clock time; `UNKNOWN_TIME` until the node has said it."""
+    """The node's start time in nanoseconds since the epoch, or -2**63 until it reports one."""
     initial_view: int
-    """Number of the view in which it came."""
+    """The number of the view in which the node joined."""
 
 
 class ViewNode(NamedTuple):
-    """A node in a view."""
+    """A node and the change in its membership since the previous view."""
 
     node: ClusterNode
     change: Change
 
 
 class ClusterView(NamedTuple):
-    """Result of `TrackCluster`, and notice of a change."""
+    """A view of the cluster membership.
+
+    Each item of `nodes` has a `node` (a `ClusterNode`) and a `change` (a `Change`).
+
+    Example:
+        >>> view = ais.ClusterView(number=8, nodes=(), members=3)
+        >>> [item.node.name for item in view.nodes if item.change == ais.Change.LEFT]
+        []
+    """
 
     number: int
-    """Grows with each change of the membership."""
+    """The view number, which increases with each membership change."""
     nodes: tuple[ViewNode, ...]
     members: int
-    """How many there are; those that left do not count."""
+    """The number of current members, not counting nodes that have left."""
 
 
 MESSAGES: Final = (TrackCluster, StopTracking, AskNode, ClusterNode, ClusterView)
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

@@ -1,6 +1,7 @@
-"""EVT, the event service: events on channels, to everybody whose filters they pass.
+"""Messages of the event service (EVT).
 
-Interface:   requests, then results and notices; flags and kinds of filters are those of AIS.
+Events are published on channels and delivered to subscribers with matching filters. Flag and filter
+values match the AIS specification.
 """
 
 from enum import IntEnum
@@ -10,15 +11,15 @@ from unisono.ais._wire.identity import Entry, Principal
 from unisono.ais._wire.objects import END
 
 LOST: Final = 1
-"""Number of the event that says that others did not fit into the queue."""
+"""The ID of the special event that reports a delivery queue overflow."""
 LOST_PATTERN: Final = b"SA_EVT_LOST_EVENT_PATTERN"
 LOWEST_PRIORITY: Final = 3
-"""The highest is 0."""
+"""The lowest event priority. The highest is 0."""
 SAME_SENDER: Final = (Entry(0, is_same=True),)
 
 
 class ChannelFlag(IntEnum):
-    """How it is opened."""
+    """Flags for opening an event channel."""
 
     PUBLISHER = 1
     SUBSCRIBER = 2
@@ -26,7 +27,12 @@ class ChannelFlag(IntEnum):
 
 
 class FilterKind(IntEnum):
-    """How a pattern is compared."""
+    """The way in which a `Filter` is compared with an event pattern.
+
+    Example:
+        >>> ais.Filter(ais.FilterKind.PREFIX, b"disk.").kind.name
+        'PREFIX'
+    """
 
     PREFIX = 1
     SUFFIX = 2
@@ -35,14 +41,21 @@ class FilterKind(IntEnum):
 
 
 class Filter(NamedTuple):
-    """For the pattern at the same position; one that is not there counts as empty."""
+    """A subscription filter that is compared with the event pattern at the same position.
+
+    If the event has no pattern at that position, the filter is compared with an empty one.
+
+    Example:
+        >>> ais.Filter(ais.FilterKind.EXACT, b"disk.full").data
+        b'disk.full'
+    """
 
     kind: FilterKind
     data: bytes = b""
 
 
 class OpenChannel(NamedTuple):
-    """Result: `Opened`."""
+    """A request to open or create an event channel. The result is `Opened`."""
 
     name: bytes
     flags: int
@@ -52,62 +65,80 @@ class OpenChannel(NamedTuple):
 
 
 class Publish(NamedTuple):
-    """Result: `Published`."""
+    """A request to publish an event. The result is `Published`."""
 
     handle: int
     patterns: tuple[bytes, ...]
     data: bytes = b""
     priority: int = LOWEST_PRIORITY
     retention: int = 0
-    """How long it is kept for those who subscribe later."""
+    """How long the event is retained for later subscribers, in nanoseconds."""
     claim: bytes = b""
-    """What the publisher calls itself; nobody checks it."""
+    """The name that the publisher claims. It is not verified."""
     audience: tuple[Entry, ...] = ()
-    """Who may receive it; empty: all whom the channel admits."""
+    """The principals that may receive the event. If empty, only the channel's policy applies."""
 
 
 class Subscribe(NamedTuple):
-    """`EventDelivered` comes for what passes; also for retained events that did not come yet."""
+    """A request to receive matching events as `EventDelivered` notifications.
+
+    Matching retained events are delivered too, unless the handle has already received them.
+    """
 
     handle: int
     subscription: int
-    """The caller's number for it."""
+    """The subscription ID, chosen by the caller."""
     filters: tuple[Filter, ...]
     senders: tuple[Entry, ...] = SAME_SENDER
-    """Whose events are wanted; `is_owner` and `is_same` compare with the subscriber."""
+    """The accepted publishers. `is_owner` and `is_same` refer to the subscriber."""
 
 
 class Unsubscribe(NamedTuple):
-    """What waits in the queue for it is dropped."""
+    """A request to end a subscription and discard its undelivered events."""
 
     handle: int
     subscription: int
 
 
 class ClearRetention(NamedTuple):
-    """Keep an event no longer."""
+    """A request to discard a retained event before its retention time ends."""
 
     handle: int
     event: int
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class Published(NamedTuple):
-    """The event's number."""
+    """The ID assigned to a published event."""
 
     event: int
 
 
 class Event(NamedTuple):
-    """As it is delivered."""
+    """An event as delivered to a subscriber.
+
+    Attributes:
+        ident: The cluster-wide event ID.
+        patterns: The patterns that subscription filters are compared with.
+        priority: The priority, from 0 (highest) to 3 (lowest).
+        retention: How long the event is retained for later subscribers, in nanoseconds.
+        claim: The name that the publisher claims. Unlike `sender`, it is not verified.
+        data: The payload.
+
+    Example:
+        >>> sender = ais.Principal(node=1, uid=1000, gid=1000)
+        >>> event = ais.Event(1001, sender, 0, (b"disk.full",), 3, 0, b"", b"/var")
+        >>> event.data, event.is_lost
+        (b'/var', False)
+    """
 
     ident: int
     sender: Principal
-    """Verified."""
+    """The publisher's credentials, as reported by the kernel on the publishing node."""
     published: int
-    """Agreed time."""
+    """The cluster time of publication, in nanoseconds."""
     patterns: tuple[bytes, ...]
     priority: int
     retention: int
@@ -116,12 +147,12 @@ class Event(NamedTuple):
 
     @property
     def is_lost(self) -> bool:
-        """Others did not fit into the receiver's queue: this one only says so."""
+        """Whether this is a marker for events that were dropped when a queue overflowed."""
         return self.ident == LOST
 
 
 class EventDelivered(NamedTuple):
-    """Once for each opening, by the first subscription that it passes."""
+    """A notification that delivers an event, once per handle, to its first matching subscription."""
 
     handle: int
     subscription: int
@@ -131,4 +162,4 @@ class EventDelivered(NamedTuple):
 MESSAGES: Final = (
     OpenChannel, Publish, Subscribe, Unsubscribe, ClearRetention, Published, EventDelivered,
 )  # fmt: skip
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

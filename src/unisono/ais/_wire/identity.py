@@ -1,21 +1,26 @@
-"""Who calls an AIS service, and whom an object's policy admits.
+"""Client identities and access control policies.
 
-Interface:   `Principal` is made by the daemon that accepts a connection, never by the caller.
-             A policy is a tuple of `Entry`; `SAME_CREDENTIALS` and others are ready ones.
-Invariants:  numbers of users and groups are those of the realm; `ANY` is no user's number.
+A `Principal` is created by the daemon that accepts a connection, never by the client. A policy is a
+tuple of `Entry` values; `SAME_CREDENTIALS` and others are predefined. User and group IDs are
+meaningful only within a realm.
 """
 
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
 ANY: Final = -1
-"""In an entry: this does not matter."""
+"""The wildcard value in a policy entry. It is never a valid user ID."""
 
 
 class Right(IntEnum):
-    """What an entry grants; several are or-ed, as with all flags here.
+    """A permission that a policy entry grants or denies.
 
-    Flags are no IntFlag: each `&` with one takes longer than a look into a policy.
+    Combine permissions with `|`; the result is a plain `int`.
+
+    Example:
+        >>> rights = ais.Right.OPEN | ais.Right.READ
+        >>> bool(rights & ais.Right.WRITE)
+        False
     """
 
     OPEN = 1
@@ -25,9 +30,10 @@ class Right(IntEnum):
     RECEIVE = 16
     LOCK = 32
     STATUS = 64
-    """See that it is there, its state, and its changes."""
+    """Permission to see that the object exists, read its status and track its changes."""
     MANAGE = 128
-    """Unlink, retention, purge, thresholds, members of groups, the policy itself."""
+    """Permission to unlink, purge, and change retention, thresholds, group members or the policy.
+    """
     SEE_PID = 256
 
 
@@ -35,101 +41,129 @@ ALL_RIGHTS: Final = sum(Right)
 
 
 class Doubt(IntEnum):
-    """What the kernel could not say about a caller."""
+    """Flags that mark a client's credentials as incomplete or untrusted."""
 
     UNMAPPED = 1
-    """Its user has no number in the daemon's user namespace: it is nobody, and equal to nobody."""
+    """The user is not mapped in the daemon's user namespace and matches no policy entry."""
     FOREIGN_NAMESPACE = 2
     GROUPS_CUT = 4
     SQUASHED = 8
-    """Its node is not trusted to know users: only entries about the node itself can admit it."""
+    """The client's node is not trusted to identify users, so only entries for that node match."""
 
 
 class Trust(IntEnum):
-    """What a node's word about its programs is worth."""
+    """How far a node is trusted to identify its clients."""
 
     FULL = 1
     SQUASH = 2
-    """They are somebody on that node, whoever they are there."""
+    """The node's clients are anonymous and identified only by the node."""
     DENY = 3
-    """They are not served."""
+    """The node's clients are rejected."""
 
 
 class NodeRule(NamedTuple):
-    """How all nodes see the programs of one."""
+    """The rule by which the cluster interprets the credentials of one node's clients."""
 
     node: int
-    """0: each that has no rule of its own."""
+    """The node ID, or 0 for all nodes that have no rule of their own."""
     realm: int = 0
     has_names: bool = False
-    """Whether its users and groups are compared by their names instead of their numbers."""
+    """Whether users and groups are compared by name rather than by numeric ID."""
     trust: Trust = Trust.FULL
 
 
 class ConnectionId(NamedTuple):
-    """One connection of a program to the AIS daemon of a node; never reused."""
+    """The cluster-wide ID of a client connection. IDs are never reused."""
 
     node: int
     incarnation: int
-    """Of the daemon; a later one has a larger number."""
+    """The daemon's incarnation number, which increases with each restart."""
     number: int
 
 
 class Principal(NamedTuple):
-    """A caller as its kernel describes it to the daemon that accepted it."""
+    """A client's identity, as reported by the kernel to the daemon that accepted it.
+
+    Example:
+        >>> alice = ais.Principal(node=1, uid=1000, gid=1000)
+        >>> alice.account == ais.Principal(node=2, uid=1000, gid=100).account
+        True
+    """
 
     node: int
     uid: int
-    """Effective, when it connected."""
+    """The effective user ID at the time of connection."""
     gid: int
     realm: int = 0
-    """Within which a number means the same user on all nodes."""
+    """The set of nodes on which the same ID denotes the same user."""
     user: bytes = b""
-    """Its name, where the realm compares names instead of numbers."""
+    """The user name, if the realm compares names rather than IDs."""
     group: bytes = b""
     groups: tuple[int, ...] = ()
-    """Supplementary ones."""
+    """The supplementary group IDs."""
     pid: int = 0
-    """For people; 0: not visible to the daemon."""
+    """The process ID, for information only, or 0 if it is not visible."""
     process: int = 0
-    """Tells a process from a later one that has its pid."""
+    """A value that distinguishes the process from a later one with the same PID."""
     doubts: int = 0
-    """Of `Doubt`."""
+    """Flags that mark the credentials as incomplete or untrusted, or 0 if there are none."""
     label: bytes = b""
-    """Of the security module, if there is one."""
+    """The label assigned by a Linux security module, if any."""
     group_names: tuple[bytes, ...] = ()
-    """Of the supplementary groups, where `group` has a name."""
+    """The names of the supplementary groups, if the realm compares names."""
 
     @property
     def account(self) -> tuple[int, int, bytes]:
-        """The user, for comparisons and quotas."""
+        """A key that identifies the user across nodes, for comparisons and quotas."""
         return (self.realm, 0, self.user) if self.user else (self.realm, self.uid, b"")
 
     @property
     def primary_group(self) -> tuple[int, int, bytes]:
-        """The same of the group."""
+        """A key that identifies the primary group across nodes."""
         return (self.realm, 0, self.group) if self.group else (self.realm, self.gid, b"")
 
 
 class Entry(NamedTuple):
-    """One line of a policy: all that it says about the caller must be true."""
+    """One entry of an access control policy.
+
+    An entry matches a client if all of its conditions hold; an entry without conditions matches no
+    client. The first matching entry that lists the requested permission grants it, or denies it if
+    `denies` is set. If no entry matches, access is denied.
+
+    Attributes:
+        rights: The `Right` values that the entry applies to, combined with `|`.
+        uid: The user ID to match, or -1 for any.
+        node: The node ID to match, or -1 for any.
+        user: The user name to match, in realms that compare names.
+        group: The group name to match, in realms that compare names.
+        label: The security module label to match.
+        denies: Whether the entry denies the permissions instead of granting them.
+
+    Example:
+        >>> policy = (
+        ...     ais.Entry(ais.ALL_RIGHTS, is_owner=True),
+        ...     ais.Entry(ais.Right.OPEN | ais.Right.READ, gid=100),
+        ... )
+        >>> policy[1].gid
+        100
+    """
 
     rights: int
     uid: int = ANY
     gid: int = ANY
-    """Primary or supplementary."""
+    """The primary or supplementary group ID to match, or -1 for any."""
     realm: int = ANY
-    """`ANY`: the realm of the object's owner."""
+    """The realm to match. With -1, users and groups are those of the owner's realm."""
     node: int = ANY
     user: bytes = b""
     group: bytes = b""
     label: bytes = b""
     is_owner: bool = False
-    """The same user as the owner."""
+    """Whether the client must have the same user as the object's owner."""
     is_same: bool = False
-    """The same user and primary group as the owner."""
+    """Whether the client must have the same user and primary group as the object's owner."""
     everybody: bool = False
-    """Of all realms; an entry that says nothing matches nobody."""
+    """Whether the entry matches clients of all realms."""
     denies: bool = False
 
 
@@ -139,14 +173,23 @@ EVERYBODY_RECEIVES: Final[Policy] = (
     Entry(ALL_RIGHTS, is_owner=True),
     Entry(Right.OPEN | Right.RECEIVE, everybody=True),
 )
-"""For events: one tells, everybody may listen."""
+"""A policy for event channels: the owner has all permissions and any client may subscribe."""
 EVERYBODY_SENDS: Final[Policy] = (
     Entry(ALL_RIGHTS, is_owner=True),
     Entry(Right.OPEN | Right.SEND, everybody=True),
 )
-"""For a server's queue: everybody may ask."""
+"""A policy for server queues: the owner has all permissions and any client may send."""
 
 
 def for_group(gid: int) -> Policy:
-    """The owner has all rights, members of a group all but MANAGE."""
+    """Return a policy that shares an object with a Unix group.
+
+    The owner gets all permissions, and members of the group get all except `Right.MANAGE`.
+
+    Args:
+        gid: The numeric group ID.
+
+    Returns:
+        A tuple of policy entries.
+    """
     return Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~Right.MANAGE, gid=gid)

@@ -1,6 +1,7 @@
-"""LCK, the lock service: locks that end with the program that holds them, or stay as orphans.
+"""Messages of the lock service (LCK).
 
-Interface:   requests, then results and notices; modes, flags and states have the numbers of AIS.
+A lock is released when its holder disconnects, unless it was requested as an orphan lock. Mode,
+flag and status values match the AIS specification.
 """
 
 from enum import IntEnum
@@ -11,40 +12,45 @@ from unisono.ais._wire.objects import END
 
 
 class LockMode(IntEnum):
-    """Who else may have a lock at the same time."""
+    """The mode in which a lock is requested or held."""
 
     SHARED = 1
-    """SA_LCK_PR_LOCK_MODE: everybody who shares."""
+    """A mode that is compatible with other shared locks (SA_LCK_PR_LOCK_MODE)."""
     EXCLUSIVE = 2
-    """SA_LCK_EX_LOCK_MODE: nobody."""
+    """A mode that is incompatible with any other lock (SA_LCK_EX_LOCK_MODE)."""
 
 
 class LockFlag(IntEnum):
-    """Of a request for a lock."""
+    """Flags for a lock request."""
 
     NO_QUEUE = 1
-    """Do not wait."""
+    """Fail instead of waiting for the lock."""
     ORPHAN = 2
-    """The lock stays when its holder ends; and do not wait for such a lock."""
+    """Keep the lock after its holder disconnects, and fail instead of waiting for an orphan."""
 
 
 class LockStatus(IntEnum):
-    """What became of a request."""
+    """The outcome of a lock request.
+
+    Example:
+        >>> ais.LockStatus.NOT_QUEUED == ais.LockStatus.GRANTED
+        False
+    """
 
     GRANTED = 1
     DEADLOCK = 2
-    """It would wait for itself, directly or in a circle."""
+    """Waiting would deadlock: the connection would wait for itself, directly or in a cycle."""
     NOT_QUEUED = 3
     ORPHANED = 4
-    """Somebody who has ended has the lock: see to what it protects, then purge."""
+    """The holder has disconnected. Repair the protected resource, then purge the lock."""
     NO_MORE = 5
-    """This user, or all together, have too many locks."""
+    """The per-user or cluster-wide lock quota is exhausted."""
     DUPLICATE_EXCLUSIVE = 6
-    """The same connection has it exclusively."""
+    """The same connection already holds the lock exclusively."""
 
 
 class OpenResource(NamedTuple):
-    """Result: `Opened`."""
+    """A request to open or create a lock resource. The result is `Opened`."""
 
     name: bytes
     creates: bool = False
@@ -54,42 +60,55 @@ class OpenResource(NamedTuple):
 
 
 class Lock(NamedTuple):
-    """Result: `Locked`, perhaps later; `Cancel` ends the waiting."""
+    """A request to acquire a lock. The result is `Locked`; `Cancel` aborts the wait."""
 
     handle: int
     mode: LockMode
     flags: int = 0
     signal: int = 0
-    """For those who have the lock: why it is wanted."""
+    """A value that is passed to the current holders in `LockWanted`."""
     timeout: int = END
 
 
 class Unlock(NamedTuple):
-    """Of the same connection's lock."""
+    """A request to release a lock held by the same connection."""
 
     lock: int
     timeout: int = END
 
 
 class Purge(NamedTuple):
-    """Remove the resource's orphaned locks; result: `Done`, with their number."""
+    """A request to remove a resource's orphan locks. The result is `Done`, with their count."""
 
     handle: int
     as_admin: bool = False
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class Locked(NamedTuple):
-    """The lock's number is 0 unless it is granted."""
+    """The result of a lock request. The lock ID is 0 unless the lock was granted."""
 
     lock: int
     status: LockStatus
 
 
 class LockWanted(NamedTuple):
-    """Somebody waits for a lock that the program has."""
+    """A notification to a lock's holder that another client is waiting for it.
+
+    Attributes:
+        lock: The ID of the held lock.
+        held: The mode in which the lock is held: 1 for shared, 2 for exclusive.
+        wanted: The mode that the waiter requested.
+        signal: The value that the waiter supplied with its request.
+        waiter: The waiter's credentials.
+
+    Example:
+        >>> waiter = ais.Principal(node=2, uid=1000, gid=1000)
+        >>> ais.LockWanted(lock=1001, held=2, wanted=2, signal=0, waiter=waiter).waiter.node
+        2
+    """
 
     lock: int
     held: LockMode
@@ -99,4 +118,4 @@ class LockWanted(NamedTuple):
 
 
 MESSAGES: Final = (OpenResource, Lock, Unlock, Purge, Locked, LockWanted)
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

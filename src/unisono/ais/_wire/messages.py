@@ -1,9 +1,7 @@
-"""The numbers of all requests, results and notices, and the operations that are replicated.
+"""Message numbering and the encoding of replicated operations.
 
-Interface:   `encode_message` writes a number in two bytes and a record; `decode_message` reads it.
-             `Operation` is what a daemon gives to all, with `encode_operation`, `decode_operation`.
-Invariants:  a number is never used for something else; `decode_...` raises WireError and nothing
-             else.
+A message is a two-byte number followed by a record. Numbers are never reassigned. An `Operation` is
+what a daemon multicasts to all daemons. The decoding functions raise only `WireError`.
 """
 
 from collections.abc import Iterable
@@ -26,98 +24,104 @@ MESSAGES: Final[dict[int, type[Any]]] = {
 }
 _NUMBER: Final = Struct("<H")
 NUMBERS: Final = {kind: _NUMBER.pack(number) for number, kind in MESSAGES.items()}
-"""How messages begin."""
+"""The two-byte prefix of each message type."""
 VERSION: Final = 1
 _EVENT: Final = Struct("<q")
-"""The record `Published`."""
+"""The layout of a `Published` record."""
 _HEAD: Final = Struct("<BBIQQQQq")
-"""Version, input; node, incarnation and number of the connection; sequence, confirmed, time."""
+"""The operation header: version, type, connection ID (three fields), sequence, confirmed, time."""
 
 
 class Input(IntEnum):
-    """Kinds of operations."""
+    """The type of a replicated operation."""
 
     REQUEST = 1
-    """Body: the message."""
+    """A client request. The body is the encoded message."""
     CONNECT = 2
-    """A program has come; body: its `Principal`."""
+    """A client has connected. The body is its `Principal`."""
     DISCONNECT = 3
     MEMBERS = 4
-    """These nodes are in the view; body: `Members`. A daemon's first operation in every view."""
+    """A daemon's first operation in each view. The body is `Members`."""
     SETTINGS = 5
-    """Body: `Settings`."""
+    """A configuration update. The body is `Settings`."""
     TICK = 6
-    """Time has passed."""
+    """An operation that only advances the cluster time."""
     REQUESTS = 7
-    """Several of one connection; body: see `series`."""
+    """A run of requests from one connection. See `series` for the body."""
     COMPARE = 8
-    """All daemons say what a part of the state is like here; body: `Part`."""
+    """A command for all daemons to hash a part of the state. The body is `StatePart`."""
     DIGEST = 9
-    """Body: `Digest`."""
+    """A daemon's response to COMPARE. The body is `Digest`."""
 
 
 class Members(NamedTuple):
-    """Nodes whose daemons are there."""
+    """The nodes whose daemons are members of the current view."""
 
     nodes: tuple[int, ...]
     round: bytes = b""
-    """Of the replica, when that was true: what comes later may be wrong, and is ignored."""
+    """The replica's view ID when the list was made. In any other view it is stale and ignored."""
 
 
 class Part(NamedTuple):
-    """Objects of a state, as many as are compared at once."""
+    """The starting position of the objects that are hashed in one comparison."""
 
     kind: int = 0
-    """Of the first; 0: what they share, and then all kinds."""
+    """The kind of the first object. 0 starts with the shared records, followed by all kinds."""
     after: int = 0
-    """Number of the object before the first."""
+    """The ID of the object that precedes the first one."""
 
 
 class Digest(NamedTuple):
-    """What a part is like on one node."""
+    """One node's hash of a part of the state."""
 
     origin: ConnectionId
     number: int
-    """Connection and sequence of the COMPARE."""
+    """The sequence number that, with `origin`, identifies the COMPARE operation."""
     digest: bytes
 
 
 class Operation(NamedTuple):
-    """One input of the replicated state."""
+    """One input to the replicated state machine."""
 
     input: int
     connection: ConnectionId
-    """Number 0: the daemon itself."""
+    """The originating connection. Connection number 0 denotes the daemon itself."""
     time: int
-    """Agreed time, as the daemon estimates it."""
+    """The originating daemon's estimate of the cluster time."""
     sequence: int = 0
-    """Of a connection's requests; it rises."""
+    """The request's sequence number, which increases within a connection."""
     confirmed: int = 0
-    """The connection has all answers up to this sequence."""
+    """The sequence number up to which the client has received all responses."""
     body: bytes = b""
 
 
 def encode_message(value: Any) -> bytes:
-    """A request, result or notice."""
+    """Encode a request, result or notification."""
     kind = type(value)
     return NUMBERS[kind] + encode(kind, value)
 
 
 def decode_message(data: bytes) -> Any:
-    """The value again. WireError."""
+    """Decode a request, result or notification.
+
+    Raises:
+        WireError: If the message number is unknown or the record is malformed.
+    """
     kind = MESSAGES.get(int.from_bytes(data[:2], "little"))
     if kind is None or len(data) < _NUMBER.size:
-        raise WireError(f"unknown message of {len(data)} bytes")
+        raise WireError(
+            f"unknown message type {data[:2].hex()!r} in a message of {len(data)} bytes"
+        )
     return decode(kind, data, _NUMBER.size)
 
 
 DONE: Final = objects.Done()
 DONE_ANSWER: Final = objects.Answer(CsError.OK, body=encode_message(DONE))
-"""Most answers are this one."""
+"""The most common response, encoded once."""
 
 
 def encode_published(events: Iterable[int]) -> list[objects.Answer]:
-    """Answers of events with these numbers."""
+    """Return a `Published` response for each event ID."""
     number = NUMBERS[evt.Published]
     return [
         objects.Answer(CsError.OK, b"", 0, number + event) for event in map(_EVENT.pack, events)
@@ -125,20 +129,24 @@ def encode_published(events: Iterable[int]) -> list[objects.Answer]:
 
 
 def encode_operation(operation: Operation) -> bytes:
-    """For the group."""
+    """Encode an operation for multicast to the daemons' group."""
     kind, connection, time, sequence, confirmed, body = operation
     return _HEAD.pack(VERSION, kind, *connection, sequence, confirmed, time) + body
 
 
 def decode_operation(data: bytes) -> Operation:
-    """The same. WireError."""
+    """Decode a replicated operation.
+
+    Raises:
+        WireError: If the header is truncated or has an unsupported version.
+    """
     try:
         version, kind, node, incarnation, number, sequence, confirmed, time = _HEAD.unpack_from(
             data
         )
     except error as reason:
-        raise WireError(f"operation of {len(data)} bytes: {reason}")
+        raise WireError(f"truncated operation of {len(data)} bytes: {reason}")
     if version != VERSION:
-        raise WireError(f"operation of version {version}: this is version {VERSION}")
+        raise WireError(f"unsupported operation version {version}: expected {VERSION}")
     connection = ConnectionId(node, incarnation, number)
     return Operation(kind, connection, time, sequence, confirmed, data[_HEAD.size :])

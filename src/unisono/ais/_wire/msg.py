@@ -1,6 +1,7 @@
-"""MSG, the message service: queues that one program reads, and groups of them.
+"""Messages of the message service (MSG).
 
-Interface:   requests, then results and notices; flags, policies and changes are those of AIS.
+A queue is read by one client at a time, and a queue group addresses several queues by one name.
+Flag, policy and change values match the AIS specification.
 """
 
 from enum import IntEnum
@@ -10,43 +11,53 @@ from unisono.ais._wire.identity import Entry, Principal
 from unisono.ais._wire.objects import END
 
 PRIORITIES: Final = 4
-"""0 is the highest."""
+"""The number of message priorities. Priority 0 is the highest."""
 NO_REPLY: Final = -1
 
 
 class QueueFlag(IntEnum):
-    """How it is opened."""
+    """Flags for opening a message queue."""
 
     CREATE = 1
     RECEIVE_CALLBACK = 2
-    """`MessageArrived` comes for what no `Get` waits for."""
+    """Send `MessageArrived` for each message that no pending `Get` consumes."""
     EMPTY = 4
-    """Throw away what is in it."""
+    """Discard any messages that are already in the queue."""
 
 
 class GroupPolicy(IntEnum):
-    """Which queue of a group gets a message."""
+    """The rule by which a queue group selects the queue that receives a message.
+
+    Example:
+        >>> ais.GroupPolicy["BROADCAST"].value
+        4
+    """
 
     ROUND_ROBIN = 1
-    """The next; those that nobody reads only if nobody reads any."""
+    """Select the queues in turn, preferring those that have a reader."""
     LOCAL_ROUND_ROBIN = 2
-    """The same of those that are read on the sender's node, if there are any."""
+    """Select the queues in turn, preferring those with a reader on the sender's node."""
     LOCAL_BEST_QUEUE = 3
-    """The one of those with the most space."""
+    """Select the queue with the most free space among those read on the sender's node."""
     BROADCAST = 4
 
 
 class GroupTrack(IntEnum):
-    """What is to be told of a group's members."""
+    """Flags that select which queue group information a client receives."""
 
     CURRENT = 1
     CHANGES = 2
-    """All of them at each change."""
+    """Report all members on each change."""
     CHANGES_ONLY = 4
 
 
 class GroupChange(IntEnum):
-    """What happened to a queue."""
+    """How a queue's membership in a group changed.
+
+    Example:
+        >>> ais.GroupChange.ADDED.name
+        'ADDED'
+    """
 
     NO_CHANGE = 1
     ADDED = 2
@@ -54,44 +65,55 @@ class GroupChange(IntEnum):
 
 
 class QueueAttributes(NamedTuple):
-    """Fixed at creation, except `retention`."""
+    """The creation attributes of a message queue.
+
+    Only the retention time can be changed after the queue has been created.
+
+    Example:
+        >>> attributes = ais.QueueAttributes(sizes=(4096,) * 4, is_persistent=True)
+        >>> sum(attributes.sizes)
+        16384
+    """
 
     sizes: tuple[int, ...]
-    """Bytes for each priority."""
+    """The capacity of each of the four priority areas, in bytes."""
     is_persistent: bool = False
-    """It stays until it is unlinked."""
+    """Whether the queue exists until it is unlinked."""
     retention: int = 0
-    """How long another one is kept when nobody has it open."""
+    """How long a non-persistent queue is kept after it is closed, in nanoseconds."""
 
 
 class OpenQueue(NamedTuple):
-    """To read it; one program can do so at a time. Result: `Opened`."""
+    """A request to open a queue for reading, which is exclusive. The result is `Opened`."""
 
     name: bytes
     flags: int = 0
     attributes: QueueAttributes | None = None
-    """If and only if CREATE is set."""
+    """The creation attributes. Required with the CREATE flag and forbidden without it."""
     policy: tuple[Entry, ...] = ()
     expect: tuple[Entry, ...] = ()
     timeout: int = END
 
 
 class AskQueue(NamedTuple):
-    """Result: `QueueStatus`."""
+    """A request for the status of a queue. The result is `QueueStatus`."""
 
     name: bytes
     as_admin: bool = False
 
 
 class SetQueueRetention(NamedTuple):
-    """Of a queue that is not persistent."""
+    """A request to change the retention time of a non-persistent queue."""
 
     handle: int
     duration: int
 
 
 class SetThresholds(NamedTuple):
-    """`QueueCapacity` comes when a priority reaches `full` bytes, and when it falls to `free`."""
+    """A request to set the high (`full`) and low (`free`) watermarks of each priority.
+
+    The reader receives `QueueCapacity` when usage rises to `full` bytes or falls back to `free`.
+    """
 
     handle: int
     full: tuple[int, ...]
@@ -99,23 +121,28 @@ class SetThresholds(NamedTuple):
 
 
 class Get(NamedTuple):
-    """Result: `Received`, perhaps later."""
+    """A request to take the next message, waiting if necessary. The result is `Received`."""
 
     handle: int
     bytes_max: int = END
-    """A larger message stays in the queue: NO_SPACE."""
+    """The largest acceptable message. A larger one stays queued and the request fails with
+    NO_SPACE.
+    """
     timeout: int = END
-    """0: do not wait."""
+    """The maximum time to wait, in nanoseconds. 0 fails immediately if the queue is empty."""
 
 
 class CancelGets(NamedTuple):
-    """Whatever waits for messages of this queue ends with INTERRUPT."""
+    """A request to abort all pending `Get` requests on a queue with INTERRUPT."""
 
     handle: int
 
 
 class Send(NamedTuple):
-    """To a queue or group. Result: `Done` or, if a reply is wanted, `Replied` when it comes."""
+    """A request to send a message to a queue or group.
+
+    The result is `Done` or, if a reply is expected, `Replied`.
+    """
 
     destination: bytes
     data: bytes = b""
@@ -123,15 +150,15 @@ class Send(NamedTuple):
     type: int = 0
     version: int = 0
     claim: bytes = b""
-    """What the sender calls itself; nobody checks it."""
+    """The name that the sender claims. It is not verified."""
     reply_bytes_max: int = NO_REPLY
     expect: tuple[Entry, ...] = ()
-    """Whom the sender accepts as the queue's owner and reader; empty: everybody."""
+    """The principals that the sender accepts as the queue's owner and reader. If empty, any."""
     timeout: int = END
 
 
 class Reply(NamedTuple):
-    """To a message that this connection has received."""
+    """A request to reply to a message that the same connection has received."""
 
     message: int
     data: bytes = b""
@@ -142,7 +169,7 @@ class Reply(NamedTuple):
 
 
 class CreateGroup(NamedTuple):
-    """`Unlink` deletes it."""
+    """A request to create a queue group. `Unlink` deletes the group."""
 
     name: bytes
     chooses: GroupPolicy = GroupPolicy.ROUND_ROBIN
@@ -150,59 +177,63 @@ class CreateGroup(NamedTuple):
 
 
 class InsertQueue(NamedTuple):
-    """Into a group."""
+    """A request to add a queue to a group."""
 
     group: bytes
     queue: bytes
 
 
 class RemoveQueue(NamedTuple):
-    """From a group."""
+    """A request to remove a queue from a group."""
 
     group: bytes
     queue: bytes
 
 
 class TrackGroup(NamedTuple):
-    """Result: `GroupMembers`; then the same as a notice, until its handle is closed."""
+    """A request to track the members of a group.
+
+    The result is `GroupMembers`. Changes arrive as `GroupMembers` notifications until the returned
+    handle is closed.
+    """
 
     name: bytes
     flags: int
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class AreaStatus(NamedTuple):
-    """Of one priority."""
+    """The capacity and usage of one priority area of a queue."""
 
     size: int
     used: int
     messages: int
     full: int = END
-    """Thresholds: how much has to be used until the reader is told that there is little space,"""
+    """The high watermark: the usage in bytes at which the area is reported as full."""
     free: int = 0
-    """and how little until he is told that there is enough again."""
+    """The low watermark: the usage in bytes at which the area is reported as available again."""
 
 
 class QueueStatus(NamedTuple):
-    """Of a queue."""
+    """The retention settings and per-priority usage of a queue."""
 
     is_persistent: bool
     retention: int
     closed: int
-    """Agreed time of the last close; 0 while it is open."""
+    """The cluster time at which the queue was last closed, or 0 while it is open."""
     areas: tuple[AreaStatus, ...]
 
 
 class Received(NamedTuple):
-    """A message; it is in the queue no more."""
+    """A message that has been taken from a queue."""
 
     ident: int
     sender: Principal
-    """Verified."""
+    """The sender's credentials, as reported by the kernel on the sending node."""
     sent: int
-    """Agreed time."""
+    """The cluster time at which the message was sent, in nanoseconds."""
     priority: int
     type: int
     version: int
@@ -212,7 +243,21 @@ class Received(NamedTuple):
 
 
 class Replied(NamedTuple):
-    """The answer of whoever received the message."""
+    """The reply to a message, from the client that received it.
+
+    Attributes:
+        sender: The replier's credentials, as reported by the kernel on its node.
+        sent: The cluster time at which the reply was sent, in nanoseconds.
+        type: An application-defined message type.
+        version: An application-defined message version.
+        claim: The name that the replier claims. It is not verified.
+        data: The payload.
+
+    Example:
+        >>> server = ais.Principal(node=2, uid=0, gid=0)
+        >>> ais.Replied(server, sent=0, type=0, version=0, claim=b"", data=b"pong").data
+        b'pong'
+    """
 
     sender: Principal
     sent: int
@@ -223,13 +268,13 @@ class Replied(NamedTuple):
 
 
 class MessageArrived(NamedTuple):
-    """There is something to get."""
+    """A notification that a message is available in the queue."""
 
     handle: int
 
 
 class QueueCapacity(NamedTuple):
-    """A threshold was crossed."""
+    """A notification that a priority area has crossed a watermark."""
 
     handle: int
     priority: int
@@ -237,19 +282,28 @@ class QueueCapacity(NamedTuple):
 
 
 class GroupMember(NamedTuple):
-    """Of a group."""
+    """A queue's name and the change in its group membership."""
 
     queue: bytes
     change: GroupChange
 
 
 class GroupMembers(NamedTuple):
-    """Handle 0: nothing more will come."""
+    """The members of a queue group, or a change to them.
+
+    Each item of `members` has a `queue` (its name) and a `change` (a `GroupChange`). `handle`
+    identifies the tracking request; it is 0 if no notifications will follow.
+
+    Example:
+        >>> update = ais.GroupMembers(handle=0, members=(), size=0)
+        >>> [item.queue for item in update.members if item.change == ais.GroupChange.ADDED]
+        []
+    """
 
     handle: int
     members: tuple[GroupMember, ...]
     size: int
-    """Queues in the group now."""
+    """The current number of queues in the group."""
 
 
 MESSAGES: Final = (
@@ -257,4 +311,4 @@ MESSAGES: Final = (
     CreateGroup, InsertQueue, RemoveQueue, TrackGroup, QueueStatus, Received, Replied,
     MessageArrived, QueueCapacity, GroupMembers,
 )  # fmt: skip
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

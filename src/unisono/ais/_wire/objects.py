@@ -1,8 +1,6 @@
-"""What all services share: kinds of objects, settings, and the requests about any object.
+"""Types shared by all services: object kinds, cluster settings and generic requests.
 
-Interface:   `Close`, `Unlink`, `SetPolicy`, `MayAsk` are requests; `Opened`, `Verdict` results;
-             `Closed` and `Audit` are told unasked. `Settings` hold for the whole cluster.
-Invariants:  times are nanoseconds; `END` is never.
+All times and durations are in nanoseconds, and `END` means never.
 """
 
 from enum import IntEnum
@@ -29,45 +27,52 @@ from unisono.ais._limits import (
 from unisono.ais._wire.identity import ConnectionId, Entry, Principal
 
 END: Final = (1 << 63) - 1
-"""SA_TIME_END: later than everything."""
+"""A time later than any other (SA_TIME_END)."""
 
 
 def later(time: int, duration: int) -> int:
-    """The time after this duration, `END` at most."""
+    """Return `time + duration`, saturating at `END`."""
     return min(END, time + duration)
 
 
 class Kind(IntEnum):
-    """Kinds of named objects; each has names of its own."""
+    """The kind of a named AIS object.
+
+    Each kind has its own namespace, except that queues and groups share one.
+
+    Example:
+        >>> ais.Kind.CHECKPOINT.name
+        'CHECKPOINT'
+    """
 
     CHECKPOINT = 1
     CHANNEL = 2
     QUEUE = 3
     GROUP = 4
-    """Of queues. It shares the names of queues: both are destinations."""
+    """A queue group. Groups and queues share a namespace because both are message destinations."""
     RESOURCE = 5
 
 
 class Quota(IntEnum):
-    """What is counted, for each user and in all."""
+    """A resource whose use is limited per user and cluster-wide."""
 
     OBJECTS = 0
-    """Of each kind."""
+    """Objects, counted separately for each kind."""
     BYTES = 1
-    """That checkpoints and queues may take by their attributes, and retained events."""
+    """Bytes reserved by checkpoint and queue attributes, plus the data of retained events."""
     RETAINED_EVENTS = 2
     LOCKS = 3
-    """Held, orphaned or waiting."""
+    """Held, orphaned and waiting locks."""
     CONNECTIONS = 4
     MESSAGES = 5
-    """In queues, by their senders."""
+    """Queued messages, charged to their senders."""
     ANSWERS = 6
-    """Bytes of those that programs have not confirmed."""
+    """Bytes of responses that clients have not yet acknowledged."""
     OPENINGS = 7
 
 
 class Limit(NamedTuple):
-    """How much of something there may be."""
+    """The per-user and cluster-wide maximum of one quota."""
 
     per_user: int
     in_all: int
@@ -83,59 +88,60 @@ LIMITS: Final = (
     Limit(AIS_ANSWER_BYTES_PER_USER_MAX, AIS_ANSWER_BYTES_MAX),
     Limit(AIS_OPENINGS_PER_USER_MAX, AIS_OPENINGS_MAX),
 )
-"""In the order of `Quota`."""
+"""The default limits, indexed by `Quota`."""
 
 
 class Namespace(NamedTuple):
-    """Rules for the names that begin so; those of the longest such prefix hold."""
+    """The rules for object names with a given prefix. The longest matching prefix applies."""
 
     prefix: bytes
     creators: tuple[Entry, ...]
-    """Who may create; owner and realm mean nothing here."""
+    """The principals that may create objects. Owner and realm have no meaning here."""
     policy: tuple[Entry, ...] = ()
-    """Of new objects, if whoever creates them states none; empty: the default of their kind."""
+    """The policy for objects created without one. If empty, the default policy applies."""
     is_hidden: bool = False
-    """Who may not open an object is told that there is none."""
+    """Whether clients without access are told that the object does not exist."""
 
 
 class Settings(NamedTuple):
-    """The same on all nodes, since they decide alike; changed by an operation."""
+    """Settings that must be identical on all nodes, and are therefore changed by an operation."""
 
     namespaces: tuple[Namespace, ...] = ()
     limits: tuple[Limit, ...] = LIMITS
     is_permissive: bool = False
-    """What a policy denies is allowed, and told to the audit log."""
+    """Whether access that a policy denies is allowed and only recorded in the audit log."""
     finds_deadlocks: bool = True
     version: int = 0
-    """Of the configuration: an older one that comes late changes nothing."""
+    """The configuration version. Settings with a lower version are ignored."""
 
 
-# -- requests --------------------------------------------------------------------------------------
+# -- Requests --------------------------------------------------------------------------------------
 
 
 class Close(NamedTuple):
-    """End an opening of any kind."""
+    """A request to close a handle of any kind."""
 
     handle: int
 
 
 class Cancel(NamedTuple):
-    """End the waiting of one's own request; its answer is INTERRUPT, unless it came before."""
+    """A request to abort a pending request, which fails with INTERRUPT unless it has completed."""
 
     sequence: int
 
 
 class Unlink(NamedTuple):
-    """The name is free at once; the object lives until its last opening ends."""
+    """A request to remove an object's name. The object exists until its last handle is closed."""
 
     kind: Kind
     name: bytes
     as_admin: bool = False
-    """Root may see and remove what others own, if it says so; that is written to the audit log."""
+    """Whether root overrides the policy to inspect or remove other users' objects. This is audited.
+    """
 
 
 class SetPolicy(NamedTuple):
-    """Openings that it does not admit end."""
+    """A request to replace an object's policy. Handles that it no longer permits are closed."""
 
     kind: Kind
     name: bytes
@@ -144,70 +150,74 @@ class SetPolicy(NamedTuple):
 
 
 class MayAsk(NamedTuple):
-    """Whether somebody has these rights to an object; whoever has STATUS may ask."""
+    """A request to check a principal's permissions on an object. The caller needs STATUS."""
 
     kind: Kind
     name: bytes
     who: Principal
-    """Realm `ANY`: as the daemon of that node would describe him."""
+    """The principal to check. If its realm is `ANY`, the rule of its node is applied first."""
     rights: int
     as_admin: bool = False
 
 
 class AskLimits(NamedTuple):
-    """Result: `Limits`."""
+    """A request for the quota limits. The result is `Limits`."""
 
 
 class AskObjects(NamedTuple):
-    """Result: `Objects`: some of those to which the caller has STATUS, the oldest first."""
+    """A request to list objects on which the caller has STATUS, oldest first.
+
+    The result is one page of `Objects`.
+    """
 
     kind: Kind
     after: int = 0
-    """`Objects.last`, to go on."""
+    """The pagination cursor from `Objects.last`, or 0 for the first page."""
     as_admin: bool = False
 
 
 class AskOutcome(NamedTuple):
-    """What became of a request whose connection has ended with its daemon; result: `Outcome`.
+    """A request for the outcome of a request whose connection was lost with its daemon.
 
-    Only the process that had the connection may ask, and only for a while: else NOT_EXIST.
+    The result is `Outcome`. The request fails with NOT_EXIST if it comes from another process or
+    the lost connection has expired.
     """
 
     connection: ConnectionId
     sequence: int
 
 
-# -- results and notices ---------------------------------------------------------------------------
+# -- Results and notifications ---------------------------------------------------------------------
 
 
 class Done(NamedTuple):
-    """Nothing else is to be said."""
+    """The result of a request that returns no data."""
 
     parts: int = 0
-    """That were written."""
+    """The number of items affected, such as the parts of a write."""
 
 
 class Opened(NamedTuple):
-    """The handle means something on this connection alone."""
+    """The result of an open request. The handle is valid only on the same connection."""
 
     handle: int
 
 
 class Verdict(NamedTuple):
-    """The answer to `MayAsk`."""
+    """The result of `CheckAccess`."""
 
     is_allowed: bool
     reason: bytes
 
 
 class Limits(NamedTuple):
-    """In the order of `Quota`."""
+    """The quota limits, indexed by `Quota`."""
 
     limits: tuple[Limit, ...]
 
 
 class ObjectInfo(NamedTuple):
-    """What there is to know about any object."""
+    """The name, owner, policy and handle count of an object."""
 
     name: bytes
     owner: Principal
@@ -216,79 +226,82 @@ class ObjectInfo(NamedTuple):
 
 
 class Objects(NamedTuple):
-    """Some objects; there can be more even if it has none."""
+    """One page of an object listing. More pages may follow even if this one is empty."""
 
     objects: tuple[ObjectInfo, ...]
     last: int = 0
-    """Number to ask again with; 0: that was all. It can be that of an object that the caller may
-    not see, and says nothing about it."""
+    """The cursor for the next page, or 0 on the last page.
+
+    It may be the ID of an object that the caller cannot see, but reveals nothing else about it.
+    """
 
 
 class Closed(NamedTuple):
-    """An opening ended although its program did not close it."""
+    """A notification that the service has closed one of the client's handles."""
 
     handle: int
-    """0: the connection itself."""
+    """The closed handle, or 0 if the connection itself was rejected."""
     reason: bytes
 
 
 class QuorumChanged(NamedTuple):
-    """Whether the program's node has quorum.
+    """A notification that the client's node has gained or lost quorum.
 
-    Without it others may go on: locks may be theirs soon, and what is read may be old.
+    Without quorum, reads may be stale and another partition may soon grant the client's locks to
+    others.
     """
 
     has_quorum: bool
 
 
 class Audit(NamedTuple):
-    """For the audit log of every node."""
+    """A record for the audit log of every node."""
 
     who: Principal
     kind: Kind | None
-    """None: it is about the connection."""
+    """The kind of object, or None if the record concerns the connection."""
     operation: bytes
     name: bytes
     ident: int
-    """Of the object; 0 if there is none."""
+    """The object ID, or 0 if there is no object."""
     is_denied: bool
     reason: bytes
     is_own: bool = False
-    """Whether it was denied to the user who owns the object."""
+    """Whether the denied user owns the object."""
 
 
 class Answer(NamedTuple):
-    """How a request went."""
+    """The response to a request: an error code and, on success, the result."""
 
     code: int
-    """CsError: the numbers are those of SaAisErrorT."""
+    """A `CsError` value. The numbers match SaAisErrorT."""
     reason: bytes = b""
-    """For people."""
+    """A human-readable explanation of the error."""
     part: int = 0
-    """Which is wrong, in requests with several."""
+    """The index of the offending part in a multi-part request."""
     body: bytes = b""
-    """The result, as `messages` encodes it; empty unless the code is OK."""
+    """The result, encoded by `encode_message`. Empty unless the code is OK."""
 
 
 class Fate(IntEnum):
-    """Of a request whose connection has ended."""
+    """The state of a request whose connection was lost."""
 
     ANSWERED = 1
     NOT_DONE = 2
-    """And it never will be."""
+    """The request was not executed and never will be."""
     ENDED = 3
-    """It waited for something, and has ended without it."""
+    """The request was waiting and was aborted when the connection was lost."""
 
 
 class Outcome(NamedTuple):
-    """Of a request on a former connection."""
+    """The outcome of a request on a lost connection."""
 
     fate: Fate
     answer: Answer | None
 
 
 class Reply(NamedTuple):
-    """The answer to a request, for the program that waits for it."""
+    """A response addressed to the connection that made the request."""
 
     connection: ConnectionId
     sequence: int
@@ -296,23 +309,23 @@ class Reply(NamedTuple):
 
 
 class Replies(NamedTuple):
-    """The answers to requests that were carried out together."""
+    """The responses to consecutive requests that were executed together."""
 
     connection: ConnectionId
     sequence: int
-    """Of the first."""
+    """The sequence number of the first request."""
     answers: list[Answer]
 
 
 class Notice(NamedTuple):
-    """Something that a program is told unasked."""
+    """An unsolicited message addressed to a connection."""
 
     connection: ConnectionId
     value: Any
 
 
 Output: TypeAlias = Reply | Replies | Notice | Audit
-"""What comes of an operation."""
+"""An output of applying an operation."""
 MESSAGES: Final = (
     Close,
     Cancel,
@@ -331,4 +344,4 @@ MESSAGES: Final = (
     AskOutcome,
     Outcome,
 )
-"""In the order of their numbers; new ones come last."""
+"""The message types in numbering order. Append new types at the end."""

@@ -1,12 +1,12 @@
-"""Typed values to bytes and back, by the annotations of their classes.
+"""Binary encoding of records, derived from their type annotations.
 
-A record begins with its fixed part: for each number eight bytes, for each byte string its length in
-four, in the order of the fields and little-endian. Then come, in the same order, the byte strings
-and whatever else it has. Lists, tables and optional values are a count in four bytes and the items.
+A record starts with a fixed part that holds, in field order and little-endian, eight bytes for each
+integer and a four-byte length for each byte string. The byte strings and all other fields follow in
+the same order. Lists, dicts and optional values are a four-byte count followed by the items.
 
-Interface:   `encode`, `decode`. Kinds: int, bool, IntEnum, bytes, `X | None`, tuple[X, ...],
-             list[X], deque[X], dict[K, V], named tuples and `@event` classes of these.
-Invariants:  equal values have equal bytes; `decode` raises WireError and nothing else.
+Supported types are int, bool, IntEnum, bytes, `X | None`, `tuple[X, ...]`, `list[X]`, `deque[X]`,
+`dict[K, V]`, and named tuples and `@event` classes made of these. Equal values have equal
+encodings.
 """
 
 from collections import deque
@@ -28,28 +28,38 @@ _NONE: Final = COUNT.pack(0)
 class _Codec(NamedTuple):
     write: Callable[[Any], bytes]
     read: Callable[[bytes, int], tuple[Any, int]]
-    """Value, and where it ends."""
+    """A function that returns the value at an offset and the offset that follows it."""
     number: Callable[[int], Any] | None = None
-    """Of a kind that is a number: from what was read to the value."""
+    """For integer types, a function that converts the raw integer to the value."""
 
 
 def encode(kind: Any, value: object) -> bytes:
-    """`value`, which is of this kind. UsageError if a number takes more than 64 bits."""
+    """Encode `value` according to its declared type.
+
+    Raises:
+        UsageError: If an integer does not fit in 64 bits.
+    """
     try:
         return _codec(kind).write(value)
     except error as reason:
-        raise UsageError(f"{value!r} cannot be encoded: {reason}")
+        raise UsageError(f"cannot encode {value!r}: {reason}")
 
 
 def decode(kind: type[T], data: bytes, at: int = 0) -> T:
-    """The value that begins at `at`; there is nothing behind it. WireError."""
+    """Decode the value that extends from `offset` to the end of `data`.
+
+    Raises:
+        WireError: If the data is malformed or has trailing bytes.
+    """
     try:
         value, end = _codec(kind).read(data, at)  # type: ignore[arg-type]  # classes are hashable
     except (error, ValueError, KeyError) as reason:
-        raise WireError(f"no {getattr(kind, '__name__', kind)}: {reason}")
+        raise WireError(f"invalid {getattr(kind, '__name__', kind)} record: {reason}")
     if end != len(data):
-        raise WireError(f"{len(data) - end} bytes behind the {getattr(kind, '__name__', kind)}")
-    return value  # type: ignore[no-any-return]  # what the annotations say
+        raise WireError(
+            f"{len(data) - end} trailing bytes after {getattr(kind, '__name__', kind)} record"
+        )
+    return value  # type: ignore[no-any-return]  # matches the annotations
 
 
 @cache
@@ -72,7 +82,7 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes, int]:
     begin = at + 4
     end = begin + COUNT.unpack_from(data, at)[0]
     if end > len(data):
-        raise WireError(f"{end - len(data)} bytes are missing")
+        raise WireError(f"truncated byte string: {end - len(data)} bytes are missing")
     return data[begin:end], end
 
 
@@ -91,8 +101,8 @@ def _number(kind: type[int]) -> _Codec:
 
 def _read_count(data: bytes, at: int) -> tuple[int, int]:
     count = COUNT.unpack_from(data, at)[0]
-    if count and count > len(data) - at:  # every item takes a byte at least
-        raise WireError(f"{count} items in {len(data) - at} bytes")
+    if count and count > len(data) - at:  # every item takes at least one byte
+        raise WireError(f"invalid item count {count}: only {len(data) - at} bytes remain")
     return count, at + 4
 
 
@@ -103,7 +113,7 @@ def _optional(item: _Codec) -> _Codec:
     def read(data: bytes, at: int) -> tuple[Any, int]:
         count, at = _read_count(data, at)
         if count > 1:
-            raise WireError(f"{count} values where one is possible")
+            raise WireError(f"invalid count {count} for an optional value: expected 0 or 1")
         return item.read(data, at) if count else (None, at)
 
     return _Codec(write, read)
@@ -125,7 +135,7 @@ def _list(item: _Codec, make: Callable[[list[Any]], Any]) -> _Codec:
 
 
 def _numbers(kind: Any, fixed: Struct) -> _Codec:
-    """Of a record that has nothing else."""
+    """Return a fast codec for a record that contains only integers."""
     size = fixed.size
 
     def read(data: bytes, at: int) -> tuple[Any, int]:
@@ -156,8 +166,8 @@ def _record(kind: Any) -> _Codec:
     names = kind.__match_args__
     hints = get_type_hints(kind)
     codecs = [None if hints[name] is bytes else _codec(hints[name]) for name in names]
-    """None for byte strings: with numbers the usual case."""
-    # An empty string stands where the fixed part has nothing: so positions are those of the fields.
+    """The codec of each field, or None for byte strings, which are handled inline for speed."""
+    # "0s" pads fields that have no fixed part, so that struct indices equal field indices.
     fixed = Struct(
         "<" + "".join("I" if not each else "q" if each.number else "0s" for each in codecs)
     )
@@ -191,7 +201,7 @@ def _record(kind: Any) -> _Codec:
                 begin, at = at, at + values[position]
                 values[position] = data[begin:at]
         if at > len(data):
-            raise WireError(f"{at - len(data)} bytes are missing")
+            raise WireError(f"truncated record: {at - len(data)} bytes are missing")
         return kind(*values), at
 
     return _Codec(write, read)

@@ -1,13 +1,12 @@
-"""Series: requests of one program that are alike, written and read as one.
+"""Compact encoding for runs of similar requests from one client.
 
-A program that publishes or writes much sends requests that differ in few byte strings. The body of
-a REQUESTS operation is a list of series. Each has, in four bytes each, the length of its first
-message and the number of byte strings that follow; then that message, the lengths of the strings,
-and the strings: those in which every further message differs from the first.
+A client that publishes or writes at a high rate sends requests that differ in only a few byte
+strings. The body of a REQUESTS operation, called a run, is a list of series. Each series starts
+with two four-byte integers: the length of its first message and the number of strings. The first
+message, the string lengths and the strings follow. The strings are the fields in which each later
+message differs from the first.
 
-Interface:   `encode_run` makes such a body of messages, `decode_run` gives each `Series`, and
-             `split_run` the messages again, byte by byte.
-Invariants:  decoding raises WireError and nothing else.
+`split_run` reproduces the original messages byte for byte. Decoding raises only `WireError`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,20 +23,23 @@ from unisono.ais._wire.records import decode, encode
 _HEAD: Final = Struct("<II")
 _LENGTH: Final = Struct("<I")
 _OPENING: Final = 10
-"""Bytes of a message up to the end of its first field, the handle."""
+"""The length of a message's number and its first field, the handle."""
 _NUMBERS: Final = _OPENING + 24
-"""The same up to the patterns of a `Publish`."""
+"""The offset of the patterns in a `Publish` message."""
 PATTERNS: Final = tuple[bytes, ...]
-"""What these are, for `decode`."""
+"""The type of `Publish.patterns`, for use with `decode`."""
 
 
 class _Events:
-    """`Publish`: other patterns, if they are not those of the event before; other data."""
+    """A template for `Publish` messages that differ only in patterns and data.
+
+    The patterns string is empty if the patterns equal those of the previous event.
+    """
 
     strings = 2
 
     def __init__(self, message: bytes, request: Publish) -> None:
-        # Behind the handle: length of the data, priority, retention, length of the claim.
+        # The handle is followed by the data length, priority, retention and claim length.
         patterns = encode(PATTERNS, request.patterns)
         self._opening = message[:_OPENING]
         self._numbers = message[_OPENING + 4 : _NUMBERS]
@@ -45,7 +47,7 @@ class _Events:
         self._after = message[_NUMBERS + len(patterns) + len(request.data) :]
 
     def read(self, message: bytes) -> tuple[bytes, ...] | None:
-        """The strings of a message that is alike."""
+        """Return the varying strings of `message`, or None if it does not fit the template."""
         end = len(message) - len(self._after)
         begin = end - int.from_bytes(message[_OPENING : _OPENING + 4], "little")
         if not (
@@ -66,7 +68,7 @@ class _Events:
         return patterns, message[begin:end]
 
     def write(self, patterns: bytes, data: bytes) -> bytes:
-        """The message with these strings."""
+        """Rebuild a message from its varying strings."""
         self._patterns = patterns or self._patterns
         length = _LENGTH.pack(len(data))
         parts = self._opening, length, self._numbers, self._patterns, data, self._after
@@ -74,7 +76,7 @@ class _Events:
 
 
 class _Sections:
-    """`Overwrite`: other sections, other data."""
+    """A template for `Overwrite` messages that differ only in section name and data."""
 
     strings = 2
     _lengths = Struct("<II")
@@ -83,7 +85,7 @@ class _Sections:
         self._opening = message[:_OPENING]
 
     def read(self, message: bytes) -> tuple[bytes, ...] | None:
-        """The strings of a message that is alike."""
+        """Return the varying strings of `message`, or None if it does not fit the template."""
         begin = _OPENING + self._lengths.size
         if len(message) < begin or not message.startswith(self._opening):
             return None
@@ -94,7 +96,7 @@ class _Sections:
         return message[begin:middle], message[middle:]
 
     def write(self, name: bytes, data: bytes) -> bytes:
-        """The message with these strings."""
+        """Rebuild a message from its varying strings."""
         return b"".join((self._opening, self._lengths.pack(len(name), len(data)), name, data))
 
 
@@ -106,32 +108,36 @@ _FORMS: Final[dict[bytes, type[_Form]]] = {
 
 
 def _find_form(message: bytes) -> _Form | None:
-    """What others that are like this message have in common with it."""
+    """Return a template based on `message`, or None if it cannot start a series."""
     make = _FORMS.get(message[:2])
     if make is None:
         return None
     try:
         return make(message, decode_message(message))
     except WireError:
-        return None  # the answer will say so
+        return None  # the error is reported when the request is executed
 
 
 class Series(NamedTuple):
-    """A message, and the strings in which those behind it differ, one message after the other."""
+    """A first message and the varying strings of the messages that follow it."""
 
     first: bytes
     strings: list[bytes]
     messages: int
-    """How many these are."""
+    """The number of messages, including the first."""
 
     def split(self, begin: int = 0) -> Iterator[bytes]:
-        """The messages from this one on, as the program wrote them. WireError."""
+        """Yield the original messages, starting at index `begin`.
+
+        Raises:
+            WireError: If the first message is malformed.
+        """
         if not begin:
             yield self.first
         if self.messages > max(begin, 1):
             form = _find_form(self.first)
             if form is None:
-                raise WireError("the first message of a series is broken")
+                raise WireError("cannot split series: its first message is malformed")
             rest = iter(self.strings)
             for number, strings in enumerate(zip(*[rest] * form.strings, strict=True), 1):
                 message = form.write(*strings)
@@ -140,7 +146,7 @@ class Series(NamedTuple):
 
 
 def encode_run(messages: Iterable[bytes]) -> bytes:
-    """The body of an operation with these requests, in this order."""
+    """Encode consecutive requests as the body of a REQUESTS operation."""
     parts: list[bytes] = []
     first, strings, form = b"", list[bytes](), None
     for message in messages:
@@ -160,7 +166,7 @@ def _encode(first: bytes, strings: list[bytes]) -> tuple[bytes, ...]:
 
 
 def decode_run(body: bytes) -> Iterator[Series]:
-    """What `encode_run` was given."""
+    """Yield each series in the body of a REQUESTS operation."""
     at = 0
     while at < len(body):
         try:
@@ -168,25 +174,27 @@ def decode_run(body: bytes) -> Iterator[Series]:
             begin = at + _HEAD.size
             at = begin + size
             if count > len(body):
-                raise WireError(f"a series of {count} strings in {len(body)} bytes")
+                raise WireError(f"invalid series: {count} strings cannot fit in {len(body)} bytes")
             lengths = Struct(f"<{count}I").unpack_from(body, at)
         except error as reason:
-            raise WireError(f"no series: {reason}")
+            raise WireError(f"truncated series header: {reason}")
         ends = list(accumulate(lengths, initial=at + 4 * count))
         strings = [body[start:end] for start, end in pairwise(ends)]
         if ends[-1] > len(body):
-            raise WireError(f"{ends[-1] - len(body)} bytes are missing")
+            raise WireError(f"truncated series: {ends[-1] - len(body)} bytes are missing")
         yield _make_series(body[begin:at], strings)
         at = ends[-1]
 
 
 def split_run(body: bytes) -> Iterator[bytes]:
-    """The messages one by one."""
+    """Return an iterator over the original messages of a run."""
     return (message for series in decode_run(body) for message in series.split())
 
 
 def _make_series(first: bytes, strings: list[bytes]) -> Series:
     form, count = _FORMS.get(first[:2]), len(strings)
     if count and (form is None or count % form.strings):
-        raise WireError(f"no series: {count} strings")
+        raise WireError(
+            f"invalid series: {count} strings do not match the type of its first message"
+        )
     return Series(first, strings, 1 + count // form.strings if form else 1)
