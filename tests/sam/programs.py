@@ -1,4 +1,4 @@
-"""Functions that the tests have supervised, each in a new process."""
+"""Functions that the tests run under a supervisor."""
 
 import os
 import signal
@@ -10,14 +10,14 @@ from unisono.sam import Worker
 
 
 def count(worker: Worker) -> None:
-    """Ends with 3, 2, 1 and 0, one run after the other."""
+    """Exit with a status that counts down from run to run."""
     left = int(worker.data or b"3")
     worker.store(str(left - 1).encode())
     sys.exit(left)
 
 
-def fall_silent(worker: Worker) -> None:
-    """Is warned by SIGUSR1 in its first run, and ends; the next one is well."""
+def hang_once(worker: Worker) -> None:
+    """Hang until warned by SIGUSR1 in the first run; succeed in the second."""
 
     def on_warning(*_: object) -> None:
         worker.store(b"warned")
@@ -25,15 +25,15 @@ def fall_silent(worker: Worker) -> None:
 
     if worker.run == 1:
         signal.signal(signal.SIGUSR1, on_warning)
-        worker.warn_by(signal.SIGUSR1)
+        worker.set_warning_signal(signal.SIGUSR1)
         while True:
             time.sleep(1)
 
 
 def check(worker: Worker) -> None:
-    """Its check is well twice."""
-    answers = iter([True, True, False])
-    worker.check(lambda: next(answers))
+    """Pass the health check twice, then fail it."""
+    results = iter([True, True, False])
+    worker.check(lambda: next(results))
     while True:
         time.sleep(1)
 
@@ -43,7 +43,7 @@ def give_up(worker: Worker) -> None:
 
 
 def work(worker: Worker) -> None:
-    """Says its pid in the file that `data` names, and goes on until it is ended."""
+    """Append the pid to the file named by `data`, then send heartbeats forever."""
     with Path(worker.data.decode()).open("a") as file:
         file.write(f"{os.getpid()}\n")
     while True:

@@ -1,37 +1,41 @@
-"""What a supervisor decides, in virtual time."""
+"""Tests of the supervision state machine in virtual time."""
 
 import signal
 
 import pytest
 
 from unisono._base.ids import SECOND, Nanos
-from unisono.sam._limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono.sam._limits import (
+    SAM_RESTART_DELAY_NS_MAX,
+    SAM_RESTART_DELAY_NS_MIN,
+    SAM_STABLE_UPTIME_NS,
+)
 from unisono.sam.machine import (
     Event,
     Exited,
     Finish,
     GaveUp,
+    Heartbeat,
     Machine,
     Outcome,
     Policy,
+    Publish,
+    PublishedState,
     QuorumChanged,
     Reason,
-    Reported,
     Restart,
-    Show,
     Signal,
-    SignalChosen,
     Start,
     State,
-    StopAsked,
-    Word,
+    StopRequested,
+    WarningSignalSet,
 )
 
 INTERVAL, FIRST, GRACE = 1 * SECOND, 10 * SECOND, 3 * SECOND
 
 
 class Run:
-    """A machine that has just been told to begin."""
+    """A state machine whose first deadline has just expired."""
 
     def __init__(self, restart: Restart = Restart.ON_FAILURE, *, quorum: bool = False) -> None:
         self.now = Nanos(SECOND)
@@ -40,42 +44,42 @@ class Run:
         self.machine.drain()
 
     def after(self, nanoseconds: int) -> list[object]:
-        """What is to be done when so much time has passed."""
+        """Advance the clock and return the resulting effects."""
         self.now = Nanos(self.now + nanoseconds)
         self.machine.expire(self.now)
-        return self._orders()
+        return self._effects()
 
     def on(self, *events: Event) -> list[object]:
-        for each in events:
-            self.machine.receive(each, self.now)
-        return self._orders()
+        for event in events:
+            self.machine.receive(event, self.now)
+        return self._effects()
 
-    def _orders(self) -> list[object]:
-        return [effect for effect in self.machine.drain() if not isinstance(effect, Show)]
+    def _effects(self) -> list[object]:
+        return [effect for effect in self.machine.drain() if not isinstance(effect, Publish)]
 
 
-def test_report_when_it_is_late_then_warning_and_kill() -> None:
+def test_missed_heartbeat_causes_warning_then_kill() -> None:
     run = Run()
     assert run.after(FIRST - 1) == []
-    assert run.on(Reported()) == []
+    assert run.on(Heartbeat()) == []
     assert run.after(INTERVAL - 1) == []
-    assert run.on(Reported(), SignalChosen(signal.SIGUSR1)) == []
+    assert run.on(Heartbeat(), WarningSignalSet(signal.SIGUSR1)) == []
     assert run.after(INTERVAL) == [Signal(signal.SIGUSR1)]
-    assert run.on(Reported()) == []
+    assert run.on(Heartbeat()) == []
     assert run.after(GRACE - 1) == []
     assert run.after(1) == [Signal(signal.SIGKILL)]
     assert run.on(Exited(-9)) == []
-    assert run.after(SAM_PAUSE_NS_MIN) == [Start(2)]
+    assert run.after(SAM_RESTART_DELAY_NS_MIN) == [Start(2)]
 
 
-def test_quorum_when_it_is_lost_then_the_program_ends_whatever_it_reports() -> None:
-    """libsam never kills a program that was warned and goes on to report."""
+def test_quorum_loss_kills_program_despite_heartbeats() -> None:
+    """In libsam, a warned program that keeps sending heartbeats is never killed."""
     run = Run(quorum=True)
     assert run.machine.state is State.WAITING
     assert run.on(QuorumChanged(True)) == [Start(1)]
     assert run.on(QuorumChanged(False)) == [Signal(signal.SIGTERM)]
     assert run.after(GRACE // 2) == []
-    assert run.on(Reported()) == []
+    assert run.on(Heartbeat()) == []
     assert run.after(GRACE // 2) == [Signal(signal.SIGKILL)]
     assert run.on(Exited(0)) == []
     assert run.after(FIRST) == []
@@ -84,7 +88,7 @@ def test_quorum_when_it_is_lost_then_the_program_ends_whatever_it_reports() -> N
 
 
 @pytest.mark.parametrize(
-    ("restart", "status", "goes_on"),
+    ("restart", "status", "restarts"),
     [
         (Restart.NEVER, 1, False),
         (Restart.ON_FAILURE, 0, False),
@@ -93,16 +97,16 @@ def test_quorum_when_it_is_lost_then_the_program_ends_whatever_it_reports() -> N
         (Restart.ALWAYS, 0, True),
     ],
 )
-def test_program_when_it_ends_then_the_policy_decides(
-    restart: Restart, status: int, goes_on: bool
+def test_restart_follows_policy_and_exit_status(
+    restart: Restart, status: int, restarts: bool
 ) -> None:
     run = Run(restart)
     finish = Finish(Outcome(Reason.EXITED, status, 1))
-    assert run.on(Exited(status)) == ([] if goes_on else [finish])
-    assert run.after(SAM_PAUSE_NS_MIN) == ([Start(2)] if goes_on else [])
+    assert run.on(Exited(status)) == ([] if restarts else [finish])
+    assert run.after(SAM_RESTART_DELAY_NS_MIN) == ([Start(2)] if restarts else [])
 
 
-def test_pause_when_runs_are_short_then_it_grows_up_to_a_bound() -> None:
+def test_restart_delay_backs_off_and_resets() -> None:
     run = Run()
     pauses = []
     for _ in range(12):
@@ -111,39 +115,43 @@ def test_pause_when_runs_are_short_then_it_grows_up_to_a_bound() -> None:
         assert due is not None
         pauses.append(due - run.now)
         run.after(pauses[-1])
-    assert pauses[:3] == [SAM_PAUSE_NS_MIN, 2 * SAM_PAUSE_NS_MIN, 4 * SAM_PAUSE_NS_MIN]
-    assert pauses[-1] == SAM_PAUSE_NS_MAX
-    for _ in range(SAM_CALM_NS // INTERVAL + 1):
-        run.on(Reported())
+    assert pauses[:3] == [
+        SAM_RESTART_DELAY_NS_MIN,
+        2 * SAM_RESTART_DELAY_NS_MIN,
+        4 * SAM_RESTART_DELAY_NS_MIN,
+    ]
+    assert pauses[-1] == SAM_RESTART_DELAY_NS_MAX
+    for _ in range(SAM_STABLE_UPTIME_NS // INTERVAL + 1):
+        run.on(Heartbeat())
         assert run.after(INTERVAL - 1) == []
     run.on(Exited(1))
-    assert run.after(SAM_PAUSE_NS_MIN) != []
+    assert run.after(SAM_RESTART_DELAY_NS_MIN) != []
 
 
-@pytest.mark.parametrize("event", [StopAsked(), GaveUp()])
-def test_end_when_it_is_wanted_then_no_restart(event: Event) -> None:
+@pytest.mark.parametrize("event", [StopRequested(), GaveUp()])
+def test_stop_and_give_up_prevent_restart(event: Event) -> None:
     run = Run(Restart.ALWAYS)
-    number = signal.SIGTERM if event == StopAsked() else signal.SIGKILL
+    number = signal.SIGTERM if event == StopRequested() else signal.SIGKILL
     assert run.on(event) == [Signal(number)]
-    reason = Reason.STOPPED if event == StopAsked() else Reason.GAVE_UP
+    reason = Reason.STOPPED if event == StopRequested() else Reason.GAVE_UP
     assert run.on(Exited(-number)) == [Finish(Outcome(reason, -number, 1))]
-    assert run.on(StopAsked(), Exited(0), QuorumChanged(True)) == []
+    assert run.on(StopRequested(), Exited(0), QuorumChanged(True)) == []
 
 
-def test_stop_when_nothing_runs_then_it_ends_at_once() -> None:
+def test_stop_without_a_process_finishes_immediately() -> None:
     run = Run(quorum=True)
-    assert run.on(StopAsked()) == [Finish(Outcome(Reason.STOPPED, None, 0))]
+    assert run.on(StopRequested()) == [Finish(Outcome(Reason.STOPPED, None, 0))]
 
 
-def test_state_when_shown_then_it_is_as_fresh_as_a_watchdog_wants() -> None:
+def test_state_is_republished_twice_per_interval() -> None:
     machine = Machine(Policy(interval_ns=INTERVAL, first_report_ns=INTERVAL))
-    assert machine.drain() == [Show(Word.STOPPED)]
+    assert machine.drain() == [Publish(PublishedState.STOPPED)]
     machine.expire(Nanos(0))
-    assert machine.drain() == [Show(Word.RUNNING), Start(1)]
+    assert machine.drain() == [Publish(PublishedState.RUNNING), Start(1)]
     shown = 0
     for now in range(0, 10 * INTERVAL, INTERVAL // 10):
-        machine.receive(Reported(), Nanos(now))
+        machine.receive(Heartbeat(), Nanos(now))
         shown += len(machine.drain())
     assert shown == 19
     machine.receive(Exited(0), Nanos(10 * INTERVAL))
-    assert machine.drain() == [Show(None), Finish(Outcome(Reason.EXITED, 0, 1))]
+    assert machine.drain() == [Publish(None), Finish(Outcome(Reason.EXITED, 0, 1))]

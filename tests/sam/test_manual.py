@@ -1,4 +1,4 @@
-"""The program that the page for users shows, when its process is killed in the middle."""
+"""Run the example program from the supervision how-to."""
 
 import os
 import re
@@ -13,7 +13,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "supervise-a-pr
 
 
 @pytest.mark.long
-def test_page_when_its_process_is_killed_then_the_next_one_continues(tmp_path: Path) -> None:
+def test_howto_program_resumes_after_sigkill(tmp_path: Path) -> None:
     [program] = re.findall(r"(?ms)^   ```python\n(.*?)^   ```", PAGE.read_text())
     file = tmp_path / "steps.py"
     file.write_text(re.sub(r"(?m)^   ", "", program))

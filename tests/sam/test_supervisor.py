@@ -1,4 +1,4 @@
-"""Real processes under a supervisor, and a real daemon where quorum counts."""
+"""Tests of `Supervisor` with real processes and, for quorum, a real daemon."""
 
 import asyncio
 import os
@@ -23,14 +23,14 @@ from unisono._client.key_map import KeyMap, Value
 from unisono.sam import Outcome, Reason, Supervisor, attach
 from unisono.sam.cluster import QuorumWatch
 
-PATIENCE = 60.0
+TIMEOUT_SECONDS = 60.0
 CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
 QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 
 
-def await_that(is_so: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
-    while not is_so():
+def wait_until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
         assert time.monotonic() < end
         time.sleep(0.02)
 
@@ -41,7 +41,7 @@ def lines(file: Path) -> list[str]:
 
 @contextmanager
 def running(supervisor: Supervisor) -> Iterator[list[Outcome]]:
-    """In a thread; afterwards it has been stopped, and its outcome is in the list."""
+    """Run the supervisor in a thread. On exit, stop it and put its outcome in the list."""
     outcomes: list[Outcome] = []
     thread = Thread(target=lambda: outcomes.append(supervisor.run()))
     thread.start()
@@ -49,16 +49,16 @@ def running(supervisor: Supervisor) -> Iterator[list[Outcome]]:
         yield outcomes
     finally:
         supervisor.stop()
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT_SECONDS)
 
 
-def test_function_when_it_fails_then_it_runs_again_with_its_data() -> None:
+def test_failed_function_restarts_with_stored_data() -> None:
     supervisor = Supervisor(programs.count, data=b"1")
     assert supervisor.run() == Outcome(Reason.EXITED, 0, 2)
     assert supervisor.data == b"-1"
 
 
-async def test_program_when_its_task_is_cancelled_then_it_has_ended(tmp_path: Path) -> None:
+async def test_cancelling_run_async_stops_the_program(tmp_path: Path) -> None:
     assert await Supervisor(programs.count, data=b"1").run_async() == Outcome(Reason.EXITED, 0, 2)
     file = tmp_path / "pid"
     supervisor = Supervisor(["sh", "-c", f"echo $$ >{file}; exec sleep 60"])
@@ -72,44 +72,44 @@ async def test_program_when_its_task_is_cancelled_then_it_has_ended(tmp_path: Pa
         os.kill(int(lines(file)[0]), 0)
 
 
-def test_function_when_restart_is_never_then_its_status_is_told() -> None:
+def test_restart_never_returns_the_exit_status() -> None:
     assert Supervisor(programs.count, restart="never").run() == Outcome(Reason.EXITED, 3, 1)
 
 
-def test_program_when_a_signal_kills_it_then_the_status_says_so() -> None:
+def test_fatal_signal_gives_negative_status() -> None:
     supervisor = Supervisor(["sh", "-c", "kill -SEGV $$"], restart="never")
     assert supervisor.run() == Outcome(Reason.EXITED, -signal.SIGSEGV, 1)
 
 
-def test_program_when_it_is_silent_then_it_is_warned_and_started_again() -> None:
-    supervisor = Supervisor(programs.fall_silent, interval=0.1)
+def test_silent_program_is_warned_and_restarted() -> None:
+    supervisor = Supervisor(programs.hang_once, interval=0.1)
     assert supervisor.run() == Outcome(Reason.EXITED, 0, 2)
     assert supervisor.data == b"warned"
 
 
-def test_shell_program_when_it_reports_once_then_the_next_report_is_due() -> None:
+def test_shell_heartbeat_starts_the_interval_timer() -> None:
     script = "echo alive >&$UNISONO_SAM_FD; sleep 60"
     supervisor = Supervisor(["sh", "-c", script], restart="never", interval=0.1)
     assert supervisor.run() == Outcome(Reason.SILENT, -signal.SIGTERM, 1)
 
 
-def test_check_when_it_is_no_longer_well_then_the_program_ends() -> None:
+def test_failed_health_check_terminates_the_program() -> None:
     supervisor = Supervisor(programs.check, restart="never", interval=0.1)
     assert supervisor.run() == Outcome(Reason.SILENT, -signal.SIGTERM, 1)
 
 
-def test_program_when_it_gives_up_then_it_is_not_started_again() -> None:
+def test_program_that_gives_up_is_not_restarted() -> None:
     supervisor = Supervisor(programs.give_up, restart="always")
     assert supervisor.run() == Outcome(Reason.GAVE_UP, -signal.SIGKILL, 1)
 
 
-def test_program_when_supervision_stops_then_nothing_is_left_of_it(tmp_path: Path) -> None:
+def test_stop_kills_the_process_group(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     script = f"sleep 60 & echo $! > {pids}; wait"
     with running(Supervisor(["sh", "-c", script])) as outcomes:
-        await_that(lambda: lines(pids))
+        wait_until(lambda: lines(pids))
     assert outcomes == [Outcome(Reason.STOPPED, -signal.SIGTERM, 1)]
-    await_that(lambda: has_ended(int(lines(pids)[0])))
+    wait_until(lambda: has_ended(int(lines(pids)[0])))
 
 
 def has_ended(pid: int) -> bool:
@@ -119,7 +119,7 @@ def has_ended(pid: int) -> bool:
         return True
 
 
-def test_program_when_its_supervisor_is_killed_then_it_ends_as_well(tmp_path: Path) -> None:
+def test_program_dies_with_its_supervisor(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     script = f"""
 from tests.sam import programs
@@ -128,28 +128,28 @@ Supervisor(programs.work, data=b"{pids}").run()
 """
     root = Path(__file__).parents[2]
     with subprocess.Popen([sys.executable, "-c", script], cwd=root) as supervisor:
-        await_that(lambda: lines(pids))
+        wait_until(lambda: lines(pids))
         supervisor.kill()
-    await_that(lambda: has_ended(int(lines(pids)[0])))
+    wait_until(lambda: has_ended(int(lines(pids)[0])))
 
 
-def test_target_when_it_cannot_run_then_the_error_says_what_to_do() -> None:
-    with pytest.raises(UsageError, match="top of a module"):
+def test_invalid_arguments_raise_helpful_errors() -> None:
+    with pytest.raises(UsageError, match="top level of a module"):
         Supervisor(lambda _: None)
-    with pytest.raises(UsageError, match="No such program"):
+    with pytest.raises(UsageError, match="program not found"):
         Supervisor(["/no/such/program"])
     with pytest.raises(UsageError, match="'on-failure'"):
-        Supervisor(["true"], restart="sometimes")  # type: ignore[arg-type]  # that is the test
+        Supervisor(["true"], restart="sometimes")  # type: ignore[arg-type]  # deliberately invalid
     with pytest.raises(UsageError, match="Supervisor"):
         attach()
 
 
-def test_quorum_when_there_is_no_daemon_then_it_says_so(tmp_path: Path) -> None:
+def test_quorum_without_daemon_raises_connection_lost(tmp_path: Path) -> None:
     with pytest.raises(ConnectionLost, match="is it running"):
         Supervisor(["true"], quorum=True, instance=tmp_path).run()
 
 
-def answers(instance: Path) -> bool:
+def is_listening(instance: Path) -> bool:
     try:
         KeyMap(str(instance)).close()
     except ClusterError:
@@ -164,26 +164,24 @@ class Daemon(NamedTuple):
 
 @pytest.fixture
 def daemon(tmp_path: Path) -> Iterator[Daemon]:
-    """Alone on its ring, and quorate."""
+    """Run a quorate single-node daemon."""
     text, instance = tmp_path / "one.conf", tmp_path / "one"
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)) + QUORUM)
     command = ("-m", "unisono._engine.daemon", "-f", "-c", text, "--instance", instance)
     with (tmp_path / "log").open("wb") as log, forked.start(*command, stderr=log) as process:
         try:
-            await_that(lambda: answers(instance))
+            wait_until(lambda: is_listening(instance))
             yield Daemon(process, instance)
         finally:
             process.terminate()
 
 
-def test_program_when_quorum_is_lost_then_it_ends_until_it_is_back(
-    daemon: Daemon, tmp_path: Path
-) -> None:
-    """The key map tells each state. A daemon that is lost counts as no quorum."""
+def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None:
+    """Each state is published in CMAP, and losing the daemon counts as losing quorum."""
     pids = tmp_path / "pids"
     supervisor = Supervisor(
         programs.work,
-        interval=PATIENCE,
+        interval=TIMEOUT_SECONDS,
         quorum=True,
         publish=True,
         data=str(pids).encode(),
@@ -200,17 +198,17 @@ def test_program_when_quorum_is_lost_then_it_ends_until_it_is_back(
     assert watch.open()
     with running(supervisor) as outcomes:
         with KeyMap(str(daemon.instance)) as keys:
-            await_that(lambda: len(lines(pids)) == 1)
-            await_that(lambda: state() == "running")
+            wait_until(lambda: len(lines(pids)) == 1)
+            wait_until(lambda: state() == "running")
             expect(3)
-            await_that(lambda: state() == "waiting for quorum")
+            wait_until(lambda: state() == "waiting for quorum")
             assert has_ended(int(lines(pids)[0]))
             expect(1)
-            await_that(lambda: len(lines(pids)) == 2)
-            await_that(lambda: state() == "running")
-        # Whoever reads late hears of the loss all the same.
+            wait_until(lambda: len(lines(pids)) == 2)
+            wait_until(lambda: state() == "running")
+        # A slow reader still sees the intermediate loss of quorum.
         assert watch.read() == [False, True]
         watch.close()
         daemon.process.terminate()
-        await_that(lambda: has_ended(int(lines(pids)[1])))
+        wait_until(lambda: has_ended(int(lines(pids)[1])))
     assert outcomes == [Outcome(Reason.STOPPED, -signal.SIGTERM, 2)]

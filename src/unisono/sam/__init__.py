@@ -1,9 +1,12 @@
-"""Supervision: a program runs, reports its health, and is restarted, on quorate nodes if wanted.
+"""Process supervision: run a program, monitor its health and restart it when it fails.
 
-Interface:   `Supervisor` for who starts a program; `attach` and `Worker` for the program itself.
-Corosync:    corosync lib/sam.c, which forks the calling program; this starts a new process.
-Invariants:  a program that was started ends before its supervisor returns, or with it.
-Must not:    fork a process that may have threads; a thread of its own in the supervisor.
+`Supervisor` starts the program, optionally only while the node is quorate. The supervised program
+calls `attach` to get a `Worker`, through which it sends heartbeats. A supervised process never
+outlives its supervisor.
+
+This is the counterpart of Corosync's lib/sam.c. libsam forks the calling program; this package
+starts a new process instead, because forking is unsafe in a program with threads. `Supervisor.run`
+starts no threads.
 """
 
 from typing import TYPE_CHECKING

@@ -5,12 +5,14 @@ from typing import Final
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import KIB
 
-SAM_PAUSE_NS_MIN: Final = 100 * MS
-"""Before a program is started again; doubled after each that lived only shortly."""
-SAM_PAUSE_NS_MAX: Final = 30 * SECOND
-SAM_CALM_NS: Final = 10 * SECOND
-"""A program that lived so long starts again after the shortest pause."""
+SAM_RESTART_DELAY_NS_MIN: Final = 100 * MS
+"""Initial restart delay. It doubles after each short-lived run."""
+SAM_RESTART_DELAY_NS_MAX: Final = 30 * SECOND
+SAM_STABLE_UPTIME_NS: Final = 10 * SECOND
+"""Uptime after which the restart delay is reset to its minimum."""
 SAM_DATA_BYTES_MAX: Final = 64 * KIB
-"""What a program may store for its next run: one datagram, below the kernel's default buffer."""
+"""Maximum size of the data stored for the next run. It must fit in a single datagram within the
+kernel's default socket buffer.
+"""
 SAM_MESSAGES_PER_READ_MAX: Final = 1_024
-"""Messages of a program that are read in a row; more than its socket holds."""
+"""Maximum number of messages read per wakeup. This exceeds the socket's capacity."""

@@ -1,8 +1,8 @@
-"""The program that calls a supervised function: `python -P call.py PLACE`.
+"""Entry point for supervised functions: `python -P call.py LOCATION`.
 
-Interface:   PLACE is made by `locate`; the function gets the `Worker` of this process.
-Invariants:  the module is found where the supervisor found it; a supervisor's main program is
-             loaded under another name, so that it does not start itself again.
+LOCATION comes from `locate`. The function is imported with the supervisor's `sys.path` and called
+with this process's `Worker`. If it is defined in the supervisor's main script, the script is loaded
+under another name so that it does not start a second supervisor.
 """
 
 import json
@@ -14,11 +14,11 @@ from runpy import run_path
 from typing import Any, Final
 
 MAIN: Final = "__supervised__"
-"""What `__name__` is in the main program of the supervisor, when it is loaded here."""
+"""The value of `__name__` while the supervisor's main script is loaded here."""
 
 
 def locate(function: Callable[..., object]) -> str | None:
-    """Where another process finds this function; None when it cannot."""
+    """Return a JSON description of how to import `function`, or None if it is not importable."""
     name = getattr(function, "__qualname__", "<")
     main = sys.modules["__main__"]
     module, file = getattr(function, "__module__", None), None
@@ -27,29 +27,29 @@ def locate(function: Callable[..., object]) -> str | None:
         module, file = (spec.name, None) if spec else (None, getattr(main, "__file__", None))
     if "<" in name or not (module or file):
         return None
-    place = {"path": sys.path, "module": module, "file": file and str(Path(file).resolve())}
-    return json.dumps({**place, "name": name})
+    location = {"path": sys.path, "module": module, "file": file and str(Path(file).resolve())}
+    return json.dumps({**location, "name": name})
 
 
-def _find(place: dict[str, Any]) -> Any:
-    """The function."""
-    first, *rest = place["name"].split(".")
-    if place["module"]:
-        found = getattr(import_module(place["module"]), first)
+def _import_function(location: dict[str, Any]) -> Any:
+    """Import and return the function described by `location`."""
+    first, *rest = location["name"].split(".")
+    if location["module"]:
+        target = getattr(import_module(location["module"]), first)
     else:
-        found = run_path(place["file"], run_name=MAIN)[first]
+        target = run_path(location["file"], run_name=MAIN)[first]
     for name in rest:
-        found = getattr(found, name)
-    return found
+        target = getattr(target, name)
+    return target
 
 
 def main() -> None:
-    """Call it."""
-    place = json.loads(sys.argv.pop(1))
-    sys.path[:] = place["path"]
+    """Call the function named on the command line."""
+    location = json.loads(sys.argv.pop(1))
+    sys.path[:] = location["path"]
     from unisono.sam.worker import attach
 
-    _find(place)(attach())
+    _import_function(location)(attach())
 
 
 if __name__ == "__main__":

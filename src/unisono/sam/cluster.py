@@ -1,8 +1,9 @@
-"""What the local daemon has to do with it: whether there is quorum, and keys that show the state.
+"""Quorum tracking and CMAP state publication for the supervisor.
 
-Interface:   `QuorumWatch`, `StateKeys`; over libqb, so with unisonod and with a stock Corosync.
-Corosync:    corosync lib/sam.c (sam_cmap_register, sam_quorum_callback); man page cmap_keys(7).
-Invariants:  a daemon that is lost counts as no quorum; one that hangs delays us by few seconds.
+Both use the libqb protocol, so they work with unisonod and with a stock Corosync. A lost daemon
+counts as loss of quorum, and a hung daemon delays the supervisor by only a few seconds.
+
+See sam_cmap_register and sam_quorum_callback in Corosync's lib/sam.c, and cmap_keys(7).
 """
 
 import os
@@ -14,17 +15,17 @@ from unisono._base.ids import MS
 from unisono._base.wire.ipc import cmap, qb, quorum
 from unisono._client.key_map import KeyMap, Value
 from unisono._client.service import Service, insist
-from unisono.sam.machine import Policy, Restart, Word
+from unisono.sam.machine import Policy, PublishedState, Restart
 
 WRITE_RETRY_SECONDS: Final = 10.0
-"""After a failed write: a daemon that hangs must not hold us up while a process runs."""
+"""Back-off after a failed write, so that a hung daemon does not keep stalling the supervisor."""
 START_SECONDS_MAX: Final = 60
-"""For a daemon whose ring forms."""
+"""Maximum time to wait for a daemon that is still forming its ring."""
 WRITE_SECONDS_MAX: Final = 1.0
 
 
 class QuorumWatch:
-    """Follows the daemon's verdict."""
+    """A subscription to the local daemon's quorum state."""
 
     __slots__ = ("_instance", "_service")
 
@@ -34,16 +35,19 @@ class QuorumWatch:
 
     @property
     def is_open(self) -> bool:
-        """Whether there is a connection."""
+        """Whether the daemon is connected."""
         return self._service is not None
 
     def open(self) -> bool:
-        """Connect; whether there is quorum. ClusterError; a daemon that is starting has none."""
+        """Connect and return True if the node is quorate.
+
+        A daemon that is still starting counts as not quorate. Other failures raise ClusterError.
+        """
         try:
             self._service = Service("quorum", self._instance)
             self._service.order(quorum.encode_trackstart(quorum.TRACK_CHANGES))
-            verdict = self._service.ask(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
-            return [verdict, *self.read()][-1]
+            quorate = self._service.ask(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
+            return [quorate, *self.read()][-1]
         except ClusterError as error:
             self.close()
             if error.code is CsError.TRY_AGAIN:
@@ -51,71 +55,78 @@ class QuorumWatch:
             raise
 
     def read(self) -> list[bool]:
-        """The verdicts since the last call, in order: who lost quorum was without it, however soon
-        it came back.
+        """Return the quorum states reported since the last call, oldest first.
+
+        Intermediate states are included so that even a brief loss of quorum is noticed.
         """
-        verdicts: list[bool] = []
+        states: list[bool] = []
         if self._service is None:
-            return verdicts
+            return states
         try:
-            while (said := self._service.read_event()) is not None:
-                if qb.message_id(said) == quorum.Response.NOTIFICATION:
-                    verdicts.append(quorum.decode_notification(said).quorate)
+            while (message := self._service.read_event()) is not None:
+                if qb.message_id(message) == quorum.Response.NOTIFICATION:
+                    states.append(quorum.decode_notification(message).quorate)
         except ClusterError:
             self.close()
-            verdicts.append(False)
-        return verdicts
+            states.append(False)
+        return states
 
     def descriptors(self) -> list[int]:
-        """What to wait for."""
+        """Return the file descriptors to poll for quorum changes."""
         return [] if self._service is None else self._service.descriptors()
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         service, self._service = self._service, None
         if service is not None:
             service.close()
 
 
 class StateKeys:
-    """`resources.process.PID.`: written for people, and for the daemon's watchdog service."""
+    """The `resources.process.PID.*` CMAP keys, read by operators and by the watchdog service."""
 
     __slots__ = ("_instance", "_keys", "_policy", "_prefix", "_retry_at")
 
     def __init__(self, instance: str | None, policy: Policy) -> None:
-        """Connect; waits for a daemon that is starting. ClusterError."""
+        """Connect, waiting for a daemon that is still starting. Raises ClusterError on failure."""
         self._instance, self._policy = instance, policy
         self._prefix = f"resources.process.{os.getpid()}."
         self._retry_at = 0.0
         self._keys: KeyMap | None = insist(lambda: KeyMap(instance), START_SECONDS_MAX)
 
-    def show(self, word: Word | None) -> None:
-        """Write the state, or remove all keys. ClusterError when the daemon refuses."""
+    def publish(self, state: PublishedState | None) -> None:
+        """Write `state` to CMAP, or delete the keys if it is None.
+
+        Raises ClusterError if access is denied. After any other error, writes are skipped for
+        WRITE_RETRY_SECONDS.
+        """
         if self._keys is None and time.monotonic() < self._retry_at:
             return
         try:
             self._keys = self._keys or KeyMap(self._instance)
-            for name, kind, value in self._values(word):
-                self._write(self._prefix + name, kind, value, is_kept=word is not None)
+            for name, value_type, value in self._values(state):
+                self._write(self._prefix + name, value_type, value, keep=state is not None)
         except ClusterError as error:
             if error.code is CsError.ACCESS:
                 raise
             self.close()
             self._retry_at = time.monotonic() + WRITE_RETRY_SECONDS
 
-    def _values(self, word: Word | None) -> list[tuple[str, cmap.ValueType, int | str]]:
+    def _values(self, state: PublishedState | None) -> list[tuple[str, cmap.ValueType, int | str]]:
         recovery = "quit" if self._policy.restart is Restart.NEVER else "restart"
         return [
             ("recovery", cmap.ValueType.STRING, recovery),
             ("poll_period", cmap.ValueType.UINT64, self._policy.interval_ns // MS),
             ("last_updated", cmap.ValueType.UINT64, time.monotonic_ns()),
-            ("state", cmap.ValueType.STRING, word.value if word else ""),
+            ("state", cmap.ValueType.STRING, state.value if state else ""),
         ]
 
-    def _write(self, name: str, kind: cmap.ValueType, value: int | str, *, is_kept: bool) -> None:
+    def _write(
+        self, name: str, value_type: cmap.ValueType, value: int | str, *, keep: bool
+    ) -> None:
         assert self._keys is not None
-        if is_kept:
-            raw = Value(kind, cmap.encode_value(kind, value))
+        if keep:
+            raw = Value(value_type, cmap.encode_value(value_type, value))
             self._keys.set(name, raw, WRITE_SECONDS_MAX)
             return
         try:
@@ -125,7 +136,7 @@ class StateKeys:
                 raise
 
     def close(self) -> None:
-        """End the connection; the keys stay."""
+        """Close the connection without deleting the keys."""
         keys, self._keys = self._keys, None
         if keys is not None:
             keys.close()

@@ -1,10 +1,10 @@
-"""When a program is started, warned, killed and started again, and what is told about it.
+"""The sans-I/O state machine that decides when to start, warn, kill and restart a program.
 
-Interface:   `receive`, `expire`, `deadline`, `drain`; the effects are for `supervisor`.
-Corosync:    corosync lib/sam.c (sam_parent_handler, sam_register).
-Invariants:  one process at a time; none is started without quorum if the policy asks for it;
-             after its warning a process ends or is killed, whatever it reports.
-Must not:    reads a clock, starts or signals anything itself.
+At most one process runs at a time, and none is started without quorum if the policy requires it.
+Once a process has been warned it must exit or be killed, even if it resumes its heartbeats. The
+machine reads no clock and sends no signals; `supervisor` executes its effects.
+
+See sam_parent_handler and sam_register in Corosync's lib/sam.c.
 """
 
 from enum import Enum
@@ -13,56 +13,76 @@ from typing import Final, NamedTuple, TypeAlias, assert_never
 
 from unisono._base.event import event
 from unisono._base.ids import Nanos
-from unisono.sam._limits import SAM_CALM_NS, SAM_PAUSE_NS_MAX, SAM_PAUSE_NS_MIN
+from unisono.sam._limits import (
+    SAM_RESTART_DELAY_NS_MAX,
+    SAM_RESTART_DELAY_NS_MIN,
+    SAM_STABLE_UPTIME_NS,
+)
 
 
 class Restart(Enum):
-    """After which ends a program is started again."""
+    """The conditions under which a program is restarted."""
 
     NEVER = "never"
     ON_FAILURE = "on-failure"
-    """When it failed, fell silent or was stopped for lack of quorum."""
+    """Restart after a non-zero exit status, a missed heartbeat or loss of quorum."""
     ALWAYS = "always"
 
 
 class Reason(Enum):
-    """Why a program was not started again."""
+    """The reason that supervision ended.
+
+    Example:
+        >>> outcome = sam.Supervisor(["true"]).run()
+        >>> outcome.reason is sam.Reason.EXITED
+        True
+    """
 
     EXITED = "exited"
-    """It ended by itself, or by a signal from elsewhere."""
+    """The process exited, or was killed by a signal that the supervisor did not send."""
     SILENT = "silent"
-    """It did not report in time."""
+    """The process missed its heartbeat deadline."""
     NO_QUORUM = "no quorum"
+    """The node lost quorum."""
     GAVE_UP = "gave up"
-    """`Worker.give_up`."""
+    """The process called `Worker.give_up`."""
     STOPPED = "stopped"
-    """`Supervisor.stop`."""
+    """`Supervisor.stop` was called."""
 
 
 class Outcome(NamedTuple):
-    """How supervision ended."""
+    """The result of `Supervisor.run`.
+
+    Example:
+        >>> outcome = sam.Supervisor(["sh", "-c", "exit 3"], restart="never").run()
+        >>> outcome.status, outcome.runs
+        (3, 1)
+    """
 
     reason: Reason
+    """Why the program was not restarted."""
     status: int | None
-    """Exit status of the last process; negative: the signal that ended it. None: there was none."""
+    """The last process's exit status, or the negated signal number if a signal killed it. None if
+    no process was started.
+    """
     runs: int
-    """How many processes were started."""
+    """The number of processes that were started."""
 
 
 class State(Enum):
-    """Of the program."""
+    """The lifecycle state of the supervised program."""
 
-    PAUSING = "pausing"
+    BACKING_OFF = "pausing"
     WAITING = "waiting"
-    """For quorum."""
+    """Waiting for quorum."""
     RUNNING = "running"
     WARNED = "warned"
     KILLED = "killed"
     ENDED = "ended"
 
 
-class Word(Enum):
-    """State as it stands in the key map; the words are libsam's."""
+class PublishedState(Enum):
+    """The state published in CMAP, spelled as in libsam."""
 
     STOPPED = "stopped"
     WAITING = "waiting for quorum"
@@ -72,7 +92,7 @@ class Word(Enum):
 
 @event
 class Policy:
-    """What the user wants; 0 for no health checks."""
+    """The supervision settings. An interval of 0 disables health checks."""
 
     restart: Restart = Restart.ON_FAILURE
     needs_quorum: bool = False
@@ -86,178 +106,178 @@ class Policy:
 
 @event
 class QuorumChanged:
-    """Whether this node belongs to the quorate partition."""
+    """The local node gained or lost quorum."""
 
     quorate: bool
 
 
 @event
-class Reported:
-    """The process says that all is well."""
+class Heartbeat:
+    """The process sent a heartbeat."""
 
 
 @event
-class SignalChosen:
-    """The process wants to be warned by this signal."""
+class WarningSignalSet:
+    """The process selected the signal that it is to be warned with."""
 
     number: int
 
 
 @event
 class GaveUp:
-    """The process wants an end without a restart."""
+    """The process asked to be killed and not restarted."""
 
 
 @event
 class Exited:
-    """The process is gone."""
+    """The process has exited."""
 
     status: int
 
 
 @event
-class StopAsked:
-    """The user wants an end."""
+class StopRequested:
+    """The user called `Supervisor.stop`."""
 
 
-Event: TypeAlias = QuorumChanged | Reported | SignalChosen | GaveUp | Exited | StopAsked
+Event: TypeAlias = QuorumChanged | Heartbeat | WarningSignalSet | GaveUp | Exited | StopRequested
 
 # -- effects ---------------------------------------------------------------------------------------
 
 
 @event
 class Start:
-    """Start process number `run`."""
+    """Start a new process; `run` counts from 1."""
 
     run: int
 
 
 @event
 class Signal:
-    """Send this signal to the process."""
+    """Send signal `number` to the process."""
 
     number: int
 
 
 @event
-class Show:
-    """Write the state into the key map; None: remove it from there."""
+class Publish:
+    """Write `state` to CMAP, or delete the keys if it is None."""
 
-    word: Word | None
+    state: PublishedState | None
 
 
 @event
 class Finish:
-    """Supervision is over."""
+    """End supervision with the given outcome."""
 
     outcome: Outcome
 
 
-Effect: TypeAlias = Start | Signal | Show | Finish
+Effect: TypeAlias = Start | Signal | Publish | Finish
 _FAILURES: Final = (Reason.SILENT, Reason.NO_QUORUM)
 
 
 class Machine:
-    """One supervised program. It is started by the first `expire`."""
+    """The supervision state of one program. The first call to `expire` starts it."""
 
     __slots__ = (
-        "_due", "_effects", "_pause_ns", "_policy", "_quorate", "_reason", "_runs", "_shown_at",
-        "_started_at", "_status", "_warn_signal", "state",
+        "_deadline", "_effects", "_policy", "_published_at", "_quorate", "_reason",
+        "_restart_delay_ns", "_runs", "_started_at", "_status", "_warn_signal", "state",
     )  # fmt: skip
 
     def __init__(self, policy: Policy, warn_signal: int = SIGTERM) -> None:
         self._policy = policy
         self._warn_signal = warn_signal
         self._quorate = not policy.needs_quorum
-        self._effects: list[Effect] = [Show(Word.STOPPED)]
-        self._due: Nanos | None = Nanos(0)
+        self._effects: list[Effect] = [Publish(PublishedState.STOPPED)]
+        self._deadline: Nanos | None = Nanos(0)
         self._reason: Reason | None = None
-        """Why the running process is being ended by us."""
-        self._pause_ns = SAM_PAUSE_NS_MIN
-        self._started_at = self._shown_at = Nanos(0)
+        """Why the supervisor is terminating the current process, if it is."""
+        self._restart_delay_ns = SAM_RESTART_DELAY_NS_MIN
+        self._started_at = self._published_at = Nanos(0)
         self._status: int | None = None
         self._runs = 0
-        self.state = State.PAUSING
+        self.state = State.BACKING_OFF
 
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
-        return self._due
+        """Return the time at which `expire` must next be called, or None."""
+        return self._deadline
 
     def drain(self) -> list[Effect]:
-        """What is to be done, in this order."""
+        """Return and clear the pending effects, in execution order."""
         effects, self._effects = self._effects, []
         return effects
 
-    def receive(self, said: Event, now: Nanos) -> None:
-        """Something happened."""
+    def receive(self, input_event: Event, now: Nanos) -> None:
+        """Handle an input event. Events that arrive after supervision has ended are ignored."""
         if self.state is State.ENDED:
             return
-        match said:
-            case Reported():
-                self._on_report(now)
+        match input_event:
+            case Heartbeat():
+                self._on_heartbeat(now)
             case QuorumChanged(quorate):
                 self._on_quorum(now, quorate=quorate)
             case Exited(status):
                 self._on_exit(status, now)
-            case SignalChosen(number):
+            case WarningSignalSet(number):
                 self._warn_signal = number
             case GaveUp():
                 self._give_up()
-            case StopAsked():
+            case StopRequested():
                 self._on_stop(now)
             case _:
-                assert_never(said)
+                assert_never(input_event)
 
     def expire(self, now: Nanos) -> None:
-        """Time has passed."""
-        if self._due is None or now < self._due:
+        """Advance the state if the current deadline has passed."""
+        if self._deadline is None or now < self._deadline:
             return
-        if self.state is State.PAUSING:
-            self._begin(now)
+        if self.state is State.BACKING_OFF:
+            self._start_or_wait(now)
         elif self.state is State.RUNNING:
             self._warn(Reason.SILENT, now)
         elif self.state is State.WARNED:
             self._kill()
 
-    # -- the life of a process ---------------------------------------------------------------------
+    # -- process lifecycle -------------------------------------------------------------------------
 
-    def _begin(self, now: Nanos) -> None:
-        """Start a process, or wait for quorum."""
+    def _start_or_wait(self, now: Nanos) -> None:
+        """Start a process, or wait for quorum if it is required."""
         if not self._quorate:
-            self.state, self._due = State.WAITING, None
-            self._effects.append(Show(Word.WAITING))
+            self.state, self._deadline = State.WAITING, None
+            self._effects.append(Publish(PublishedState.WAITING))
             return
         self._runs += 1
         self._reason = None
         self.state = State.RUNNING
-        self._started_at = self._shown_at = now
-        # The first report takes longer: a program has to load before it can say anything.
+        self._started_at = self._published_at = now
+        # The first heartbeat has a separate deadline, to allow for start-up time.
         has_checks = self._policy.interval_ns > 0
-        self._due = Nanos(now + self._policy.first_report_ns) if has_checks else None
-        self._effects += [Show(Word.RUNNING), Start(self._runs)]  # who starts finds the word
+        self._deadline = Nanos(now + self._policy.first_report_ns) if has_checks else None
+        self._effects += [Publish(PublishedState.RUNNING), Start(self._runs)]  # publish first
 
     def _warn(self, reason: Reason, now: Nanos) -> None:
         self._reason = reason
-        self.state, self._due = State.WARNED, Nanos(now + self._policy.grace_ns)
+        self.state, self._deadline = State.WARNED, Nanos(now + self._policy.grace_ns)
         self._effects.append(Signal(self._warn_signal))
 
     def _kill(self) -> None:
-        self.state, self._due = State.KILLED, None
+        self.state, self._deadline = State.KILLED, None
         self._effects.append(Signal(SIGKILL))
 
-    def _on_report(self, now: Nanos) -> None:
+    def _on_heartbeat(self, now: Nanos) -> None:
         if self.state is not State.RUNNING or not self._policy.interval_ns:
             return
-        self._due = Nanos(now + self._policy.interval_ns)
-        # Whoever watches the key map takes 1.5 intervals without news for a failure.
-        if now - self._shown_at >= self._policy.interval_ns // 2:
-            self._shown_at = now
-            self._effects.append(Show(Word.RUNNING))
+        self._deadline = Nanos(now + self._policy.interval_ns)
+        # The watchdog service treats 1.5 intervals without an update as a failure.
+        if now - self._published_at >= self._policy.interval_ns // 2:
+            self._published_at = now
+            self._effects.append(Publish(PublishedState.RUNNING))
 
     def _on_quorum(self, now: Nanos, *, quorate: bool) -> None:
         self._quorate = quorate or not self._policy.needs_quorum
         if self._quorate and self.state is State.WAITING:
-            self._begin(now)
+            self._start_or_wait(now)
         elif not self._quorate and self.state is State.RUNNING:
             self._warn(Reason.NO_QUORUM, now)
 
@@ -277,22 +297,25 @@ class Machine:
     def _on_exit(self, status: int, now: Nanos) -> None:
         self._status = status
         reason = self._reason or Reason.EXITED
-        if not self._is_restarted(reason, status):
+        if not self._should_restart(reason, status):
             self._finish(reason)
             return
-        is_calm = now - self._started_at >= SAM_CALM_NS
-        pause_ns = SAM_PAUSE_NS_MIN if is_calm else self._pause_ns
-        self._pause_ns = min(2 * pause_ns, SAM_PAUSE_NS_MAX)
-        self.state, self._due = State.PAUSING, Nanos(now + pause_ns)
-        self._effects.append(Show(Word.STOPPED))
+        was_stable = now - self._started_at >= SAM_STABLE_UPTIME_NS
+        delay_ns = SAM_RESTART_DELAY_NS_MIN if was_stable else self._restart_delay_ns
+        self._restart_delay_ns = min(2 * delay_ns, SAM_RESTART_DELAY_NS_MAX)
+        self.state, self._deadline = State.BACKING_OFF, Nanos(now + delay_ns)
+        self._effects.append(Publish(PublishedState.STOPPED))
 
-    def _is_restarted(self, reason: Reason, status: int) -> bool:
+    def _should_restart(self, reason: Reason, status: int) -> bool:
         if reason in (Reason.STOPPED, Reason.GAVE_UP) or self._policy.restart is Restart.NEVER:
             return False
         return self._policy.restart is Restart.ALWAYS or status != 0 or reason in _FAILURES
 
     def _finish(self, reason: Reason) -> None:
-        is_good = reason is Reason.STOPPED or (reason is Reason.EXITED and not self._status)
-        self.state, self._due = State.ENDED, None
+        is_clean_exit = reason is Reason.STOPPED or (reason is Reason.EXITED and not self._status)
+        self.state, self._deadline = State.ENDED, None
         outcome = Outcome(reason, self._status, self._runs)
-        self._effects += [Show(None if is_good else Word.FAILED), Finish(outcome)]
+        self._effects += [
+            Publish(None if is_clean_exit else PublishedState.FAILED),
+            Finish(outcome),
+        ]

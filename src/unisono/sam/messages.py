@@ -1,26 +1,27 @@
-"""What a supervised process and its supervisor tell each other, one datagram each.
+"""The datagram protocol between a supervisor and its process.
 
-Interface:   the supervisor speaks once, at the start; the process reports, stores, and so on.
-Invariants:  everything that is not an order is a report, so that `echo >&3` is one.
+The supervisor sends one handshake at start-up; all other messages come from the process. Any
+message that is not a known request counts as a heartbeat, so that a shell script can send one with
+`echo >&3`.
 """
 
 from struct import Struct
 from typing import Final, NamedTuple
 
 DESCRIPTOR: Final = 3
-"""Of the socket, in the process."""
-VARIABLE: Final = "UNISONO_SAM_FD"
-"""Environment variable that says so."""
-REPORT: Final = b"alive"
-_GREETING: Final = Struct("<Id")
+"""The file descriptor of the supervisor socket in the supervised process."""
+DESCRIPTOR_VARIABLE: Final = "UNISONO_SAM_FD"
+"""The environment variable that holds that descriptor's number."""
+HEARTBEAT: Final = b"alive"
+_HANDSHAKE: Final = Struct("<Id")
 _STORE: Final = b"\0store "
 _SIGNAL: Final = b"\0signal "
 _GIVE_UP: Final = b"\0give up"
 _SIGNAL_MAX: Final = 64
 
 
-class Greeting(NamedTuple):
-    """The first datagram, from the supervisor."""
+class Handshake(NamedTuple):
+    """The message that the supervisor sends to a new process."""
 
     run: int
     interval: float
@@ -28,48 +29,48 @@ class Greeting(NamedTuple):
 
 
 class Store(NamedTuple):
-    """Keep this for the next run."""
+    """A request to keep `data` for the next run."""
 
     data: bytes
 
 
-class ChooseSignal(NamedTuple):
-    """Warn by this signal."""
+class SetWarningSignal(NamedTuple):
+    """A request to use signal `number` as the warning signal."""
 
     number: int
 
 
 class GiveUp(NamedTuple):
-    """End without a restart."""
+    """A request to be killed and not restarted."""
 
 
-def encode_greeting(run: int, interval: float, data: bytes) -> bytes:
-    """Number of the run, seconds between reports (0: none are wanted), and what is stored."""
-    return _GREETING.pack(run, interval) + data
+def encode_handshake(run: int, interval: float, data: bytes) -> bytes:
+    """Encode a handshake. `interval` is in seconds; 0 means that no heartbeats are expected."""
+    return _HANDSHAKE.pack(run, interval) + data
 
 
-def decode_greeting(message: bytes) -> Greeting:
-    """The same."""
-    run, interval = _GREETING.unpack_from(message)
-    return Greeting(run, interval, message[_GREETING.size :])
+def decode_handshake(message: bytes) -> Handshake:
+    """Decode the supervisor's handshake."""
+    run, interval = _HANDSHAKE.unpack_from(message)
+    return Handshake(run, interval, message[_HANDSHAKE.size :])
 
 
-def encode(order: Store | ChooseSignal | GiveUp) -> bytes:
-    """An order of the process."""
-    match order:
+def encode(request: Store | SetWarningSignal | GiveUp) -> bytes:
+    """Encode a request to the supervisor."""
+    match request:
         case Store(data):
             return _STORE + data
-        case ChooseSignal(number):
+        case SetWarningSignal(number):
             return _SIGNAL + str(number).encode()
         case GiveUp():
             return _GIVE_UP
 
 
-def decode(message: bytes) -> Store | ChooseSignal | GiveUp | None:
-    """An order; None for a report."""
+def decode(message: bytes) -> Store | SetWarningSignal | GiveUp | None:
+    """Decode a request, or return None if the message is a heartbeat."""
     if message.startswith(_STORE):
         return Store(message[len(_STORE) :])
     number = message.removeprefix(_SIGNAL)
     if number != message and len(number) <= 2 and number.isdigit():
-        return ChooseSignal(min(int(number), _SIGNAL_MAX))
+        return SetWarningSignal(min(int(number), _SIGNAL_MAX))
     return GiveUp() if message == _GIVE_UP else None

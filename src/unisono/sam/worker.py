@@ -1,9 +1,9 @@
-"""The supervised process's side: reports, data for the next run, and giving up.
+"""The API for supervised processes: heartbeats, data for the next run, and giving up.
 
-Interface:   `attach` for a program in Python; a function that is supervised gets its `Worker`.
-Corosync:    corosync lib/sam.c (sam_hc_send, sam_data_store, sam_mark_failed).
-Invariants:  a report never waits: where many are unread, one more says nothing new.
-Must not:    load anything that a program would feel at its start.
+Sending a heartbeat never blocks: if the socket is full, another one would add no information. Keep
+the imports light, because they add to every supervised program's start-up time.
+
+See sam_hc_send, sam_data_store and sam_mark_failed in Corosync's lib/sam.c.
 """
 
 import os
@@ -20,73 +20,122 @@ from unisono.sam import messages
 from unisono.sam._limits import SAM_DATA_BYTES_MAX
 
 REPORTS_PER_INTERVAL: Final = 4
-"""Of a check that is called for the program; as in libsam."""
+"""How often `Worker.check` calls its health check per interval, as in libsam."""
 
 
 @cache
 def attach() -> "Worker":
-    """The `Worker` of this process, which a `Supervisor` has started. UsageError without one."""
-    descriptor = os.environ.pop(messages.VARIABLE, "")
+    """Connect to the supervisor that started this process.
+
+    Returns:
+        This process's `Worker`. Repeated calls return the same object.
+
+    Raises:
+        UsageError: If the process was not started by a `Supervisor`.
+    """
+    descriptor = os.environ.pop(messages.DESCRIPTOR_VARIABLE, "")
     if not descriptor.isdigit():
-        text = "Not supervised: start this program with unisono.sam.Supervisor([...]).run()"
+        text = "this process is not supervised: start it with unisono.sam.Supervisor([...]).run()"
         raise UsageError(text)
     return Worker(socket.socket(fileno=int(descriptor)))
 
 
 class Worker:
-    """This process as its supervisor knows it."""
+    """A supervised process's connection to its supervisor.
+
+    A supervised function receives it as its argument; other programs call `attach`.
+
+    Example:
+        >>> import sys
+        >>> script = "from unisono import sam; sam.attach().store(b'step 1')"
+        >>> supervisor = sam.Supervisor([sys.executable, "-c", script], restart="never")
+        >>> supervisor.run().status, supervisor.data
+        (0, b'step 1')
+    """
 
     __slots__ = ("_socket", "data", "interval", "run")
 
     def __init__(self, supervisor: socket.socket) -> None:
         os.set_inheritable(supervisor.fileno(), False)
         self._socket = supervisor
-        greeting = messages.decode_greeting(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
-        self.run: int = greeting.run
-        """1 in the first process, 2 after the first restart, and so on."""
-        self.interval: float = greeting.interval
-        """A report is due within so many seconds; 0: none is."""
-        self.data: bytes = greeting.data
-        """What was stored last, by this process or by one before it."""
+        handshake = messages.decode_handshake(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
+        self.run: int = handshake.run
+        """The number of this run: 1 at first, 2 after the first restart, and so on."""
+        self.interval: float = handshake.interval
+        """The maximum time between heartbeats, in seconds, or 0 if health checks are off."""
+        self.data: bytes = handshake.data
+        """The data most recently stored by this run or an earlier one."""
 
     def report(self) -> None:
-        """Say that all is well. Call it more often than each `interval`."""
+        """Send a heartbeat to the supervisor.
+
+        Call this at least once every `interval` seconds. It never blocks and is thread-safe.
+
+        Raises:
+            ConnectionLost: If the supervisor has exited.
+        """
         with suppress(BlockingIOError):
-            self._send(messages.REPORT, socket.MSG_DONTWAIT)
+            self._send(messages.HEARTBEAT, socket.MSG_DONTWAIT)
 
-    def check(self, is_well: Callable[[], object]) -> None:
-        """Call `is_well` in a thread, and report as long as it returns something true.
+    def check(self, is_healthy: Callable[[], object]) -> None:
+        """Start a daemon thread that sends heartbeats for as long as a health check passes.
 
-        Afterwards, or when it raises, there are no more reports, so that the program is restarted.
+        Once the check fails or raises, the heartbeats stop and the supervisor terminates the
+        process. Does nothing if health checks are off.
+
+        Args:
+            is_healthy: Called four times per `interval`. Returns a true value if all is well.
         """
         if self.interval:
-            Thread(target=self._check, args=(is_well,), name="unisono.sam", daemon=True).start()
+            Thread(target=self._check, args=(is_healthy,), name="unisono.sam", daemon=True).start()
 
-    def _check(self, is_well: Callable[[], object]) -> None:
-        while is_well():
+    def _check(self, is_healthy: Callable[[], object]) -> None:
+        while is_healthy():
             self.report()
             time.sleep(self.interval / REPORTS_PER_INTERVAL)
 
     def store(self, data: bytes) -> None:
-        """Keep up to 64 KiB for the next run, also if this process dies right afterwards."""
+        """Store data for the next run. It is kept even if this process crashes immediately.
+
+        Args:
+            data: The next run's `Worker.data`, at most 64 KiB.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if `data` is too large.
+            ConnectionLost: If the supervisor has exited.
+        """
         if len(data) > SAM_DATA_BYTES_MAX:
-            text = f"{len(data)} bytes, at most {SAM_DATA_BYTES_MAX}: store a file's name instead"
+            text = (
+                f"data is too large: {len(data)} bytes (maximum {SAM_DATA_BYTES_MAX}); write "
+                "it to a file and store the path"
+            )
             raise ClusterError(CsError.TOO_BIG, text)
         self._send(messages.encode(messages.Store(data)))
         self.data = data
 
-    def warn_by(self, signal: int) -> None:
-        """Ask for this signal in place of SIGTERM before the supervisor kills the process."""
-        self._send(messages.encode(messages.ChooseSignal(signal)))
+    def set_warning_signal(self, signal: int) -> None:
+        """Choose the signal that the supervisor sends before it kills the process.
+
+        Args:
+            signal: The signal number to use instead of SIGTERM.
+
+        Raises:
+            ConnectionLost: If the supervisor has exited.
+        """
+        self._send(messages.encode(messages.SetWarningSignal(signal)))
 
     def give_up(self) -> NoReturn:
-        """End this process at once and for good: a restart would not help."""
+        """Ask the supervisor to kill this process and not restart it. Never returns.
+
+        Raises:
+            ConnectionLost: If the supervisor has exited.
+        """
         self._send(messages.encode(messages.GiveUp()))
-        while True:  # the supervisor kills
+        while True:  # wait for SIGKILL
             time.sleep(1)
 
     def _send(self, message: bytes, flags: int = 0) -> None:
         try:
             self._socket.send(message, socket.MSG_NOSIGNAL | flags)
         except (BrokenPipeError, ConnectionResetError) as reason:
-            raise ConnectionLost("The supervisor of this process has ended") from reason
+            raise ConnectionLost("cannot reach the supervisor: it has exited") from reason
