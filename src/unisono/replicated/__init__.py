@@ -1,10 +1,13 @@
-"""Replicated: objects that have equal copies in several processes; the public names.
+"""Replicated objects: data structures that have an identical replica in each process.
 
-    carts = await node.replicated("carts", Dict)
-    await carts.set("42", b"...")
+Open `Dict`, `Set`, `Queue` or `Counter` with `Node.replicated`, or define your own type with
+`Replicated` and `command`. `Lock`, `Leader` and `Barrier` coordinate tasks across the cluster.
 
-Interface:   ready types; `Replicated` and `command` for types of your own.
-See also:    `unisono.replicated._aio.objects` opens them; `unisono.replicated._core` keeps their copies equal.
+Example:
+    >>> carts = await node.replicated("carts", replicated.Dict)
+    >>> await carts.set("42", ["apple"])
+    >>> carts["42"]
+    ['apple']
 """
 
 from typing import TYPE_CHECKING

@@ -4,33 +4,35 @@ from typing import Final
 
 from unisono._base.limits import KIB, MIB
 
-# -- replicated state (ours) ---------------------------------------------------------------------
+# -- replicated state ------------------------------------------------------------------------------
 SNAPSHOT_PIECE_BYTES: Final = 256 * KIB
-"""Of a snapshot in one message: other messages find their place between two."""
+"""Size of a snapshot chunk. Other messages can be sent between chunks."""
 SNAPSHOT_BYTES_MAX: Final = 4 * 1024 * MIB
-"""Largest snapshot that a replica receives; with a larger one it gives up, the others go on."""
+"""Largest snapshot that a replica accepts. A replica that is sent a larger one stops."""
 OPERATIONS_BYTES_MAX: Final = 4 * MIB
-"""Operations of one replica that are not certain yet; further ones wait."""
+"""Maximum total size of one replica's pending operations. Further writers wait."""
 OPERATIONS_UNSTORED_MAX: Final = 4_096
-"""Operations that wait to be written to the disk; a replica whose disk is that slow gives up."""
+"""Maximum number of operations waiting for the disk. A replica that exceeds it stops."""
 BARRIERS_REMEMBERED_MAX: Final = 10_000
-"""Barriers of which the cluster knows how often they have opened; longest ago is forgotten."""
+"""Number of barriers whose generation is remembered. The least recently opened is discarded."""
 WRITERS_REMEMBERED_MAX: Final = 1_024
-"""Replicas whose last operation is remembered, so that none counts twice; the one that has written
-nothing for longest is forgotten. A group has at most CPG_MEMBERS_MAX at once."""
+"""Number of writers whose last operation is remembered for deduplication.
 
-# -- replicated objects (ours) -------------------------------------------------------------------
+The least recently active is discarded. A group has at most CPG_MEMBERS_MAX writers at a time.
+"""
+
+# -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
-"""Containers within each other, in a value or in an object."""
+"""Maximum nesting depth of containers in a value or an object."""
 COMMANDS_PER_BATCH_MAX: Final = 512
-"""Commands that travel together; those that come meanwhile wait for the next batch."""
+"""Maximum number of commands in one batch."""
 BATCH_BYTES: Final = 64 * KIB
-"""Of arguments, beyond which no further command is added to a batch."""
+"""Argument size above which a batch accepts no more commands."""
 BATCHES_UNCERTAIN_MAX: Final = 4
-"""Batches of one copy on their way at once: more would only be smaller."""
+"""Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
-"""Commands of one copy that wait for their batch; further ones are refused."""
+"""Maximum number of queued commands per replica. Further commands are rejected."""
 HISTORY_BATCHES_MAX: Final = 64
-"""Batches whose effect is remembered, to name the command after which copies differ."""
+"""Number of batches whose effects are kept to identify the command that caused a divergence."""
 CHANGES_UNREAD_MAX: Final = 100_000
-"""Changes that one reader of `changes()` has not taken; beyond it the reader gets an error."""
+"""Maximum number of unread changes per `changes()` iterator before it fails."""

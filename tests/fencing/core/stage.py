@@ -26,7 +26,7 @@ TOKEN_MS = 500
 """The ring notices within about a second that a host is gone."""
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS = 15
-LATE_SECONDS = 30.0
+EVICTION_TIMEOUT_SECONDS = 30.0
 """Nobody waits for an answer any more, so nothing may be switched any more."""
 
 
@@ -214,7 +214,7 @@ class Stage:
             return
         client.called.set_result(host.number)
         if client.action in (OFF, REBOOT):
-            client.machine.wanted_until = self.cluster.now + LATE_SECONDS
+            client.machine.wanted_until = self.cluster.now + EVICTION_TIMEOUT_SECONDS
         result = await backend.act(client.action, client.machine.name, client.key)
         self.tell(client.name, f"host{host.number} says {result.outcome.value}: {result.reason}")
         if result.outcome is not Outcome.SILENT and not client.answer.done():

@@ -14,7 +14,7 @@ import unisono
 from tests.engine.embedded.cluster import places
 from unisono.replicated import Dict, Replicated, command
 from unisono.replicated._aio import object_file
-from unisono.replicated._aio.object_file import Keeper, ObjectFile
+from unisono.replicated._aio.object_file import LogWriter, ObjectFile
 from unisono.replicated._core.command_machine import CommandMachine, encode_writer
 from unisono.replicated._core.replica import ReplicaCore
 from unisono.replicated._core.state import Recorded
@@ -214,40 +214,40 @@ def test_file_when_its_program_forked_and_was_killed_then_has_what_was_confirmed
 NAME = b"writer 1"
 
 
-async def open_keeper(path: Path) -> tuple[Keeper, ReplicaCore, ObjectFile]:
+async def open_keeper(path: Path) -> tuple[LogWriter, ReplicaCore, ObjectFile]:
     """What writes a new object, which is in its file already."""
     file = ObjectFile(path, b"stock")
     machine = CommandMachine(Stock, encode_writer(NAME, 1, 1))
     core = ReplicaCore((1, 1), NAME, machine, live=machine, keeps_log=True)
-    keeper = Keeper(file, core, machine)
-    await keeper.restore()
-    assert await keeper._step()
-    return keeper, core, file
+    log_writer = LogWriter(file, core, machine)
+    await log_writer.restore()
+    assert await log_writer._step()
+    return log_writer, core, file
 
 
 async def test_file_when_the_object_is_replaced_meanwhile_then_the_old_one_does_not_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    keeper, core, file = await open_keeper(tmp_path / "stock")
+    log_writer, core, file = await open_keeper(tmp_path / "stock")
     monkeypatch.setattr(file, "sync", lambda: setattr(core, "is_replaced", True))
-    assert not await keeper._step()
-    keeper.close()
+    assert not await log_writer._step()
+    log_writer.close()
 
 
 async def test_file_when_its_program_ends_while_the_disk_is_busy_then_needs_no_commands(
     tmp_path: Path,
 ) -> None:
-    keeper, core, _ = await open_keeper(tmp_path / "stock")
+    log_writer, core, _ = await open_keeper(tmp_path / "stock")
     assert core.log is not None
     core.log.append(Recorded(1, NAME, 1, (1, 1), b""))
     core._history.count = 1
-    writing = asyncio.ensure_future(keeper._step())
+    writing = asyncio.ensure_future(log_writer._step())
     await asyncio.sleep(0)
     assert not core.log
     writing.cancel()
     await asyncio.wait([writing])
-    await keeper.finish()
-    keeper.close()
+    await log_writer.finish()
+    log_writer.close()
     file = ObjectFile(tmp_path / "stock", b"stock")
     found = file.load("Stock")
     file.close()
@@ -259,11 +259,11 @@ async def test_file_when_its_log_is_used_again_then_short_and_nothing_is_lost_wi
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_file, "CHECKPOINT_BYTES", 100_000)
-    keeper, core, file = await open_keeper(tmp_path / "stock")
+    log_writer, core, file = await open_keeper(tmp_path / "stock")
     assert core.log is not None
     for position in range(1, 61):
         core.log.append(Recorded(position, NAME, position, (1, 1), b"%03d" % position * 3_000))
-        assert await keeper._step()
+        assert await log_writer._step()
         if position % 20 == 17:
             place = tmp_path / str(position)
             place.mkdir()
@@ -276,4 +276,4 @@ async def test_file_when_its_log_is_used_again_then_short_and_nothing_is_lost_wi
             assert [each.position for each in found.log] == [*range(1, position + 1)]
     assert (tmp_path / "stock-wal").stat().st_size < 200_000
     file.close()
-    keeper._thread.shutdown()
+    log_writer._thread.shutdown()

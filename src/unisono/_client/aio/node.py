@@ -161,11 +161,11 @@ class Node:
         What cannot take part is told by the `await`: UsageError if the others run another version
         of the class.
         """
-        from unisono.replicated._aio.locks import begin_coordination
+        from unisono.replicated._aio.locks import start_coordination
         from unisono.replicated._aio.objects import Opening
 
         opening = Opening(self, name, kind, writes=writes, nodes=nodes, file=file, watch=watch)
-        begin_coordination(self, name, nodes)
+        start_coordination(self, name, nodes)
         return opening
 
     async def close_objects(self) -> None:

@@ -1,9 +1,8 @@
-"""Locks, leaders and barriers of a cluster, for asyncio programs.
+"""Cluster-wide locks, leader election and barriers for asyncio.
 
-Interface:   `Lock`, `Leader`, `Barrier`; `Node.lock`, `Node.leader` and `Node.barrier` make them.
-Invariants:  whoever may have lost a lock is told at once, and its block ends; a process that was
-             stopped can learn it too late: therefore tokens.
-See also:    `unisono.replicated._core.coordination` decides who has what.
+A holder that may have lost its lock is notified as early as possible, and its `async with` block is
+cancelled. A suspended process can still find out too late, which is why each grant carries a
+fencing token. The replicated state machine is in `unisono.replicated._core.coordination`.
 """
 
 from __future__ import annotations
@@ -19,58 +18,59 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 from unisono._base.errors import LockLost, UnisonoError, UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Gap, Member, View
-from unisono.replicated._aio.objects import LOG, PATIENCE_SECONDS
+from unisono.replicated._aio.loss_guard import LossGuard
+from unisono.replicated._aio.objects import LOG, STALL_WARNING_SECONDS
 from unisono.replicated._core.coordination import GROUP, Coordination
 from unisono.replicated._core.state import Synced
 
 if TYPE_CHECKING:
     from unisono._client.aio.node import Node
 
-MARGIN_SECONDS: Final = 1.0
-"""How much longer than its ttl others leave a lock to its holder, who may hear of it last."""
-LOOKS_PER_HANG: Final = 20
-"""How often the clock is read within the time that a process may hang: so exact is it."""
+TTL_MARGIN_SECONDS: Final = 1.0
+"""Extra time that waiters allow after a holder's TTL, since the holder may be the last to learn of
+its grant.
+"""
 _tickets: Final = count(1)
 
 
 class Coordinator:
-    """The locks as one program sees them."""
+    """A node connection's replica of the lock and barrier table."""
 
     def __init__(self) -> None:
         self.table: Coordination
         self.is_connected = False
-        """Whether this program is in step: the others know that it lives."""
+        """Whether the replica has synchronised and is still part of a quorate view."""
         self.writer = ""
-        """The name under which this program writes."""
+        """The writer name that identifies this replica in the table."""
         self._expiring: set[int] = set()
-        """Tokens whose time runs."""
+        """Fencing tokens for which an expiry timer is running."""
 
     async def open(self, node: Node, nodes: int | None) -> Self:
-        """Have a copy; the node keeps it open."""
-        opening = node.replicated(GROUP, Coordination, nodes=nodes, watch=self._hear)
-        opening.on_end = lambda: _coordinators.pop(node, None)
-        self.table = await opening
-        self.writer = opening.writer_name
+        """Open the table on `node`, which keeps it open until it is closed itself."""
+        manager = node.replicated(GROUP, Coordination, nodes=nodes, watch=self._on_event)
+        manager.on_end = lambda: _coordinators.pop(node, None)
+        self.table = await manager
+        self.writer = manager.writer_name
         return self
 
     @property
-    def is_in_step(self) -> bool:
-        """Whether what the table says here is true of the cluster."""
+    def is_synced(self) -> bool:
+        """Whether the local table reflects the state of the cluster."""
         return self.is_connected and self.table.is_synced
 
-    def limit_holder(self, name: str) -> None:
-        """Somebody wants the lock: let its holder have it for its ttl at most, from now on."""
+    def schedule_expiry(self, name: str) -> None:
+        """Start a timer that revokes the current holder's lock after its TTL, if it has one."""
         holder = self.table.find_holder(name)
         if holder is not None and holder.ttl is not None and holder.token not in self._expiring:
             self._expiring.add(holder.token)
-            seconds = holder.ttl + MARGIN_SECONDS
+            seconds = holder.ttl + TTL_MARGIN_SECONDS
             asyncio.get_running_loop().call_later(seconds, self._expire, name, holder.token)
 
     def _expire(self, name: str, token: int) -> None:
         self._expiring.discard(token)
-        _send(partial(self.table.expire, name, token))
+        _submit_nowait(partial(self.table.expire, name, token))
 
-    def _hear(self, event: object) -> None:
+    def _on_event(self, event: object) -> None:
         if isinstance(event, Synced):
             self.is_connected = True
         elif isinstance(event, Gap) or (isinstance(event, View) and event.quorate is False):
@@ -78,11 +78,14 @@ class Coordinator:
 
 
 _coordinators: Final[dict[Node, asyncio.Task[Coordinator]]] = {}
-"""Of all nodes that are open, and have used a lock."""
+"""The coordinator of each open node that has used a lock or opened an object."""
 
 
-def begin_coordination(node: Node, name: str | bytes, nodes: int | None) -> None:
-    """Whoever opens an object called `name` shares the locks as well, so that they can begin."""
+def start_coordination(node: Node, name: str | bytes, nodes: int | None) -> None:
+    """Join the lock table in the background when the object `name` is opened.
+
+    A new table needs a replica on every node, including nodes whose clients never take a lock.
+    """
     if name != GROUP:
         _start_coordinator(node, nodes)
 
@@ -91,45 +94,59 @@ def _start_coordinator(node: Node, nodes: int | None) -> asyncio.Task[Coordinato
     task = _coordinators.get(node)
     if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
         task = asyncio.create_task(Coordinator().open(node, nodes))
-        _ignore_end(task)
+        _ignore_result(task)
         _coordinators[node] = task
     return task
 
 
 async def open_coordinator(node: Node, nodes: int | None) -> Coordinator:
-    """That of this node; all locks share it."""
+    """Return the coordinator that all of `node`'s locks share, waiting until it is in sync."""
     task = _start_coordinator(node, nodes)
-    if not (await asyncio.wait([task], timeout=PATIENCE_SECONDS))[0]:
-        LOG.warning("Waiting for locks: programs on all nodes must have used one, or any object")
+    if not (await asyncio.wait([task], timeout=STALL_WARNING_SECONDS))[0]:
+        LOG.warning(
+            "Waiting for the lock table: a client on every node must use a lock or open an object"
+        )
     return await asyncio.shield(task)
 
 
-def _send(command: Callable[[], Awaitable[None]]) -> None:
-    """Without waiting for it: who is cut off must not be kept, and has lost its place anyway."""
+def _submit_nowait(command: Callable[[], Awaitable[None]]) -> None:
+    """Submit a command without waiting for it, and ignore cluster errors.
+
+    A partitioned client must not block here, and its table entries are removed anyway.
+    """
     with suppress(UnisonoError):
-        _ignore_end(asyncio.ensure_future(command()))
+        _ignore_result(asyncio.ensure_future(command()))
 
 
-def _ignore_end(task: asyncio.Future[Any]) -> None:
-    """Nobody waits for it, nor wants its error."""
+def _ignore_result(task: asyncio.Future[Any]) -> None:
+    """Suppress asyncio's warning about an exception that was never retrieved from `task`."""
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 
 class Lock:
-    """A lock that one task of the whole cluster has at a time; made by `Node.lock`.
+    """A cluster-wide mutex, created by `Node.lock`.
 
-    `async with node.lock("report") as lock:` waits for it. It ends when its process dies or leaves
-    the cluster, and then the next one gets it. A process that is cut off from most of the nodes
-    loses it, too: its block is cancelled, and ends with `LockLost`.
+    Use it with `async with`. Waiters acquire the lock in FIFO order, and it is released
+    automatically if the holder exits or leaves the cluster. If the holder may have lost the lock,
+    for example because it is partitioned from the majority, its block is cancelled and raises
+    `LockLost`.
 
-    Nothing can cancel a block while it computes, or its process is suspended: after that, call
-    `await lock.check()`. It can be suspended just behind that as well. So give `lock.token` to what
-    the lock protects, and let it refuse tokens smaller than the largest that it has seen.
+    Cancellation cannot interrupt a computation or a suspended process, so two holders may briefly
+    overlap. Call `check` after long computations. For strict mutual exclusion, pass `token` to the
+    protected resource and have it reject any token lower than the highest it has seen.
+
+    The lock is not reentrant. Create a separate `Lock` object for each task.
+
+    Example:
+        >>> async with node.lock("report") as lock:
+        ...     await lock.check()
+        ...     print(lock.token > 0)
+        True
     """
 
     def __init__(self, node: Node, name: str, *, ttl: float | None, nodes: int | None) -> None:
         if ttl is not None and ttl <= 0:
-            raise UsageError(f"ttl={ttl}: seconds above 0, or None")
+            raise UsageError(f"ttl must be a positive number of seconds or None, got {ttl}")
         self._node = node
         self._name = name
         self._ttl = ttl
@@ -137,217 +154,218 @@ class Lock:
         self._coordinator: Coordinator | None = None
         self._ticket = 0
         self._token = 0
-        self._begin = 0.0
-        self._ending: _Ending | None = None
+        self._granted_at = 0.0
+        self._guard: LossGuard | None = None
 
     @property
     def token(self) -> int:
-        """Larger than that of everybody who had this lock before; 0 while it is not held."""
+        """The fencing token, which increases with each grant, or 0 if the lock is not held."""
         return self._token
 
-    async def acquire(self, *, wait: bool = True) -> bool:
-        """Get the lock, and wait for it if `wait`; whether it is held. `release` it afterwards.
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock has been acquired and is not known to be lost."""
+        coordinator = self._coordinator
+        if coordinator is None or not self._token:
+            return False
+        return not self._loss_reason(coordinator, self._ticket)
 
-        `lost` tells when it is held no more; `async with` does all of this.
+    async def acquire(self, *, wait: bool = True, timeout: float | None = None) -> bool:
+        """Acquire the lock.
+
+        Unlike `async with`, this does not cancel the caller if the lock is lost: use `lost` or
+        `check` to find out, and call `release` when done. If the call is cancelled, the request is
+        withdrawn.
+
+        Args:
+            wait: If False, give up instead of waiting for another holder.
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            True if the lock was acquired. False is returned only if `wait` is False.
+
+        Raises:
+            TimeoutError: If the lock is not acquired within `timeout`.
+            UsageError: If this object is already held or being acquired.
+            ConnectionLost: If the connection to the daemon is lost and not restored.
         """
         if self._ticket:
-            raise UsageError("this Lock is in use: make one for each task by `node.lock(...)`")
+            raise UsageError(
+                f"lock {self._name!r} is already in use: call node.lock() separately in each task"
+            )
+        if timeout is not None:
+            async with asyncio.timeout(timeout):
+                return await self.acquire(wait=wait)
         self._ticket = next(_tickets)
         try:
             self._coordinator = coordinator = await open_coordinator(self._node, self._nodes)
-            self._begin = asyncio.get_running_loop().time()
+            self._granted_at = asyncio.get_running_loop().time()
             table = coordinator.table
             await table.enter(self._name, self._ticket, self._ttl, wait)
             if wait:
-                self._token = await self._wait_for_turn(coordinator)
-            else:  # what `enter` gave may be lost by now
-                found = table.find_token(self._name, self._ticket, coordinator.writer)
-                self._token = found or 0
+                self._token = await self._wait_for_grant(coordinator)
+            else:  # the token returned by enter() may already be stale
+                current = table.find_token(self._name, self._ticket, coordinator.writer)
+                self._token = current or 0
         except BaseException:
             self.release()
             raise
         if not self._token:
             self._ticket = 0
-            coordinator.limit_holder(self._name)
+            coordinator.schedule_expiry(self._name)
         return bool(self._token)
 
-    async def _wait_for_turn(self, coordinator: Coordinator) -> int:
-        """The token, once the lock is ours."""
+    async def _wait_for_grant(self, coordinator: Coordinator) -> int:
+        """Wait until this ticket holds the lock, and return its fencing token."""
         table = coordinator.table
         while True:
-            self._begin = asyncio.get_running_loop().time()
+            self._granted_at = asyncio.get_running_loop().time()
             token = table.find_token(self._name, self._ticket, coordinator.writer)
-            if token is None:  # we were cut off, and have lost our place
+            if token is None:  # removed from the queue during a partition
                 await table.enter(self._name, self._ticket, self._ttl, True)
-            elif token and coordinator.is_in_step:
+            elif token and coordinator.is_synced:
                 return token
             else:
                 await self._wait_for_change(coordinator)
 
     async def _wait_for_change(self, coordinator: Coordinator) -> None:
-        """Until somebody else has the lock, or may have it no longer, or we wait no more."""
+        """Wait until the holder changes, or this ticket is granted or removed from the queue."""
         table = coordinator.table
         holder = table.find_holder(self._name)
 
-        def is_over() -> bool:
+        def has_changed() -> bool:
             token = table.find_token(self._name, self._ticket, coordinator.writer)
-            if token is None or (token and coordinator.is_in_step):
+            if token is None or (token and coordinator.is_synced):
                 return True
             return table.find_holder(self._name) != holder
 
-        coordinator.limit_holder(self._name)
-        await table.until(is_over)
+        coordinator.schedule_expiry(self._name)
+        await table.until(has_changed)
 
     def release(self) -> None:
-        """Give it back: the next one gets it soon. Harmless if it is lost."""
+        """Release the lock without waiting for the cluster to confirm it.
+
+        Does nothing if the lock is not held or has been lost.
+        """
         ticket, self._ticket, self._token = self._ticket, 0, 0
         if ticket and self._coordinator is not None:
-            _send(partial(self._coordinator.table.leave, self._name, ticket))
+            _submit_nowait(partial(self._coordinator.table.leave, self._name, ticket))
 
     async def lost(self) -> str:
-        """Wait until the lock may be somebody else's; why."""
+        """Wait until the lock may have been lost.
+
+        Returns:
+            A description of the cause.
+
+        Raises:
+            UsageError: If the lock has not been acquired.
+        """
         coordinator = self._coordinator
         if coordinator is None or not self._token:
-            raise UsageError("the lock is not held")
-        find_reason = partial(self._find_loss, coordinator, self._ticket)
+            raise UsageError(f"lock {self._name!r} is not held: acquire it first")
+        find_reason = partial(self._loss_reason, coordinator, self._ticket)
         try:
-            async with asyncio.timeout_at(self._end):
+            async with asyncio.timeout_at(self._expires_at):
                 return await coordinator.table.until(find_reason)
         except TimeoutError:
-            return self._too_long
+            return self._ttl_reason
         except UnisonoError as error:
             return str(error)
 
     async def check(self) -> None:
-        """Ask the cluster; LockLost if the lock may be somebody else's by now."""
+        """Confirm with the cluster that the lock is still held.
+
+        Raises:
+            LockLost: If another client may hold the lock by now.
+            UsageError: If the lock has not been acquired.
+        """
         coordinator = self._coordinator
         if coordinator is None or not self._token:
-            raise UsageError("the lock is not held")
+            raise UsageError(f"lock {self._name!r} is not held: acquire it first")
         loss = asyncio.ensure_future(self.lost())
-        asking = asyncio.ensure_future(coordinator.table.latest())  # for ever, if we are cut off
+        read_barrier = asyncio.ensure_future(coordinator.table.latest())  # hangs if partitioned
         try:
-            await asyncio.wait((loss, asking), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((loss, read_barrier), return_when=asyncio.FIRST_COMPLETED)
             if not loss.done():
-                asking.result()
-            reason = loss.result() if loss.done() else self._find_loss(coordinator, self._ticket)
+                read_barrier.result()
+            reason = loss.result() if loss.done() else self._loss_reason(coordinator, self._ticket)
         finally:
-            for each in (loss, asking):
-                _ignore_end(each)
-                each.cancel()
+            for future in (loss, read_barrier):
+                _ignore_result(future)
+                future.cancel()
         if reason:
-            raise LockLost(f"lock {self._name!r}: {reason}")
+            raise LockLost(f"lost lock {self._name!r}: {reason}")
 
-    def _find_loss(self, coordinator: Coordinator, ticket: int) -> str:
-        """Why the lock with this ticket is lost, as far as it is known here."""
+    def _loss_reason(self, coordinator: Coordinator, ticket: int) -> str:
+        """Return why `ticket` has lost the lock according to local state, or an empty string."""
         if not coordinator.is_connected:
-            return "this process is cut off from most of the cluster"
-        if self._end is not None and asyncio.get_running_loop().time() > self._end:
-            return self._too_long
+            return "this process is partitioned from the majority"
+        if self._expires_at is not None and asyncio.get_running_loop().time() > self._expires_at:
+            return self._ttl_reason
         token = coordinator.table.find_token(self._name, ticket, coordinator.writer)
-        return "" if token else "the cluster has given the lock to somebody else"
+        return "" if token else "the lock was granted to another client"
 
     @property
-    def _end(self) -> float | None:
-        """When it has been held for long enough, by the clock of the loop."""
-        return None if self._ttl is None else self._begin + self._ttl
+    def _expires_at(self) -> float | None:
+        """The event loop time at which the TTL expires, or None."""
+        return None if self._ttl is None else self._granted_at + self._ttl
 
     @property
-    def _too_long(self) -> str:
-        return f"it was held for longer than its ttl of {self._ttl} seconds"
+    def _ttl_reason(self) -> str:
+        return f"held for longer than its ttl of {self._ttl} seconds"
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self._ending = ending = _Ending(self.lost())
-        if self._end is not None:
-            ending.end_at(self._end, self._too_long)
+        self._guard = guard = LossGuard(self.lost())
+        if self._expires_at is not None:
+            guard.cancel_at(self._expires_at, self._ttl_reason)
         if self._node.hang_seconds_max is not None:
-            ending.end_after_hang(self._node.hang_seconds_max)
+            guard.cancel_on_stall(self._node.hang_seconds_max)
         return self
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        ending, self._ending = self._ending, None
-        assert ending is not None
+        guard, self._guard = self._guard, None
+        assert guard is not None
         self.release()
-        ending.close(f"lock {self._name!r}", error)
-
-
-class _Ending:
-    """Cancels the task that made it when something is lost, as `asyncio.timeout` does.
-
-    What is known by the clock alone has timers of its own: when a process goes on after a pause,
-    they come before the next step of the task, and what the network has to say comes later.
-    """
-
-    def __init__(self, loss: Awaitable[str]) -> None:
-        """`loss` gives the reason."""
-        task = asyncio.current_task()
-        assert task is not None
-        self._task = task
-        self._cancelling = task.cancelling()
-        self._reason = ""
-        self._loop = asyncio.get_running_loop()
-        self._timers: list[asyncio.TimerHandle] = []
-        self._watch = asyncio.ensure_future(loss)
-        self._watch.add_done_callback(self._on_loss)
-
-    def end_at(self, when: float, reason: str) -> None:
-        """It is lost by then, by the clock of the loop."""
-        self._timers.append(self._loop.call_at(when, self._end, reason))
-
-    def end_after_hang(self, seconds_max: float) -> None:
-        """It is lost when the loop has stood still for longer."""
-        before = self._loop.time()
-
-        def look() -> None:
-            if self._loop.time() - before > seconds_max:
-                self._end("this process hung, and the others went on without it")
-            else:
-                self._timers.remove(timer)
-                self.end_after_hang(seconds_max)
-
-        timer = self._loop.call_later(seconds_max / LOOKS_PER_HANG, look)
-        self._timers.append(timer)
-
-    def _on_loss(self, watch: asyncio.Future[str]) -> None:
-        if not watch.cancelled():
-            self._end(watch.result())
-
-    def _end(self, reason: str) -> None:
-        if not self._reason:
-            self._reason = reason
-            self._task.cancel()
-
-    def close(self, what: str, error: BaseException | None) -> None:
-        """The block has ended with `error`; LockLost if that was our doing."""
-        self._watch.remove_done_callback(self._on_loss)
-        self._watch.cancel()
-        for timer in self._timers:
-            timer.cancel()
-        if self._reason and self._task.uncancel() <= self._cancelling:
-            if error is None or isinstance(error, asyncio.CancelledError):
-                raise LockLost(f"{what}: {self._reason}") from error
+        guard.close(f"lock {self._name!r}", error)
 
 
 class Leadership(NamedTuple):
-    """Who leads from here on."""
+    """The current result of a leader election, as yielded by `Leader`.
+
+    Example:
+        >>> async for leadership in node.leader("scheduler"):
+        ...     print(leadership.member.node_id, leadership.is_me)
+        ...     break
+        1 True
+    """
 
     member: Member | None
-    """None: nobody who could be known here, since this process is cut off."""
+    """The leader, or None if it is unknown because this process is partitioned."""
     token: int
-    """Larger than that of every leader before."""
+    """The fencing token, which increases with each new leader, or 0 if there is none."""
     is_me: bool
+    """Whether the candidate that received this value is the leader."""
 
 
 class Leader:
-    """An election that never ends; made by `Node.leader`.
+    """A continuous leader election, created by `Node.leader`.
 
-    `async for leader in node.leader("scheduler")` takes part in it, and gives the leader now and
-    whenever it changes. Who came first leads, until its process ends or is cut off.
+    Iterating with `async for` makes the caller a candidate. The iterator yields a `Leadership` for
+    the current leader and again after each change. The longest-standing candidate leads until it
+    stops iterating, exits or is partitioned from the majority.
+
+    Example:
+        >>> async for leadership in node.leader("scheduler"):
+        ...     if leadership.is_me:
+        ...         print("elected")
+        ...         break
+        elected
     """
 
     def __init__(self, node: Node, name: str, *, nodes: int | None) -> None:
@@ -356,70 +374,87 @@ class Leader:
         self._nodes = nodes
 
     def __aiter__(self) -> AsyncGenerator[Leadership, None]:
-        return self._follow()
+        return self._campaign()
 
-    async def _follow(self) -> AsyncGenerator[Leadership, None]:
+    async def _campaign(self) -> AsyncGenerator[Leadership, None]:
         coordinator = await open_coordinator(self._node, self._nodes)
         table, ticket = coordinator.table, next(_tickets)
-        told = None
+        reported = None
         try:
             while True:
                 if self._must_enter(coordinator, ticket):
                     await table.enter(self._name, ticket, None, True)
-                found = self._find(coordinator, ticket)
-                if found != told:
-                    told = found
-                    yield found
-                    continue  # it may have changed meanwhile
-                await table.until(partial(self._has_news, coordinator, ticket, found))
+                current = self._current_leader(coordinator, ticket)
+                if current != reported:
+                    reported = current
+                    yield current
+                    continue  # the leader may have changed during the yield
+                await table.until(partial(self._has_changed, coordinator, ticket, current))
         finally:
-            _send(partial(table.leave, self._name, ticket))
+            _submit_nowait(partial(table.leave, self._name, ticket))
 
     def _must_enter(self, coordinator: Coordinator, ticket: int) -> bool:
-        """Whether we have no place among the candidates, and are not cut off."""
+        """Return True if the table is in sync but does not list `ticket` as a candidate."""
         token = coordinator.table.find_token(self._name, ticket, coordinator.writer)
-        return coordinator.is_in_step and token is None
+        return coordinator.is_synced and token is None
 
-    def _has_news(self, coordinator: Coordinator, ticket: int, told: Leadership) -> bool:
-        return self._must_enter(coordinator, ticket) or self._find(coordinator, ticket) != told
+    def _has_changed(self, coordinator: Coordinator, ticket: int, reported: Leadership) -> bool:
+        return (
+            self._must_enter(coordinator, ticket)
+            or self._current_leader(coordinator, ticket) != reported
+        )
 
-    def _find(self, coordinator: Coordinator, ticket: int) -> Leadership:
+    def _current_leader(self, coordinator: Coordinator, ticket: int) -> Leadership:
         holder = coordinator.table.find_holder(self._name)
         if holder is None or not coordinator.is_connected:
             return Leadership(None, 0, False)
         node, process = holder.member
-        own = coordinator.table.find_token(self._name, ticket, coordinator.writer)
+        own_token = coordinator.table.find_token(self._name, ticket, coordinator.writer)
         member = Member(NodeId(node), Pid(process))
-        return Leadership(member, holder.token, own == holder.token)
+        return Leadership(member, holder.token, own_token == holder.token)
 
 
 class Barrier:
-    """A place where tasks of the cluster wait for each other; made by `Node.barrier`."""
+    """A cluster-wide, reusable barrier, created by `Node.barrier`.
+
+    Example:
+        >>> barrier = node.barrier("loaded", 2)
+        >>> await asyncio.gather(barrier.wait(), barrier.wait())
+        [None, None]
+    """
 
     def __init__(self, node: Node, name: str, parties: int, *, nodes: int | None) -> None:
         if parties < 1:
-            raise UsageError(f"parties={parties}: a barrier is for at least 1")
+            raise UsageError(f"parties must be at least 1, got {parties}")
         self._node = node
         self._name = name
         self._parties = parties
         self._nodes = nodes
 
     async def wait(self) -> None:
-        """Wait until as many tasks wait here as there are parties; then all go on."""
+        """Wait until `parties` tasks in the cluster are waiting, then release them all.
+
+        A task that is cancelled no longer counts as waiting.
+
+        Raises:
+            ConnectionLost: If the connection to the daemon is lost and not restored.
+        """
         coordinator = await open_coordinator(self._node, self._nodes)
         table, ticket = coordinator.table, next(_tickets)
         try:
             while True:
                 opened = await table.arrive(self._name, ticket, self._parties)
-                end = await table.until(partial(self._find_end, coordinator, ticket, opened))
-                if end == "open":
+                outcome = await table.until(
+                    partial(self._wait_outcome, coordinator, ticket, opened)
+                )
+                if outcome == "open":
                     return
         except BaseException:
-            _send(partial(table.depart, self._name, ticket))
+            _submit_nowait(partial(table.depart, self._name, ticket))
             raise
 
-    def _find_end(self, coordinator: Coordinator, ticket: int, opened: int) -> str:
-        """What ends the wait: the barrier is open, or we were cut off and count no more."""
+    def _wait_outcome(self, coordinator: Coordinator, ticket: int, opened: int) -> str:
+        """Return "open" if the barrier has opened, "lost" if `ticket` was dropped, else ""."""
         table = coordinator.table
         if table.count_opened(self._name) >= opened:
             return "open"

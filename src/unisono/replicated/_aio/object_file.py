@@ -1,10 +1,9 @@
-"""Object file: a replicated object on disk, as a snapshot and the operations after it, in SQLite.
+"""Persistence for replicated objects: a snapshot and the subsequent operation log, in SQLite.
 
-Interface:   `ObjectFile`; `Keeper` writes it beside the running object.
-Invariants:  the loop writes, which is fast, and a thread waits for the disk; what was applied
-             meanwhile goes into the next transaction: the more there is, the fewer there are. A new
-             snapshot counts from the moment when it is complete, until then the former one does.
-Must not:    be asked for anything by two threads at once.
+Transactions are written on the event loop, which is fast, while a worker thread waits for the disk.
+Operations applied in the meantime go into the next transaction (group commit). A new snapshot
+replaces the previous one only once it is complete. An `ObjectFile` must not be used by two threads
+concurrently.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ from unisono.replicated._core.state import Recorded, Saved
 T = TypeVar("T")
 
 CHECKPOINT_BYTES: Final = 16 * MIB
-"""Of SQLite's own log, before it is merged into the file."""
+"""Size of SQLite's write-ahead log that triggers a checkpoint."""
 TRANSACTION_BYTES: Final = 8 * KIB
-"""What a transaction takes there besides its data, about."""
+"""Approximate write-ahead log overhead per transaction."""
 LOG_BYTES_MIN: Final = 32 * MIB
-"""Of operations before a new snapshot is made; more if the last snapshot was larger."""
+"""Log size that triggers a new snapshot, unless the last snapshot was larger."""
 RECORDS_PER_STEP: Final = 64
-"""Of a snapshot, in one transaction: others wait for it."""
+"""Snapshot records per transaction. This bounds the delay for concurrent operations."""
 PAGE_CACHE_KIB: Final = 2 * KIB
 _TABLES: Final = """
 CREATE TABLE IF NOT EXISTS state
@@ -52,72 +51,75 @@ CREATE TABLE IF NOT EXISTS operation
 """
 
 
-class Found(NamedTuple):
-    """What a file had."""
+class StoredState(NamedTuple):
+    """The snapshot and log loaded from a file."""
 
     saved: Saved
     program: bytes
-    """What wrote it."""
+    """The fingerprint of the class that wrote the file."""
     records: list[bytes]
     log: list[Recorded]
 
 
 class ObjectFile:
-    """A file that one program uses, for one object. UsageError when it cannot be used."""
+    """The database of one replicated object, locked for exclusive use by this process."""
 
     def __init__(self, path: str | os.PathLike[str], name: bytes) -> None:
-        """`name`: of the object."""
+        """Open or create the file for the object `name`. Raises UsageError on failure."""
         self._path = os.fspath(path)
         self._name = name
-        self._copy = self._lineage = self._position = 0
-        """The snapshot that counts, the row of operations that goes on from it, and where."""
+        self._snapshot = self._lineage = self._position = 0
+        """The current snapshot's number, the log lineage that follows it, and its log position."""
         self._round: tuple[int, int, tuple[int, ...], int] | None = None
-        """The round that was written last: it is the same for thousands of transactions."""
-        self._unmerged_bytes = 0
-        """In SQLite's own log, about."""
+        """The last row written to the `round` table, cached because it rarely changes."""
+        self._wal_bytes = 0
+        """Approximate size of the write-ahead log since the last checkpoint."""
         try:
             self._database = sqlite3.connect(
                 self._path, isolation_level=None, check_same_thread=False, timeout=0
             )
             self._database.execute("PRAGMA locking_mode = EXCLUSIVE")
             self._database.execute("PRAGMA journal_mode = WAL")
-            # Transactions are not synchronous: `sync` is. SQLite itself syncs before it merges.
+            # Commits do not fsync; sync() does. SQLite syncs by itself before a checkpoint.
             self._database.execute("PRAGMA synchronous = NORMAL")
             self._database.execute("PRAGMA wal_autocheckpoint = 0")
             self._database.execute(f"PRAGMA cache_size = -{PAGE_CACHE_KIB}")
             self._database.executescript(_TABLES)
-            self._log = os.open(f"{self._path}-wal", os.O_RDONLY | os.O_CLOEXEC)
+            self._wal_fd = os.open(f"{self._path}-wal", os.O_RDONLY | os.O_CLOEXEC)
             forks.watch(self)
         except sqlite3.Error as error:
-            hint = " (does another program use it?)" if "locked" in str(error) else ""
-            raise UsageError(f"{self._path}: {error}{hint}") from error
+            hint = " (is another process using it?)" if "locked" in str(error) else ""
+            raise UsageError(f"cannot open object file {self._path}: {error}{hint}") from error
 
-    def load(self, kind: str) -> Found | None:
-        """What is there, if it is an object of this class; None in a new file."""
+    def load(self, class_name: str) -> StoredState | None:
+        """Return the stored state, or None if the file is new.
+
+        Raises UsageError if the file belongs to another object or class.
+        """
         execute = self._database.execute
         execute("INSERT OR IGNORE INTO object VALUES (1, ?)", (self._name,))
         ((name,),) = execute("SELECT name FROM object").fetchall()
-        self._check(
-            "an object called", name.decode(errors="replace"), self._name.decode(errors="replace")
-        )
+        self._check("object", name.decode(errors="replace"), self._name.decode(errors="replace"))
         row = execute("SELECT copy, lineage, saved, program FROM state").fetchone()
         if row is None:
             return None
-        self._copy, self._lineage, saved, program = row
-        self._check("an object of the class", name_class(program), kind)
+        self._snapshot, self._lineage, saved, program = row
+        self._check("class", name_class(program), class_name)
         (epoch, nodes, copies), *_ = execute(
             "SELECT epoch, nodes, copies FROM round WHERE lineage = ?", (self._lineage,)
         ).fetchall()
-        found = Saved(*decode(saved))._replace(epoch=epoch, nodes=decode(nodes), copies=copies)
-        self._position = found.position
-        records = execute("SELECT data FROM record WHERE copy = ? ORDER BY number", (self._copy,))
+        stored = Saved(*decode(saved))._replace(epoch=epoch, nodes=decode(nodes), copies=copies)
+        self._position = stored.position
+        records = execute(
+            "SELECT data FROM record WHERE copy = ? ORDER BY number", (self._snapshot,)
+        )
         log = execute(
             "SELECT position, writer, number, node, process, data FROM operation "
             "WHERE lineage = ? AND position > ? ORDER BY position",
             (self._lineage, self._position),
         )
-        return Found(
-            found,
+        return StoredState(
+            stored,
             program,
             [data for (data,) in records],
             [
@@ -126,95 +128,115 @@ class ObjectFile:
             ],
         )
 
-    def _check(self, what: str, found: str, wanted: str) -> None:
-        if found != wanted:
+    def _check(self, what: str, stored: str, expected: str) -> None:
+        if stored != expected:
             raise UsageError(
-                f"{self._path} has {what} {found}, not {wanted}: open it as that, or choose "
-                "another file"
+                f"{self._path} belongs to {what} {stored!r}, expected {expected!r}: open it as that "
+                f"{what} or use another file"
             )
 
     def write(
-        self, log: list[Recorded], saved: Saved, records: list[bytes], copy: Copy | None
+        self,
+        log: list[Recorded],
+        saved: Saved,
+        records: list[bytes],
+        snapshot: PendingSnapshot | None,
     ) -> None:
-        """One transaction: operations, the present round, and some records of a new snapshot."""
-        execute, many = self._database.execute, self._database.executemany
-        lineage = self._lineage if copy is None else copy.lineage
+        """Write operations, the current view and part of a new snapshot in one transaction."""
+        execute, executemany = self._database.execute, self._database.executemany
+        lineage = self._lineage if snapshot is None else snapshot.lineage
         try:
             execute("BEGIN")
-            many(
+            executemany(
                 "INSERT INTO operation VALUES (?, ?, ?, ?, ?, ?, ?)",
                 (
-                    (lineage, each.position, each.writer, each.number, *each.sender, each.operation)
-                    for each in log
+                    (
+                        lineage,
+                        entry.position,
+                        entry.writer,
+                        entry.number,
+                        *entry.sender,
+                        entry.operation,
+                    )
+                    for entry in log
                 ),
             )
             if self._round != (current := (lineage, saved.epoch, saved.nodes, saved.copies)):
                 row = lineage, saved.epoch, encode(pack(saved.nodes)), saved.copies
                 execute("INSERT OR REPLACE INTO round VALUES (?, ?, ?, ?)", row)
                 self._round = current
-            if copy is not None:
-                rows = enumerate(records, copy.written)
-                many("INSERT INTO record VALUES (?, ?, ?)", ((copy.number, *row) for row in rows))
-                if copy.is_complete:
-                    self._finish(copy)
+            if snapshot is not None:
+                rows = enumerate(records, snapshot.written)
+                executemany(
+                    "INSERT INTO record VALUES (?, ?, ?)",
+                    ((snapshot.number, *row) for row in rows),
+                )
+                if snapshot.is_complete:
+                    self._finish(snapshot)
             execute("COMMIT")
-            data = chain((each.operation for each in log), records)
-            self._unmerged_bytes += TRANSACTION_BYTES + sum(map(len, data))
+            data = chain((entry.operation for entry in log), records)
+            self._wal_bytes += TRANSACTION_BYTES + sum(map(len, data))
         except sqlite3.Error as error:
-            raise UsageError(f"{self._path}: {error}: this copy of the object has ended") from error
+            raise UsageError(f"replica stopped: cannot write to {self._path}: {error}") from error
 
     def sync(self) -> None:
-        """Wait until all that was written is on the disk. This can take long."""
+        """Flush all committed transactions to disk. This blocks."""
         try:
-            os.fdatasync(self._log)
-            if self._unmerged_bytes > CHECKPOINT_BYTES:
-                # The log keeps its length: to write over a file is faster than to make it longer.
+            os.fdatasync(self._wal_fd)
+            if self._wal_bytes > CHECKPOINT_BYTES:
+                # RESTART reuses the WAL file: overwriting is faster than appending.
                 self._database.execute("PRAGMA wal_checkpoint(RESTART)")
-                self._unmerged_bytes = 0
+                self._wal_bytes = 0
         except (OSError, sqlite3.Error) as error:
-            raise UsageError(f"{self._path}: {error}: this copy of the object has ended") from error
+            raise UsageError(f"replica stopped: cannot sync {self._path}: {error}") from error
 
-    def clean(self) -> None:
-        """Forget what is not needed any more. This can take long."""
+    def prune(self) -> None:
+        """Delete obsolete snapshots and log entries. This blocks."""
         try:
-            self._database.execute("DELETE FROM record WHERE copy != ?", (self._copy,))
+            self._database.execute("DELETE FROM record WHERE copy != ?", (self._snapshot,))
             self._database.execute(
                 "DELETE FROM operation WHERE lineage != ? OR position <= ?",
                 (self._lineage, self._position),
             )
         except sqlite3.Error as error:
-            raise UsageError(f"{self._path}: {error}: this copy of the object has ended") from error
+            raise UsageError(f"replica stopped: cannot prune {self._path}: {error}") from error
 
-    def begin_copy(self, saved: Saved, program: bytes, *, is_other: bool) -> Copy:
-        """A new snapshot, after `clean`.
+    def begin_snapshot(self, saved: Saved, program: bytes, *, new_lineage: bool) -> PendingSnapshot:
+        """Start a new snapshot. Call `prune` first.
 
-        `is_other`: the state is not what the operations so far have made.
+        `new_lineage` means that the state did not result from the logged operations, as after a
+        state transfer.
         """
-        return Copy(self._copy + 1, self._lineage + is_other, saved, program)
+        return PendingSnapshot(self._snapshot + 1, self._lineage + new_lineage, saved, program)
 
-    def _finish(self, copy: Copy) -> None:
+    def _finish(self, snapshot: PendingSnapshot) -> None:
         execute = self._database.execute
-        saved = encode(pack(tuple(copy.saved)))
+        saved = encode(pack(tuple(snapshot.saved)))
         execute(
             "INSERT OR REPLACE INTO state VALUES (1, ?, ?, ?, ?)",
-            (copy.number, copy.lineage, saved, copy.program),
+            (
+                snapshot.number,
+                snapshot.lineage,
+                saved,
+                snapshot.program,
+            ),
         )
-        self._copy, self._lineage = copy.number, copy.lineage
-        self._position = copy.saved.position
+        self._snapshot, self._lineage = snapshot.number, snapshot.lineage
+        self._position = snapshot.saved.position
 
     def disown(self) -> None:
-        """This process was forked: if it closed the database, it would delete its parent's log."""
+        """Abandon the connection after a fork, since closing it would delete the parent's WAL."""
         keep_forever(self._database)
         self._database = sqlite3.connect(":memory:")
-        self._database.close()  # whoever tries to write hears of it
+        self._database.close()  # later writes raise an error
 
     def close(self) -> None:
-        """It can be used by others."""
-        os.close(self._log)
+        """Close the database and release its lock."""
+        os.close(self._wal_fd)
         self._database.close()
 
 
-class Copy:
+class PendingSnapshot:
     """A snapshot that is being written."""
 
     def __init__(self, number: int, lineage: int, saved: Saved, program: bytes) -> None:
@@ -223,123 +245,123 @@ class Copy:
         self.saved = saved
         self.program = program
         self.written = 0
-        """Records."""
+        """The number of records written so far."""
         self.written_bytes = 0
         self.is_complete = False
 
 
-class Keeper:
-    """Writes one object into its file, in a thread of its own."""
+class LogWriter:
+    """Persists one replica's operations and snapshots, using a worker thread for disk waits."""
 
     def __init__(self, file: ObjectFile, core: ReplicaCore, machine: CommandMachine[Any]) -> None:
         self._file = file
         self._core = core
         self._machine = machine
         self._thread = ThreadPoolExecutor(1, "unisono-file")
-        self._copy: Copy | None = None
+        self._snapshot: PendingSnapshot | None = None
         self._records: Iterator[bytes] = iter(())
-        self._is_other = False
-        """Whether the file has another state until the copy is complete."""
+        self._new_lineage = False
+        """Whether the file holds a superseded state until the pending snapshot is complete."""
         self._has_log = False
-        """Whether operations come after its snapshot."""
-        self._log_bytes = self._copy_bytes = self._position = 0
-        """Bytes of the operations and of the snapshot; position of the last operation."""
+        """Whether the file has log entries after its snapshot."""
+        self._log_bytes = self._snapshot_bytes = self._position = 0
+        """The sizes of the log and the snapshot, and the position of the last logged operation."""
 
-    async def _do(self, work: Callable[..., T], *arguments: Any) -> T:
+    async def _run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._thread, work, *arguments)
+        return await loop.run_in_executor(self._thread, function, *arguments)
 
     async def restore(self) -> None:
-        """Begin with what the file has."""
-        found = await self._do(self._file.load, name_class(self._machine.program))
-        if found is None:
-            self._core.is_replaced = True  # by what a new object begins with
+        """Load the stored snapshot and log into the replica."""
+        stored = await self._run_in_thread(self._file.load, name_class(self._machine.program))
+        if stored is None:
+            self._core.is_replaced = True  # so that the initial state gets a snapshot
             return
         machine = self._machine
-        if found.log and (what := machine.find_difference(found.program, machine.program)):
+        if stored.log and (what := machine.find_difference(stored.program, machine.program)):
             raise UsageError(
-                "the file of this object has commands that another program has written: run that "
-                f"program once more and let it end by itself ({what.partition(':')[0]})"
+                "cannot replay the object file's log, which other code wrote "
+                f"({what.partition(':')[0]}): run the old code once more and shut it down cleanly"
             )
-        machine.load(iter(found.records))
-        self._core.resume(found.saved, found.log)
-        self._log_bytes = sum(len(each.operation) for each in found.log)
-        self._has_log = bool(found.log)
+        machine.load(iter(stored.records))
+        self._core.resume(stored.saved, stored.log)
+        self._log_bytes = sum(len(entry.operation) for entry in stored.log)
+        self._has_log = bool(stored.log)
 
-    async def run(self, changed: asyncio.Event, tell: Callable[[], None]) -> None:
-        """Write whatever is applied; `tell` is called when the core has something to say."""
+    async def run(self, changed: asyncio.Event, on_stored: Callable[[], None]) -> None:
+        """Persist operations whenever `changed` is set, and call `on_stored` once they are durable."""
         while True:
             await changed.wait()
             changed.clear()
-            while self._core.log or self._copy is not None or self._core.is_replaced:
+            while self._core.log or self._snapshot is not None or self._core.is_replaced:
                 if await self._step():
-                    tell()
+                    on_stored()
 
     async def _step(self) -> bool:
-        """One transaction; whether the file has the present state now."""
+        """Write and sync one transaction. Return True if the file now has the current lineage."""
         core = self._core
         assert core.log is not None
-        if core.is_replaced or (self._copy is None and self._is_long()):
-            await self._do(self._file.clean)
-            self._begin_copy()
-        copy = self._copy
+        if core.is_replaced or (self._snapshot is None and self._needs_snapshot()):
+            await self._run_in_thread(self._file.prune)
+            self._begin_snapshot()
+        snapshot = self._snapshot
         records = [*islice(self._records, RECORDS_PER_STEP)]
         log = [*core.log]
         core.log.clear()
         name, saved = core.round_name, core.save()
         if log:
             self._position = log[-1].position
-        if copy is not None:
-            copy.is_complete = len(records) < RECORDS_PER_STEP
+        if snapshot is not None:
+            snapshot.is_complete = len(records) < RECORDS_PER_STEP
         position = self._position
-        self._file.write(log, saved, records, copy)
-        self._log_bytes += sum(len(each.operation) for each in log)
+        self._file.write(log, saved, records, snapshot)
+        self._log_bytes += sum(len(entry.operation) for entry in log)
         self._has_log |= bool(log)
-        await self._do(self._file.sync)
-        if copy is not None:
-            copy.written += len(records)
-            copy.written_bytes += sum(map(len, records))
-            if copy.is_complete:
-                self._copy, self._is_other = None, False
-                self._has_log = position > copy.saved.position
-                self._log_bytes, self._copy_bytes = 0, copy.written_bytes
-        is_present = not (self._is_other or core.is_replaced)  # perhaps only since it was written
-        if is_present:
+        await self._run_in_thread(self._file.sync)
+        if snapshot is not None:
+            snapshot.written += len(records)
+            snapshot.written_bytes += sum(map(len, records))
+            if snapshot.is_complete:
+                self._snapshot, self._new_lineage = None, False
+                self._has_log = position > snapshot.saved.position
+                self._log_bytes, self._snapshot_bytes = 0, snapshot.written_bytes
+        is_current = not (self._new_lineage or core.is_replaced)  # may have changed during sync
+        if is_current:
             core.stored(name, position)
-        return is_present
+        return is_current
 
-    def _is_long(self) -> bool:
-        return self._log_bytes > max(LOG_BYTES_MIN, self._copy_bytes)
+    def _needs_snapshot(self) -> bool:
+        return self._log_bytes > max(LOG_BYTES_MIN, self._snapshot_bytes)
 
-    def _begin_copy(self) -> None:
+    def _begin_snapshot(self) -> None:
         core = self._core
         assert core.log is not None
-        self._is_other |= core.is_replaced
+        self._new_lineage |= core.is_replaced
         core.is_replaced = False
-        is_other, saved = self._is_other, core.save()
+        new_lineage, saved = self._new_lineage, core.save()
         self._records = iter(self._machine.snapshot())
-        if is_other:
-            log = [each for each in core.log if each.position > saved.position]
+        if new_lineage:
+            log = [entry for entry in core.log if entry.position > saved.position]
             core.log.clear()
             core.log.extend(log)
             self._position = saved.position
-        elif core.log:  # what comes before the snapshot is needed until that is complete
+        elif core.log:  # older operations are needed until the new snapshot is complete
             self._file.write([*core.log], saved, [], None)
             self._position = core.log[-1].position
             core.log.clear()
         program = self._machine.program
-        self._copy = self._file.begin_copy(saved, program, is_other=is_other)
+        self._snapshot = self._file.begin_snapshot(saved, program, new_lineage=new_lineage)
 
     async def finish(self) -> None:
-        """The program ends by itself: leave a snapshot, which every later version can read."""
-        await self._do(self._file.clean)  # behind what the thread still does
-        is_behind = self._core.log or self._core.is_replaced or self._copy is not None
-        if is_behind or self._has_log:
-            self._begin_copy()
-            while self._copy is not None:
+        """Write a final snapshot on clean shutdown, so that later versions need not replay the log."""
+        await self._run_in_thread(self._file.prune)  # also waits for the worker's queued calls
+        has_unwritten = self._core.log or self._core.is_replaced or self._snapshot is not None
+        if has_unwritten or self._has_log:
+            self._begin_snapshot()
+            while self._snapshot is not None:
                 await self._step()
 
     def close(self) -> None:
-        """Stop writing."""
+        """Stop the worker thread and close the file."""
         self._thread.shutdown()
         self._file.close()

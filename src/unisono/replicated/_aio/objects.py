@@ -1,9 +1,8 @@
-"""Replicated objects for asyncio programs: commands go out in batches, results come back.
+"""The asyncio driver for replicated objects: batches commands and delivers their results.
 
-Interface:   `Opening`, which `Node.replicated` returns; the `Driver` of an open object.
-Invariants:  the commands of one turn of the loop travel together; while enough batches are on their
-             way, the next one grows; who waits for a command hears its result, its error, or that
-             nobody knows.
+Commands submitted in the same event loop iteration are sent together. While the maximum number of
+batches is in flight, the next batch keeps growing. Each command's future receives its result, its
+exception, or CommitUnknown.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from unisono._base.limits import NODES_MAX
 from unisono._linux import forks
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
-from unisono.replicated._aio.replica import Replica, Watch, count_nodes
+from unisono.replicated._aio.replica import ReplicaDriver, Watch, count_nodes
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine, Failure, encode_writer
 from unisono.replicated._core.coordination import GROUP
@@ -49,70 +48,70 @@ S = TypeVar("S", bound=Replicated)
 Writes: TypeAlias = Literal["majority", "always"]
 
 SEED_BYTES: Final = 6
-PATIENCE_SECONDS: Final = 5.0
-"""Until a program that waits for others says so."""
+STALL_WARNING_SECONDS: Final = 5.0
+"""How long a client waits for other replicas before it logs a warning."""
 LOG: Final = logging.getLogger("unisono")
 _OTHER_LOOP: Final = (
     "the object belongs to another event loop: from other threads, use "
-    "`asyncio.run_coroutine_threadsafe(..., loop)` with the loop in which it was opened"
+    "`asyncio.run_coroutine_threadsafe()` with the loop that opened it"
 )
 
 
 class ObjectDriver(Generic[S]):
-    """What connects one open object with its copies."""
+    """Connects one open object to its replica group."""
 
     def __init__(
         self,
         node: Node,
         name: bytes,
-        kind: type[S],
+        cls: type[S],
         *,
         writes: Writes,
         file: str | os.PathLike[str] | None,
     ) -> None:
-        given: object = kind
-        if not (isinstance(given, type) and issubclass(given, Replicated)):
-            what = "write a class of unisono.replicated, or your own subclass of Replicated"
-            raise UsageError(f"found {kind!r}: {what}")
+        candidate: object = cls
+        if not (isinstance(candidate, type) and issubclass(candidate, Replicated)):
+            message = "expected a subclass of unisono.replicated.Replicated"
+            raise UsageError(f"{message}, got {cls!r}")
         if writes not in ("majority", "always"):
-            raise UsageError(f"writes={writes!r}: possible are 'majority' and 'always'")
-        if writes == "always" and not hasattr(kind, "merge"):
-            what = "needs a method merge(self, other), for when partitions meet again"
-            raise UsageError(f"writes='always': {kind.__name__} {what}")
+            raise UsageError(f"writes must be 'majority' or 'always', got {writes!r}")
+        if writes == "always" and not hasattr(cls, "merge"):
+            message = "merge(self, other), which reconciles partitions"
+            raise UsageError(f"writes='always' requires {cls.__name__} to define {message}")
         self._node = node
         self._name = name
-        self._kind = kind
+        self._object_class = cls
         self._writes = writes
         self._file = file
         self._loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._machine: CommandMachine[S]
         self.writer_name = ""
-        """Of this copy; another one after the object was opened again."""
-        self._replica: Replica | None = None
+        """This replica's unique name. It changes each time the object is opened."""
+        self._replica: ReplicaDriver | None = None
         self._error: BaseException | None = None
-        """Why it has ended."""
+        """The reason that the driver has stopped, if it has."""
         self._batches: deque[CommandBatch] = deque()
-        """Not written yet."""
+        """Batches that have not been sent yet."""
         self._count = 0
-        """Commands in them."""
+        """The number of commands in those batches."""
         self._barriers: list[asyncio.Future[Any]] = []
-        """Who waits until the next batch is certain, whatever it has."""
-        self._is_due = False
+        """Read barriers, which complete when the next batch commits."""
+        self._flush_scheduled = False
         self._nodes_missing = 0
-        """So many more must have the object before it can begin."""
-        self._number = self._received = self._uncertain = self._finished = 0
-        """Batches: the last one, the last whose results were taken, those on their way and not."""
+        """The number of additional nodes that must open a new object before it can start."""
+        self._number = self._received = self._in_flight = self._finished = 0
+        """Batch counters: last sent, last with results collected, in flight, and completed."""
         self._conditions: list[tuple[Callable[[], Any], asyncio.Future[Any]]] = []
-        self._readers: WeakSet[Changes] = WeakSet()
+        self._readers: WeakSet[ChangeStream] = WeakSet()
         self._stop = asyncio.Event()
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     async def run(self, opened: asyncio.Future[S], nodes: int | None, watch: Watch | None) -> None:
-        """Take part in the group until `stop`. `opened` gets the object when it is in step."""
+        """Run the replica until `stop` is called. Resolve `opened` once the object is in sync."""
 
-        def hear(event: Any) -> None:
+        def on_event(event: Any) -> None:
             if watch is not None:
                 watch(event)
             if isinstance(event, Waiting):
@@ -121,50 +120,54 @@ class ObjectDriver(Generic[S]):
                 self._nodes_missing = 0
                 if not opened.done():
                     opened.set_result(self._machine.object)
-            self._on_applied()  # a condition can be about events, too
-            self._pump_soon()
+            self._on_applied()  # conditions may also depend on events
+            self._schedule_flush()
 
         nodes = await count_nodes(self._node) if nodes is None else nodes
-        explaining = asyncio.create_task(self._explain(opened))
+        warning_task = asyncio.create_task(self._warn_if_stalled(opened))
         try:
-            await self._take_part(opened, nodes, hear)
+            await self._replicate(opened, nodes, on_event)
         finally:
-            explaining.cancel()
+            warning_task.cancel()
 
-    async def _explain(self, opened: asyncio.Future[S]) -> None:
-        """Whoever waits for long wonders why nothing happens: tell each reason once."""
-        told, on_its_way = "", -1
-        is_unasked = self._name == GROUP.encode()  # whoever opens an object shares the locks
-        name = "locks" if is_unasked else self._name.decode(errors="replace")
+    async def _warn_if_stalled(self, opened: asyncio.Future[S]) -> None:
+        """Log why opening or committing is stalled, once per distinct reason."""
+        logged_reason, finished_before = "", -1
+        is_lock_table = self._name == GROUP.encode()  # the lock table is opened implicitly
+        name = "locks" if is_lock_table else self._name.decode(errors="replace")
         while True:
-            await asyncio.sleep(PATIENCE_SECONDS)
+            await asyncio.sleep(STALL_WARNING_SECONDS)
             text = ""
             if not opened.done():
-                text = "" if is_unasked else self._find_obstacle()
-            elif self._uncertain:
-                text = self._find_obstacle() if on_its_way == self._finished else ""
-            on_its_way = self._finished if self._uncertain else -1
-            if text and text != told:
+                text = "" if is_lock_table else self._stall_reason()
+            elif self._in_flight:
+                text = self._stall_reason() if finished_before == self._finished else ""
+            finished_before = self._finished if self._in_flight else -1
+            if text and text != logged_reason:
                 LOG.warning("Waiting for %s: %s", name, text)
-            told = text
+            logged_reason = text
 
-    def _find_obstacle(self) -> str:
+    def _stall_reason(self) -> str:
         if self._nodes_missing:
-            return f"a new object begins when it is open on {self._nodes_missing} more nodes"
+            return (
+                f"a new object must be opened on {self._nodes_missing} more nodes before it starts"
+            )
         if not self.is_synced:
-            return "there is no majority, or the copy is still on its way"
+            return "there is no majority, or a state transfer is in progress"
         if self._file is not None:
-            return "too few nodes have it on disk: open it with `file` everywhere"
-        return "another program does not answer"
+            return "too few nodes have stored it on disk: pass `file` on every node"
+        return "another replica is not responding"
 
-    async def _take_part(
-        self, opened: asyncio.Future[S], nodes: int, hear: Callable[[Any], None]
+    async def _replicate(
+        self, opened: asyncio.Future[S], nodes: int, on_event: Callable[[Any], None]
     ) -> None:
         async with self._node.group(self._name, rings=True) as group:
             name = random_bytes(NAME_BYTES)
             self.writer_name = name.hex()
             self._machine = machine = CommandMachine(
-                self._kind, encode_writer(name, *group.me), is_merged=self._writes == "always"
+                self._object_class,
+                encode_writer(name, *group.me),
+                is_merged=self._writes == "always",
             )
             machine.object._link.driver = self
             merge = machine.merge if self._writes == "always" else None
@@ -178,63 +181,66 @@ class ObjectDriver(Generic[S]):
                 has_worth=self._node.protocol != "qb",
                 keeps_log=self._file is not None,
             )
-            self._replica = Replica(
+            self._replica = ReplicaDriver(
                 group,
                 core,
-                hear,
+                on_event,
                 is_live=True,
                 needs_quorum=self._writes == "majority",
             )
             machine.doubted = self._replica.verify
-            group.on_lost = self._replica.lose
-            async with self._keep(core, self._replica), self._replica.run():
+            group.on_lost = self._replica.on_daemon_lost
+            async with self._persist(core, self._replica), self._replica.run():
                 waits = [
-                    asyncio.ensure_future(each.wait()) for each in (self._stop, self._replica.ended)
+                    asyncio.ensure_future(each.wait())
+                    for each in (self._stop, self._replica.stopped)
                 ]
                 try:
                     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
                 finally:
                     for each in waits:
                         each.cancel()
-                with suppress(ClusterError):  # nobody shall wait for us while the file is written
+                with suppress(ClusterError):  # leave first: peers must not wait for our disk
                     await group.leave()
 
     @asynccontextmanager
-    async def _keep(self, core: ReplicaCore, replica: Replica) -> AsyncGenerator[None, None]:
-        """Have the object in its file meanwhile, if it has one."""
+    async def _persist(
+        self, core: ReplicaCore, replica: ReplicaDriver
+    ) -> AsyncGenerator[None, None]:
+        """Restore the object from its file, if it has one, and persist it during the block."""
         if self._file is None:
             yield
             return
-        from unisono.replicated._aio.object_file import (  # most programs need no SQLite
-            Keeper,
+        from unisono.replicated._aio.object_file import (  # lazy: avoids loading SQLite
+            LogWriter,
             ObjectFile,
         )
 
-        keeper = Keeper(ObjectFile(self._file, self._name), core, self._machine)
+        log_writer = LogWriter(ObjectFile(self._file, self._name), core, self._machine)
         try:
-            await keeper.restore()
+            await log_writer.restore()
             async with asyncio.TaskGroup() as tasks:
-                writing = tasks.create_task(keeper.run(replica.heard, replica.look))
+                writing = tasks.create_task(log_writer.run(replica.state_changed, replica.poll))
                 yield
                 writing.cancel()
-            await keeper.finish()
-        except BaseExceptionGroup as reasons:
-            raise reasons.exceptions[0] from None
+            await log_writer.finish()
+        except BaseExceptionGroup as errors:
+            raise errors.exceptions[0] from None
         finally:
-            keeper.close()
+            log_writer.close()
 
     def stop(self) -> None:
-        """Leave the group soon."""
+        """Ask `run` to leave the group and return."""
         self._stop.set()
 
     def disown(self) -> None:
-        """This process was forked: take no more commands."""
+        """Reject further commands in a forked child."""
         self._error = UsageError(
-            "the object belongs to the parent process: open a node after fork()"
+            "the object belongs to the parent process: open a new node after fork()"
         )
 
     def end(self, error: BaseException) -> None:
-        """It has ended: everybody who waits hears why."""
+        """Fail all pending and future calls with `error`."""
         self._error = error
         waiting = [*self._barriers, *(done for batch in self._batches for done in batch.waiting)]
         waiting += [done for _, done in self._conditions]
@@ -244,26 +250,33 @@ class ObjectDriver(Generic[S]):
         for reader in self._readers:
             reader.end(error)
 
-    def _check(self) -> None:
+    def _raise_if_stopped(self) -> None:
         if self._error is not None:
             raise self._error.with_traceback(None)
 
     @property
     def is_synced(self) -> bool:
-        """As `Replicated.is_synced`."""
-        return self._replica is not None and self._replica.is_synced
+        """Whether the replica is in sync and quorate."""
+        return self._replica is not None and self._replica.core.is_synced
 
     # -- commands ----------------------------------------------------------------------------------
 
     def submit(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
-        """Send a command. UsageError if an argument is not plain; QUEUE_FULL, TOO_BIG."""
+        """Queue a command and return a future for its result.
+
+        Raises UsageError if an argument cannot be serialised, and ClusterError if the queue is
+        full.
+        """
         if self._error is not None:
-            self._check()
-        if get_ident() != self._thread:  # to ask for the running loop takes longer
+            self._raise_if_stopped()
+        if get_ident() != self._thread:  # cheaper than get_running_loop()
             raise UsageError(_OTHER_LOOP)
         if self._count >= COMMANDS_WAITING_MAX:
-            what = f"{COMMANDS_WAITING_MAX} commands wait already: await some before you send more"
-            raise ClusterError(CsError.QUEUE_FULL, what)
+            message = (
+                f"too many queued commands (maximum {COMMANDS_WAITING_MAX}): await some "
+                "before sending more"
+            )
+            raise ClusterError(CsError.QUEUE_FULL, message)
         batches = self._batches
         batch = batches[-1] if batches else CommandBatch()
         if batch.size > BATCH_BYTES or len(batch.waiting) >= COMMANDS_PER_BATCH_MAX:
@@ -274,27 +287,27 @@ class ObjectDriver(Generic[S]):
         if len(batch.waiting) == 1:
             batches.append(batch)
         self._count += 1
-        if not self._is_due:
-            if self._count == 1 and not self._uncertain:
-                self._pump()  # at once; those that follow in this turn of the loop travel together
+        if not self._flush_scheduled:
+            if self._count == 1 and not self._in_flight:
+                self._flush()  # send now; later commands in this iteration are batched
             else:
-                self._pump_soon()
+                self._schedule_flush()
         return done
 
-    def _pump_soon(self) -> None:
-        if not self._is_due:
-            self._is_due = True
-            self._loop.call_soon(self._pump)
+    def _schedule_flush(self) -> None:
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._flush)
 
-    def _pump(self) -> None:
-        """Send what waits, unless enough is on its way."""
-        self._is_due = False
+    def _flush(self) -> None:
+        """Send queued batches until the in-flight limit is reached."""
+        self._flush_scheduled = False
         replica = self._replica
         while (
             (self._batches or self._barriers)
             and replica is not None
-            and self._uncertain < BATCHES_UNCERTAIN_MAX
-            and not replica.is_full
+            and self._in_flight < BATCHES_UNCERTAIN_MAX
+            and not replica.core.is_full
             and self._error is None
         ):
             barriers, self._barriers = self._barriers, []
@@ -303,14 +316,14 @@ class ObjectDriver(Generic[S]):
             try:
                 self._send(replica, batch.runs, batch.waiting, barriers)
             except (ClusterError, UsageError) as error:
-                if batch.runs:  # one of them is to blame: each goes alone
-                    self._send_alone(batch, replica)
+                if batch.runs:  # isolate the offending command by sending each one separately
+                    self._send_individually(batch, replica)
                     self._barriers += barriers
                     continue
                 for done in barriers:
                     _fail(done, error)
 
-    def _send_alone(self, batch: CommandBatch, replica: Replica) -> None:
+    def _send_individually(self, batch: CommandBatch, replica: ReplicaDriver) -> None:
         for runs, done in batch.divide():
             try:
                 self._send(replica, runs, [done], [])
@@ -319,37 +332,39 @@ class ObjectDriver(Generic[S]):
 
     def _send(
         self,
-        replica: Replica,
+        replica: ReplicaDriver,
         runs: list[Run],
         waiting: list[asyncio.Future[Any]],
         barriers: list[asyncio.Future[Any]],
     ) -> None:
-        """Send a batch, perhaps an empty one. ClusterError, UsageError: it cannot be sent."""
+        """Send a batch, which may be empty. Raises ClusterError or UsageError if it is rejected."""
         operation, number = b"", 0
         if runs:
             self._number = number = self._number + 1
             seed = int.from_bytes(b"\1" + random_bytes(SEED_BYTES))
             operation = self._machine.encode_batch(runs, number, self._received, wall_time(), seed)
-        replica.follow((operation,), partial(self._tell, number, waiting, barriers))
-        self._uncertain += 1
+        replica.submit_operations(
+            (operation,), partial(self._on_batch_done, number, waiting, barriers)
+        )
+        self._in_flight += 1
 
-    def _tell(
+    def _on_batch_done(
         self,
         number: int,
         waiting: list[asyncio.Future[Any]],
         barriers: list[asyncio.Future[Any]],
         unknown: CommitUnknown | None,
     ) -> None:
-        """Tell everybody what came of a batch."""
-        self._uncertain -= 1
+        """Resolve the futures of a batch that has committed or whose outcome is unknown."""
+        self._in_flight -= 1
         self._finished += 1
-        self._pump_soon()
+        self._schedule_flush()
         results = None
         if number and unknown is None:
             try:
                 results = self._machine.take_results(number)
-            except CommitUnknown as forgotten:
-                unknown = forgotten
+            except CommitUnknown as expired:
+                unknown = expired
         if unknown is not None:
             for done in (*barriers, *waiting):
                 _fail(done, unknown)
@@ -364,21 +379,21 @@ class ObjectDriver(Generic[S]):
     # -- reading -----------------------------------------------------------------------------------
 
     async def catch_up(self) -> None:
-        """As `Replicated.latest`."""
+        """Wait until the replica has applied every command committed before this call."""
         if asyncio.get_running_loop() is not self._loop:
             raise UsageError(_OTHER_LOOP)
         while True:
-            self._check()
+            self._raise_if_stopped()
             barrier = self._loop.create_future()
             self._barriers.append(barrier)
-            self._pump_soon()
+            self._schedule_flush()
             await barrier
-            if self.is_synced:  # else the ring has broken meanwhile, and something may be uncertain
+            if self.is_synced:  # otherwise the view has changed, and commands may be pending
                 return
 
     async def wait_until(self, condition: Callable[[], Any]) -> Any:
-        """As `Replicated.until`."""
-        self._check()
+        """Wait until `condition()` is true for the local replica, and return its value."""
+        self._raise_if_stopped()
         if found := condition():
             return found
         done = self._loop.create_future()
@@ -398,15 +413,15 @@ class ObjectDriver(Generic[S]):
             try:
                 if found := condition():
                     done.set_result(found)
-            except Exception as error:  # noqa: BLE001  # it belongs to who waits
+            except Exception as error:  # noqa: BLE001  # re-raised in the waiter
                 _raise(done, error)
         if not self._conditions:
             self._machine.applied = None
 
-    def changes(self) -> Changes:
-        """As `Replicated.changes`."""
-        self._check()
-        reader = Changes()
+    def changes(self) -> ChangeStream:
+        """Return an iterator over the commands applied from now on."""
+        self._raise_if_stopped()
+        reader = ChangeStream()
         self._readers.add(reader)
         self._machine.changed = self._on_changes
         return reader
@@ -422,26 +437,26 @@ def _finish(done: asyncio.Future[Any], result: Any) -> None:
     if not done.done():
         if type(result) is Failure:
             _raise(done, result.error)
-        else:  # the machine keeps it for newcomers, whatever the caller does with it
+        else:  # copy it: the state machine keeps the original for state transfers
             done.set_result(result if type(result) in ATOMS else copy_plain(result))
 
 
 def _raise(done: asyncio.Future[Any], error: Exception) -> None:
-    """Let who waits have an error of the program's own code."""
-    if isinstance(error, StopIteration):  # a coroutine cannot raise it (PEP 479)
-        error = RuntimeError(f"raised {error!r}")
+    """Fail `done` with an exception raised by user code."""
+    if isinstance(error, StopIteration):  # coroutines cannot raise it (PEP 479)
+        error = RuntimeError(f"user code raised {error!r}")
     done.set_exception(error)
 
 
 def _fail(done: asyncio.Future[Any], error: BaseException) -> None:
-    """With an error that nobody has to look at: it is not the command's."""
+    """Fail `done` with a replication error, without a warning if it is never awaited."""
     if not done.done():
         done.set_exception(error)
         done.exception()
 
 
-class Changes:
-    """Reads the commands that run."""
+class ChangeStream:
+    """A bounded queue of applied commands, read with `async for`."""
 
     def __init__(self) -> None:
         self._unread: deque[Change] = deque()
@@ -449,18 +464,18 @@ class Changes:
         self._error: BaseException | None = None
 
     def add(self, changes: list[Change]) -> None:
-        """These have run."""
+        """Queue `changes`, or end the iteration with an error if the reader is too far behind."""
         if self._error is not None:
-            return  # none may come behind a gap
+            return  # never deliver changes after a gap
         if len(self._unread) < CHANGES_UNREAD_MAX:
             self._unread += changes
         else:
-            what = f"more than {CHANGES_UNREAD_MAX} changes are unread: read them faster, or read"
-            self._error = UsageError(f"{what} the object itself when it changes")
+            message = f"more than {CHANGES_UNREAD_MAX} changes are unread"
+            self._error = UsageError(f"{message}: consume them faster, or read the object directly")
         self._wake.set()
 
     def end(self, error: BaseException) -> None:
-        """Nothing more comes."""
+        """Raise `error` in the reader once it has consumed the queued changes."""
         self._error = self._error or error
         self._wake.set()
 
@@ -477,16 +492,17 @@ class Changes:
 
 
 class Opening(Generic[S]):
-    """An object that is being opened: `await` it, or use it with `async with`.
+    """The result of `Node.replicated`: an awaitable that is also an async context manager.
 
-    After `await`, it stays open as long as its node; at the end of `async with`, it is closed.
+    If awaited, the object stays open until its node is closed. With `async with`, it is closed at
+    the end of the block.
     """
 
     def __init__(
         self,
         node: Node,
         name: str | bytes,
-        kind: type[S],
+        cls: type[S],
         *,
         writes: Writes,
         nodes: int | None,
@@ -494,21 +510,21 @@ class Opening(Generic[S]):
         watch: Watch | None,
     ) -> None:
         if nodes is not None and not 0 < nodes <= NODES_MAX:
-            raise UsageError(f"nodes={nodes}: write a number from 1 to {NODES_MAX}")
+            raise UsageError(f"nodes must be between 1 and {NODES_MAX}, got {nodes}")
         name = name.encode() if isinstance(name, str) else name
         self.name = name
         self._node = node
-        self._driver = ObjectDriver(node, name, kind, writes=writes, file=file)
+        self._driver = ObjectDriver(node, name, cls, writes=writes, file=file)
         self._options = nodes, watch
         self.on_end: Callable[[], object] = lambda: None
-        """Called when it is open no more."""
+        """Called when the object has been closed."""
         self._task: asyncio.Task[None] | None = None
 
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Any:
-            what = "the object is not open: write `await node.replicated(...)`, or `async with`"
-            raise AttributeError(f"{name}: {what}")
+            message = "the object is not open; use `await node.replicated(...)` or `async with`"
+            raise AttributeError(f"cannot access {name!r}: {message}")
 
     def __await__(self) -> Generator[Any, None, S]:
         return self._open().__await__()
@@ -518,34 +534,36 @@ class Opening(Generic[S]):
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         await self.close()
 
     @property
     def writer_name(self) -> str:
-        """Under which this copy writes, once it is open."""
+        """The replica's writer name, available once the object is open."""
         return self._driver.writer_name
 
     async def close(self) -> None:
-        """Leave the group."""
+        """Leave the replica group and wait until the object is closed."""
         if self._task is not None:
             self._driver.stop()
             await asyncio.wait([self._task])
 
     def disown(self) -> None:
-        """This process was forked: the object belongs to its parent."""
+        """Detach from the object in a forked child, leaving it to the parent."""
         self._task = None
         self._driver.disown()
 
     async def _open(self) -> S:
         if self._task is not None:
-            raise UsageError("opened already")
+            raise UsageError(f"cannot open {self.name!r} twice: call node.replicated() again")
         if any(each.name == self.name for each in self._node.objects):
             name = self.name.decode(errors="replace")
-            raise UsageError(f"{name} is open already: use the object that you have")
+            raise UsageError(
+                f"object {name!r} is already open on this node: reuse the existing object"
+            )
         opened: asyncio.Future[S] = asyncio.get_running_loop().create_future()
         self._task = asyncio.create_task(self._run(opened))
         forks.watch(self)
@@ -557,10 +575,10 @@ class Opening(Generic[S]):
             raise
 
     async def _run(self, opened: asyncio.Future[S]) -> None:
-        error: BaseException = UsageError("the object was closed, or its node")
+        error: BaseException = UsageError("the object or its node was closed")
         try:
             await self._driver.run(opened, *self._options)
-        except Exception as reason:  # noqa: BLE001  # whoever uses the object hears of it
+        except Exception as reason:  # noqa: BLE001  # re-raised in the object's callers
             error = reason
         finally:
             _fail(opened, error)

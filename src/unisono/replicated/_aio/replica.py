@@ -1,7 +1,8 @@
-"""Replicated state for asyncio programs: a group, its `ReplicaCore`, and a task for each direction.
+"""State machine replication for asyncio.
 
-Invariants:  `commit` returns when every member has received the operation in step, with quorum.
-See also:    `unisono.replicated._core`, which decides everything.
+`ReplicaDriver` connects a `ReplicaCore`, which makes all protocol decisions, to a process group,
+with one task for each direction. `Replica` is the public interface to it. An operation is committed
+once every member of a quorate view has received it while in sync.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ if TYPE_CHECKING:
     from unisono._client.aio.group import Group
     from unisono._client.aio.node import Node
 
-LATE_SECONDS: Final = 10.0
-"""How long all wait for a replica that does not answer: its program hangs."""
-LATE_LOOKS: Final = 4
-GIVE_PAUSE_SECONDS: Final = 0.03
-"""From piece to piece of a large state, while others write: so that they hardly notice the copy."""
+EVICTION_TIMEOUT_SECONDS: Final = 10.0
+"""How long an unresponsive replica may stall the group before it is evicted."""
+EVICTION_CHECKS: Final = 4
+CHUNK_INTERVAL_SECONDS: Final = 0.03
+"""Delay between snapshot chunks while operations are being applied, to keep their latency low."""
 Watch: TypeAlias = Callable[[View | Ring | Gap | Synced | Waiting], object]
-Then: TypeAlias = Callable[[CommitUnknown | None], object]
-"""Called when an operation is certain, or with the reason why nobody knows."""
+CommitCallback: TypeAlias = Callable[[CommitUnknown | None], object]
+"""Called with None when an operation commits, or with CommitUnknown if its outcome is unknown."""
 
 
 @asynccontextmanager
@@ -45,35 +46,44 @@ async def replicate(
     nodes: int | None = None,
     watch: Watch | None = None,
 ) -> AsyncGenerator[Replica, None]:
-    """Keep `state` the same in all processes that replicate it under this name.
+    """Replicate a state machine among all processes that use the same name.
 
-    Use it with `async with`, and connect with `reconnect=True`. `state` has three methods:
-    `apply(operation)` changes it, with the same result in all replicas; `snapshot()` gives all of
-    it as an iterable of bytes; `restore(records)` replaces it by what `snapshot` gave elsewhere.
-    All replicas begin with an equal state.
+    Use this with `async with`, on a node connected with `reconnect=True`.
 
-    A new state begins when there is a replica on every node of the configuration; after that, a
-    majority of the nodes is enough. Until then `commit` waits, for a replica that is back before
-    the others must not take its empty state for the newest. `nodes` is for a state that fewer nodes
-    have; with `nodes=1` you say that no other replica has a state.
+    A new state starts only once there is a replica on every node; until then, `Replica.commit`
+    waits. This prevents a replica that restarts before the others from treating its empty state as
+    the newest. Afterwards, a majority of the nodes is enough.
 
-    Without a quorum provider two partitions may both have changed the state. `merge(records)` then
-    adds what the other partition's `snapshot` gave, in all replicas in the same order; without it,
-    the newest state replaces the others. All replicas have it, or none.
+    Args:
+        node: An open node.
+        name: The name of the process group.
+        state: The local state, which must start out equal in all replicas. It needs three methods:
+            `apply(operation)` changes it deterministically, `snapshot()` returns it as an iterable
+            of bytes, and `restore(records)` replaces it with another replica's snapshot.
+        merge: Called with another partition's snapshot if both partitions have changed the state,
+            which is possible without a quorum provider. All replicas make these calls in the same
+            order. If None, the newest state wins. Either all replicas pass this or none does.
+        nodes: The number of nodes that hold a replica. Defaults to all configured nodes. Passing 1
+            asserts that no other replica has any state.
+        watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
 
-    `watch` is called with each View, Ring and Gap of the group, and with Synced and Waiting.
+    Yields:
+        The local `Replica`.
+
+    Raises:
+        ConnectionLost: If the connection to the daemon is lost and not restored.
     """
     if nodes is None:
         nodes = await count_nodes(node)
     async with node.group(name, rings=True) as group:
         core = ReplicaCore(group.me, random_bytes(NAME_BYTES), state, merge, nodes_needed=nodes)
-        replica = Replica(group, core, watch or (lambda event: None))
-        async with replica.run():
-            yield replica
+        driver = ReplicaDriver(group, core, watch or (lambda event: None))
+        async with driver.run():
+            yield Replica(driver)
 
 
 async def count_nodes(node: Node) -> int:
-    """How many nodes the configuration has; 0 if the daemon does not say, as over libqb."""
+    """Return the number of configured nodes, or 0 if the daemon cannot report it, as over libqb."""
     try:
         return len((await node.status()).get("nodes", ()))
     except ClusterError as reason:
@@ -83,7 +93,116 @@ async def count_nodes(node: Node) -> int:
 
 
 class Replica:
-    """One copy of a replicated state; made by `replicate`."""
+    """The local replica of a state machine, created by `replicate`.
+
+    It is not thread-safe, but any number of tasks may use it concurrently.
+
+    Example:
+        >>> class Log(list):
+        ...     apply = list.append
+        ...
+        ...     def snapshot(self):
+        ...         return list(self)
+        ...
+        ...     def restore(self, records):
+        ...         self[:] = records
+        >>> log = Log()
+        >>> async with unisono.replicate(node, "log", log) as replica:
+        ...     await replica.commit(b"first", b"second")
+        >>> log
+        [b'first', b'second']
+    """
+
+    def __init__(self, driver: ReplicaDriver) -> None:
+        self._driver = driver
+        self._core = driver.core
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether all members have the same state and accept operations."""
+        return self._core.is_synced
+
+    @property
+    def count(self) -> int:
+        """The number of operations that have been applied to the state."""
+        return self._core.count
+
+    @property
+    def order(self) -> str:
+        """A hex digest of the applied operations and their order, for comparing replicas."""
+        return self._core.chain.hex()
+
+    @property
+    def writer(self) -> Member | None:
+        """The authenticated sender of the operation being applied, for use within `apply`."""
+        writer = self._core.writer
+        return None if writer is None else Member(NodeId(writer[0]), Pid(writer[1]))
+
+    @property
+    def round_name(self) -> bytes:
+        """An opaque identifier that changes with each view change.
+
+        An operation written before a view change may be applied after it. If an operation depends
+        on the membership, include this value in it and compare the two in `apply`.
+        """
+        return self._core.round_name
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the buffer of pending operations is full, so that `commit` would wait for space."""
+        return self._core.is_full
+
+    def write(self, *operations: bytes) -> asyncio.Future[None]:
+        """Submit operations without waiting, even if `is_full` is True.
+
+        Args:
+            *operations: The operations to apply in all replicas, in order.
+
+        Returns:
+            A future that completes when the operations are committed, or fails with `CommitUnknown`
+            if the replica stops first.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            UsageError: If the replica has stopped.
+        """
+        done = asyncio.get_running_loop().create_future()
+        self._driver.submit_operations(operations or (b"",), partial(_finish, done))
+        return done
+
+    async def commit(self, *operations: bytes) -> None:
+        """Apply operations in all replicas and wait until they are committed.
+
+        On return, every member has received the operations and the local state reflects them, along
+        with everything committed before the call. Call it without arguments to avoid a stale read.
+
+        The call waits while there is no quorum and during state transfers. If it is cancelled, the
+        operations may still be applied.
+
+        Args:
+            *operations: The operations to apply, in order. Passing several is faster than separate
+                calls but is not atomic: other writers' operations may be interleaved.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            CommitUnknown: If the replica stops before the outcome is known.
+            UsageError: If the replica has already stopped.
+        """
+        if self._core.is_full:
+            await self._driver.wait_for_space()
+        await asyncio.shield(self.write(*operations))
+
+    def verify(self) -> None:
+        """Start comparing the contents of all replicas, and repair any that have diverged.
+
+        A replica that differs from the majority receives the majority's state. This call does not
+        wait; the result is passed to `watch` as `Synced.copied_to`.
+        """
+        self._driver.verify()
+
+
+class ReplicaDriver:
+    """Exchanges a `ReplicaCore`'s messages with its process group."""
 
     def __init__(
         self,
@@ -94,141 +213,88 @@ class Replica:
         is_live: bool = False,
         needs_quorum: bool = True,
     ) -> None:
-        """`is_live`: the core finds out by itself what is certain."""
+        """`is_live` means that the core tracks commits itself, as it does for objects."""
         self._is_live = is_live
         self._needs_quorum = needs_quorum
         self._group = group
-        self._core = core
+        self.core = core
         self._watch = watch
         self._loop = asyncio.get_running_loop()
-        self._given = -1, 0.0
-        """How many operations the state had at the last piece, and when the next one is due."""
+        self._last_chunk = -1, 0.0
+        """The operation count when the last snapshot chunk was sent, and when the next is due."""
         self._changed = asyncio.Event()
-        """There may be something to send or to confirm."""
-        self._waiting: deque[tuple[int, Then]] = deque()
-        """Who waits for which operation."""
-        self.heard = asyncio.Event()
-        """Set whenever the state may have changed; for who stores it."""
-        self.ended = asyncio.Event()
-        """Set when this replica takes part no more."""
+        """Set when there may be something to send or confirm."""
+        self._waiting: deque[tuple[int, CommitCallback]] = deque()
+        """Pending operation numbers and their callbacks, in order."""
+        self.state_changed = asyncio.Event()
+        """Set whenever the state may have changed, to wake the log writer."""
+        self.stopped = asyncio.Event()
+        """Set when the replica has stopped."""
 
-    @property
-    def is_synced(self) -> bool:
-        """Whether all members have the same state and accept operations."""
-        return self._core.is_synced
-
-    @property
-    def count(self) -> int:
-        """How many operations are in the state."""
-        return self._core.count
-
-    @property
-    def order(self) -> str:
-        """A digest of which operations these are, in their order: equal where the states are."""
-        return self._core.chain.hex()
-
-    @property
-    def writer(self) -> Member | None:
-        """Who wrote the operation that is being applied: the cluster says so, not the writer."""
-        writer = self._core.writer
-        return None if writer is None else Member(NodeId(writer[0]), Pid(writer[1]))
-
-    @property
-    def round_name(self) -> bytes:
-        """Changes whenever the replicas have come into step again.
-
-        An operation that was written before that can be applied afterwards. If it says something
-        about the members, put the name into it, and compare.
-        """
-        return self._core.round_name
-
-    @property
-    def is_full(self) -> bool:
-        """Whether `write` has to wait."""
-        return self._core.is_full
-
-    def write(self, *operations: bytes) -> asyncio.Future[None]:
-        """Apply operations in all replicas; the future is done when `commit` would return."""
-        done = asyncio.get_running_loop().create_future()
-        self.follow(operations or (b"",), partial(_finish, done))
-        return done
-
-    def follow(self, operations: Sequence[bytes], then: Then) -> None:
-        """As `write`; calls `then` at once when the last operation is certain."""
-        if self.ended.is_set():
-            raise UsageError("the state is not replicated any more")
-        self._waiting.append((self._core.write(*operations), then))
+    def submit_operations(self, operations: Sequence[bytes], callback: CommitCallback) -> None:
+        """Submit operations, and call `callback` as soon as the last one is committed."""
+        if self.stopped.is_set():
+            raise UsageError("cannot submit operations: the replica has stopped")
+        self._waiting.append((self.core.write(*operations), callback))
         self._changed.set()
 
-    async def commit(self, *operations: bytes) -> None:
-        """Apply operations in all replicas; returns when they cannot get lost any more.
-
-        Every member has received them then, and this one has applied them: what you read from your
-        state now is not older than the call. To read the newest state, `commit()` nothing.
-
-        `commit` waits while there is no quorum, and while a new member gets its copy. Many tasks
-        can commit at the same time. Several operations in one call are faster than one by one;
-        those of others can come between them. If it is cancelled, they can be applied nevertheless.
-
-        ClusterError TOO_BIG; CommitUnknown if the replica ends meanwhile, UsageError afterwards.
-        """
-        while self._core.is_full and not self.ended.is_set():
+    async def wait_for_space(self) -> None:
+        """Wait until the core accepts more operations or the replica has stopped."""
+        while self.core.is_full and not self.stopped.is_set():
             space = asyncio.get_running_loop().create_future()
             self._waiting.appendleft((self._waiting[0][0], partial(_finish, space)))
             await asyncio.wait([space])
-        await asyncio.shield(self.write(*operations))
 
-    def look(self) -> None:
-        """Something has changed: more may be certain, or there may be something to send."""
+    def poll(self) -> None:
+        """Complete newly committed operations and wake the send task."""
         if self._is_live:
-            self._settle(self._core.settle())
+            self._complete(self.core.settle())
         self._changed.set()
 
-    def lose(self) -> None:
-        """There is no daemon: a Gap will say so when there is one again, which can take long."""
-        self._core.view((), quorate=False)
+    def on_daemon_lost(self) -> None:
+        """Report an empty view when the daemon is lost, since the Gap arrives only on reconnection."""
+        self.core.view((), quorate=False)
         self._watch(View((), {}, {}, quorate=False))
-        self.look()
-        self.heard.set()
+        self.poll()
+        self.state_changed.set()
 
     def verify(self) -> None:
-        """Compare the contents of all replicas; one that differs from most others gets their state.
-
-        `watch` hears of it: `Synced.copied_to` names the members that differed.
-        """
-        self._core.compare(contents=True)
+        """Start comparing the contents of all replicas."""
+        self.core.compare(contents=True)
         self._changed.set()
 
     # -- tasks -------------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def run(self) -> AsyncGenerator[None, None]:
-        """Take part in the group meanwhile."""
+        """Run the replica's tasks for the duration of the block."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 running = [tasks.create_task(self._receive()), tasks.create_task(self._send())]
                 if self._is_live:
-                    running.append(tasks.create_task(self._watch_late()))
+                    running.append(tasks.create_task(self._evict_unresponsive()))
                 yield
                 for task in running:
                     task.cancel()
-        except BaseExceptionGroup as reasons:
-            raise reasons.exceptions[0] from None
+        except BaseExceptionGroup as errors:
+            raise errors.exceptions[0] from None
         finally:
             self._end()
 
     async def _receive(self) -> None:
-        core = self._core
+        core = self.core
         async for event in self._group.batches():
             match event:
                 case Batch(sender=sender, payloads=payloads, transitional=transitional):
                     for data in payloads:
                         try:
-                            news = core.receive(bytes(data), sender, transitional=transitional)
+                            notification = core.receive(
+                                bytes(data), sender, transitional=transitional
+                            )
                         except WireError:
-                            continue  # not a replica's: all ignore it
-                        if news is not None:
-                            self._watch(news)
+                            continue  # not a replication message; every replica ignores it
+                        if notification is not None:
+                            self._watch(notification)
                 case View(members, joined, left, quorate):
                     if quorate is None and self._is_live:
                         quorate = core.are_enough(members)
@@ -241,19 +307,19 @@ class Replica:
                 case Gap():
                     core.view((), quorate=False)
                     self._watch(event)
-            self.look()
-            self.heard.set()
-        self._end()  # the group was left, or its node closed
+            self.poll()
+            self.state_changed.set()
+        self._end()  # the group was left or its node was closed
 
     async def _send(self) -> None:
-        core = self._core
+        core = self.core
         while True:
-            is_behind = core.catch_up()
-            (count, due), was_giving = self._given, core.is_giving
+            is_catching_up = core.catch_up()
+            (count, due), was_donating = self._last_chunk, core.is_giving
             if message := core.take(gives=core.count == count or self._loop.time() >= due):
-                if core.is_giving and not was_giving:
-                    self._given = core.count, self._loop.time() + GIVE_PAUSE_SECONDS
-                    self._loop.call_later(GIVE_PAUSE_SECONDS, self._changed.set)
+                if core.is_giving and not was_donating:
+                    self._last_chunk = core.count, self._loop.time() + CHUNK_INTERVAL_SECONDS
+                    self._loop.call_later(CHUNK_INTERVAL_SECONDS, self._changed.set)
                 await self._group.send(message)
                 continue
             messages, number = core.take_operations()
@@ -261,51 +327,53 @@ class Replica:
                 await self._group.send_many(messages, safe=core.is_safe)
             elif messages:
                 await self._commit(messages, number)
-            elif is_behind:
+            elif is_catching_up:
                 await asyncio.sleep(0)
             else:
-                await self._next_change()
+                await self._wait_for_change()
 
     async def _commit(self, messages: list[bytes], number: int) -> None:
-        """Send operations; once the last is certain, so are those before it."""
+        """Send operations. Committing the last one also commits those before it."""
         try:
             await self._group.send_many(messages[:-1])
             await self._group.commit(messages[-1])
         except CommitUnknown:
-            if self._core.is_synced:  # else all compare their states anyway
-                self._core.compare()
+            if self.core.is_synced:  # otherwise a view change is already under way
+                self.core.compare()
             return
-        while (is_certain := self._core.confirm(number)) is None:
-            await self._next_change()
-        if is_certain:
-            self._settle(number)
+        while (is_committed := self.core.confirm(number)) is None:
+            await self._wait_for_change()
+        if is_committed:
+            self._complete(number)
 
-    def _settle(self, number: int) -> None:
-        """Operations up to this one are certain."""
+    def _complete(self, number: int) -> None:
+        """Run the callbacks of all operations up to `number`, which are now committed."""
         while self._waiting and self._waiting[0][0] <= number:
             self._waiting.popleft()[1](None)
 
-    async def _watch_late(self) -> None:
-        """Leave those behind who keep all others waiting."""
-        core, before, looks = self._core, object(), 0
+    async def _evict_unresponsive(self) -> None:
+        """Evict replicas that have stalled the group for EVICTION_TIMEOUT_SECONDS."""
+        core, before, checks = self.core, object(), 0
         while True:
-            await asyncio.sleep(LATE_SECONDS / LATE_LOOKS)
+            await asyncio.sleep(EVICTION_TIMEOUT_SECONDS / EVICTION_CHECKS)
             now = core.late, core.progress
-            looks = looks + 1 if now == before and core.late else 0
+            checks = checks + 1 if now == before and core.late else 0
             before = now
-            if looks >= LATE_LOOKS:
+            if checks >= EVICTION_CHECKS:
                 core.leave_behind(core.late)
                 self._changed.set()
-                looks = 0
+                checks = 0
 
-    async def _next_change(self) -> None:
+    async def _wait_for_change(self) -> None:
         await self._changed.wait()
         self._changed.clear()
 
     def _end(self) -> None:
-        self.ended.set()
+        self.stopped.set()
         while self._waiting:
-            self._waiting.popleft()[1](CommitUnknown("the state is not replicated any more"))
+            self._waiting.popleft()[1](
+                CommitUnknown("the replica stopped before the operation was committed")
+            )
 
 
 def _finish(done: asyncio.Future[None], unknown: CommitUnknown | None) -> None:

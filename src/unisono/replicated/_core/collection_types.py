@@ -1,7 +1,8 @@
-"""Collection types: a replicated dict, set, queue and counter, ready to use.
+"""The built-in replicated types: `Dict`, `Set`, `Queue` and `Counter`.
 
-Interface:   `Dict`, `Set`, `Queue`, `Counter`; exported by `unisono.replicated`.
-Invariants:  they are made of commands, as types of users are; their order is that of the commands.
+They are built from commands, just like user-defined types. Their class names, versions and command
+names form the fingerprint stored in object files, and their attribute names appear in snapshots;
+changing any of these breaks compatibility.
 """
 
 from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
@@ -14,10 +15,22 @@ from unisono.replicated._core.replicated_object import Replicated, command, toge
 
 
 class Dict(Replicated, version=1):
-    """A dict. Keys are None, bool, int, float, str, bytes or a tuple of these.
+    """A replicated dictionary.
 
-    Reading is that of a dict, and local. When partitions meet (`writes="always"`), keys of both
-    are kept; of a key that both have, one value is kept, the same everywhere.
+    Keys may be None, bool, int, float, str, bytes or tuples of these. Values may also be lists and
+    dicts. Reads use the usual mapping syntax and are served by the local replica. Methods that
+    modify the dictionary are commands: await them, and see `Replicated` for their exceptions.
+
+    When partitions merge (`writes="always"`), the keys of both are kept. If both have a key, all
+    replicas keep the same one of the two values.
+
+    Example:
+        >>> stock = await node.replicated("stock", replicated.Dict)
+        >>> await stock.set("apples", 3)
+        >>> await stock.replace("apples", 3, 2)
+        True
+        >>> stock["apples"]
+        2
     """
 
     def __init__(self) -> None:
@@ -29,22 +42,28 @@ class Dict(Replicated, version=1):
     @together(_set_all)
     @command
     def set(self, key: Any, value: Any) -> None:
-        """Give the key this value."""
+        """Set `key` to `value`."""
         self._items[key] = value
 
     @command
     def update(self, items: Mapping[Any, Any]) -> None:
-        """Set several keys at once: nobody sees only some of them."""
+        """Atomically set all the keys and values in `items`."""
         self._items.update(items)
 
     @command
     def setdefault(self, key: Any, value: Any) -> Any:
-        """The key's value; this one if it had none, and from then on."""
+        """Set `key` to `value` if it is missing, and return its current value."""
         return self._items.setdefault(key, value)
 
     @command
     def replace(self, key: Any, old: Any, new: Any) -> bool:
-        """Set the key to `new` if its value is `old`, None if it has none; whether it was."""
+        """Atomically set `key` to `new` if its value equals `old` (compare-and-set).
+
+        A missing key compares as None.
+
+        Returns:
+            True if the value was replaced.
+        """
         if self._items.get(key) != old:
             return False
         self._items[key] = new
@@ -52,7 +71,7 @@ class Dict(Replicated, version=1):
 
     @command
     def delete(self, key: Any) -> bool:
-        """Delete the key; whether it was there."""
+        """Remove `key`, and return True if it was present."""
         if key not in self._items:
             return False
         del self._items[key]
@@ -60,40 +79,43 @@ class Dict(Replicated, version=1):
 
     @command
     def pop(self, key: Any, default: Any = None) -> Any:
-        """Delete the key; its value, or `default`. Only one of two who pop a key gets the value."""
+        """Remove `key` and return its value, or `default` if it is missing.
+
+        If several clients pop the same key concurrently, only one gets the value.
+        """
         return self._items.pop(key, default)
 
     @command
     def clear(self) -> None:
-        """Delete all keys."""
+        """Remove all keys."""
         self._items = {}
 
     def get(self, key: Any, default: Any = None) -> Any:
-        """As that of dict."""
+        """Return the local replica's value for `key`, or `default` if it is missing."""
         return self._items.get(key, default)
 
     def keys(self) -> KeysView[Any]:
-        """As that of dict."""
+        """Return a view of the local replica's keys."""
         return self._items.keys()
 
     def values(self) -> ValuesView[Any]:
-        """As that of dict."""
+        """Return a view of the local replica's values."""
         return self._items.values()
 
     def items(self) -> ItemsView[Any, Any]:
-        """As that of dict."""
+        """Return a view of the local replica's `(key, value)` pairs."""
         return self._items.items()
 
     def __getitem__(self, key: Any) -> Any:
         return self._items[key]
 
-    if not TYPE_CHECKING:  # which finds these mistakes by itself
+    if not TYPE_CHECKING:  # type checkers catch these mistakes by themselves
 
         def __setitem__(self, key: Any, value: Any) -> None:
-            raise UsageError("write `set(key, value)`, which tells when it is confirmed")
+            raise UsageError("Dict does not support item assignment: use `set(key, value)`")
 
         def __delitem__(self, key: Any) -> None:
-            raise UsageError("write `delete(key)`, which tells when it is confirmed")
+            raise UsageError("Dict does not support item deletion: use `delete(key)`")
 
     def __contains__(self, key: object) -> bool:
         return key in self._items
@@ -105,20 +127,34 @@ class Dict(Replicated, version=1):
         return len(self._items)
 
     def merge(self, other: Self) -> None:
-        """Take over the keys that only another partition has."""
+        """Add the keys that only `other` has. Called automatically when partitions merge."""
         for key, value in other._items.items():
             self._items.setdefault(key, value)
 
 
 class Set(Replicated, version=1):
-    """A set whose order is that in which its members came. They are what keys of a Dict can be."""
+    """A replicated set that preserves insertion order.
+
+    Elements may be of any type that is valid as a `Dict` key. `in`, `len` and iteration read the
+    local replica. The modifying methods are commands and must be awaited.
+
+    Example:
+        >>> seen = await node.replicated("seen", replicated.Set)
+        >>> await seen.add("job-1"), await seen.add("job-1")
+        (True, False)
+        >>> list(seen)
+        ['job-1']
+    """
 
     def __init__(self) -> None:
         self._members: dict[Any, None] = {}
 
     @command
     def add(self, member: Any) -> bool:
-        """Add a member; whether it is new."""
+        """Add `member`, and return True if it was absent.
+
+        If several clients add the same element concurrently, only one gets True.
+        """
         if member in self._members:
             return False
         self._members[member] = None
@@ -126,7 +162,7 @@ class Set(Replicated, version=1):
 
     @command
     def discard(self, member: Any) -> bool:
-        """Take a member out; whether it was there."""
+        """Remove `member`, and return True if it was present."""
         if member not in self._members:
             return False
         del self._members[member]
@@ -134,7 +170,7 @@ class Set(Replicated, version=1):
 
     @command
     def clear(self) -> None:
-        """Take all out."""
+        """Remove all elements."""
         self._members = {}
 
     def __contains__(self, member: object) -> bool:
@@ -147,7 +183,7 @@ class Set(Replicated, version=1):
         return len(self._members)
 
     def merge(self, other: Self) -> None:
-        """Take over the members that only another partition has."""
+        """Add the elements that only `other` has. Called automatically when partitions merge."""
         for member in other._members:
             self._members[member] = None
 
@@ -156,55 +192,68 @@ _tickets: Final = count(1)
 
 
 class Queue(Replicated, version=2):
-    """A queue: what is put in is taken out once, by one of all who take.
+    """A replicated FIFO queue in which each item goes to one consumer.
 
-    `get` is for items that may get lost with the process that has them. For work that must be done,
-    `reserve` an item, and `finish` it afterwards: until then it is in the queue again when its
-    process ends or is cut off.
+    Use `get` if an item may be lost when its consumer crashes. For at-least-once processing,
+    `reserve` an item and `finish` it afterwards: an unfinished item is requeued if its consumer
+    exits or is partitioned. `len` and iteration read the local replica.
+
+    Example:
+        >>> jobs = await node.replicated("jobs", replicated.Queue)
+        >>> await jobs.put("resize")
+        >>> ticket, job = await jobs.reserve()
+        >>> job
+        'resize'
+        >>> await jobs.finish(ticket)
+        True
     """
 
     def __init__(self) -> None:
         self._items: dict[int, Any] = {}
         self._first = self._next = 0
         self._taken: dict[tuple[str, int], Any] = {}
-        """Items that are reserved, by writer and ticket."""
+        """Reserved items, keyed by writer name and ticket."""
 
     @command
     def put(self, item: Any) -> None:
-        """Add an item at the end."""
+        """Append `item` to the queue."""
         self._items[self._next] = item
         self._next += 1
 
     @command
     def take(self, count: int = 1) -> list[Any]:
-        """Take items from the front: as many as there are, at most `count`."""
+        """Remove and return up to `count` items from the front, without waiting for more."""
         end = min(self._first + count, self._next)
         taken = [self._items.pop(number) for number in range(self._first, end)]
         self._first += len(taken)
         return taken
 
     async def get(self) -> Any:
-        """Take the first item; waits until there is one.
+        """Remove and return the first item, waiting until there is one.
 
-        If `get` is cancelled, or its process dies before it has the item, that is the first again.
-        A process that is cut off just when `get` returns has an item that another one gets as well.
+        If the call is cancelled or the process dies before it returns, the item goes back to the
+        front of the queue. If the process is partitioned just as the call returns, another consumer
+        may receive the same item.
         """
         ticket, item = await self.reserve()
         self.finish(ticket)
         return item
 
     async def reserve(self) -> tuple[int, Any]:
-        """A ticket and the first item, which nobody else gets now; waits until there is one.
+        """Reserve the first item, waiting until there is one.
 
-        Call `finish` with the ticket when the work is done, or `release`. If this process ends or
-        is cut off before, or `reserve` is cancelled, the item is the first again.
+        The item goes back to the front of the queue if the call is cancelled, or if this process
+        exits or is partitioned before calling `finish`.
+
+        Returns:
+            A `(ticket, item)` pair. Pass the ticket to `finish` or `release`.
         """
         while True:
             ticket = next(_tickets)
             try:
                 found = await self._reserve(ticket)
             except BaseException:
-                with suppress(UnisonoError):  # who is closed holds nothing
+                with suppress(UnisonoError):  # a closed replica holds no reservations
                     self.release(ticket)
                 raise
             if found:
@@ -213,7 +262,10 @@ class Queue(Replicated, version=2):
 
     @command
     def _reserve(self, ticket: int) -> list[Any]:
-        """Take one item for this ticket, if there is one."""
+        """Reserve the first item for `ticket`.
+
+        Return it in a list, which is empty if there is none.
+        """
         if not len(self):
             return []
         item = self._items.pop(self._first)
@@ -223,7 +275,12 @@ class Queue(Replicated, version=2):
 
     @command
     def finish(self, ticket: int) -> bool:
-        """The item of this ticket is done; False if it was in the queue again: it is done twice."""
+        """Acknowledge the item that was reserved with `ticket`.
+
+        Returns:
+            False if the item has already been requeued, in which case another consumer may process
+            it too. True otherwise.
+        """
         key = self._context.writer_name, ticket
         if key not in self._taken:
             return False
@@ -232,7 +289,7 @@ class Queue(Replicated, version=2):
 
     @command
     def release(self, ticket: int) -> None:
-        """Put the item of this ticket back: it is the first again."""
+        """Return the item that was reserved with `ticket` to the front of the queue."""
         self._return((self._context.writer_name, ticket))
 
     def _return(self, key: tuple[str, int]) -> None:
@@ -253,17 +310,32 @@ class Queue(Replicated, version=2):
 
 
 class Counter(Replicated, version=1):
-    """A number that everybody can add to. When partitions meet, what all have added counts."""
+    """A replicated integer counter that starts at 0.
+
+    When partitions merge (`writes="always"`), the additions of all of them are preserved.
+
+    Example:
+        >>> visits = await node.replicated("visits", replicated.Counter)
+        >>> await visits.add(5)
+        5
+        >>> visits.value
+        5
+    """
 
     def __init__(self) -> None:
         self._by_node: dict[int, list[int]] = {}
-        """How often each node has added, and how much. A node is in one partition at a time."""
+        """The number and sum of each node's additions. A node is in only one partition at a time.
+        """
 
     @command
     def add(self, amount: int = 1) -> int:
-        """Add a number, which can be negative; the new value."""
+        """Add `amount`, which may be negative, and return the new value.
+
+        Raises:
+            UsageError: If `amount` is not an int.
+        """
         if type(amount) is not int:
-            raise UsageError(f"a counter adds whole numbers, not {amount!r}")
+            raise UsageError(f"amount must be an int, got {amount!r}")
         node, _ = self.writer
         times, total = self._by_node.get(node, (0, 0))
         self._by_node[node] = [times + 1, total + amount]
@@ -271,11 +343,11 @@ class Counter(Replicated, version=1):
 
     @property
     def value(self) -> int:
-        """The sum of all that was added."""
+        """The counter's value in the local replica."""
         return sum(total for _, total in self._by_node.values())
 
     def merge(self, other: Self) -> None:
-        """Of each node, what it had added last."""
+        """Adopt the newer per-node totals from `other`. Called automatically when partitions merge."""
         for node, added in other._by_node.items():
             if added > self._by_node.get(node, [0, 0]):
                 self._by_node[node] = added

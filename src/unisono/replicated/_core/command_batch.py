@@ -63,7 +63,7 @@ def check_runs(runs: Any) -> list[Run]:
     for name, width, arguments in runs:
         is_run = type(name) is str and type(width) is int and type(arguments) is list
         if not is_run or not 0 <= width <= len(arguments) or len(arguments) % (width or 1):
-            raise WireError("commands without the right number of arguments")
+            raise WireError("malformed batch: wrong number of command arguments")
     return list(runs)
 
 

@@ -128,7 +128,7 @@ class CommandMachine(Generic[S]):
         try:
             return self._results[self._writer][number]
         except KeyError:
-            what = "the command was carried out, but its result was forgotten meanwhile"
+            what = "the command was applied, but its result is no longer available"
             raise CommitUnknown(what) from None
 
     # -- for the replica ---------------------------------------------------------------------------
@@ -387,7 +387,7 @@ class CommandMachine(Generic[S]):
         return ""
 
     def _tell_divergence(self, mine: Effect, theirs: list[int]) -> str:
-        what = "what was done when a process left"
+        what = "that handled a membership change"
         if mine.operation and mine.ends:
             _, runs = decode(mine.operation)
             pairs = enumerate(zip(mine.digest_commands(), theirs, strict=False))
@@ -395,9 +395,9 @@ class CommandMachine(Generic[S]):
             name, arguments = next(islice(split_runs(runs), index, None))
             what = f"{name}({', '.join(map(repr, arguments))})"[:TEXT_CHARS_MAX]
         return (
-            f"this copy of {self._kind.__name__} differs from the others' since the command "
-            f"{what}, written by {mine.writer.partition('/')[0] or 'all'}: it must depend on the "
-            "object and its arguments alone; use self.now and self.random, and no set's order"
+            f"this replica of {self._kind.__name__} diverged at the command {what}, written by "
+            f"{mine.writer.partition('/')[0] or 'all'}: commands must be deterministic; use "
+            "self.now and self.random, and do not depend on set order"
         )
 
 
@@ -457,8 +457,8 @@ class MachineCopy(Generic[S]):
 
 def _refuse(name: str, *_arguments: object) -> NoReturn:
     """For a command that is not in all copies."""
-    what = "not all programs have this command yet: first start the new version everywhere"
-    raise UsageError(f"{name}: {what}")
+    what = "is not available in all replicas yet: start the new version everywhere first"
+    raise UsageError(f"command {name} {what}")
 
 
 def encode_writer(name: bytes, node: int, process: int) -> str:
@@ -502,8 +502,8 @@ def _decode_operation(operation: bytes) -> tuple[Head | None, list[Run], Members
         if type(writer) is str and all(type(each) is int for each in numbers):
             return Head(writer, *numbers), check_runs(runs), Members()
     except (ValueError, TypeError, KeyError) as error:
-        raise WireError(f"{len(operation)} bytes are no commands: {error!r}") from error
-    raise WireError(f"{len(operation)} bytes are no commands")
+        raise WireError(f"malformed command batch of {len(operation)} bytes: {error!r}") from error
+    raise WireError(f"malformed command batch of {len(operation)} bytes")
 
 
 def _make_context(head: Head) -> CommandContext:
@@ -511,7 +511,7 @@ def _make_context(head: Head) -> CommandContext:
     who, _, name = head.writer.partition("/")
     node, _, process = who.partition(":")
     if not (node.isdecimal() and process.isdecimal()):
-        raise WireError(f"{who!r} is no member")
+        raise WireError(f"invalid writer {who!r}: expected NODE:PID")
     return CommandContext((int(node), int(process)), name, head.time_ns, head.seed)
 
 

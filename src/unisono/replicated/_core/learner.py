@@ -47,7 +47,10 @@ class Learner:
         self._operations.append(operation)
         self._waiting_bytes += len(operation[-1])
         if self._waiting_bytes > SNAPSHOT_BYTES_MAX:
-            raise UsageError(f"more than {SNAPSHOT_BYTES_MAX} bytes were written during the copy")
+            raise UsageError(
+                f"state transfer aborted: more than {SNAPSHOT_BYTES_MAX} bytes of operations "
+                "arrived during it"
+            )
 
     def catch_up(self, count: int) -> bool:
         """Apply so many operations; whether there are more."""

@@ -25,7 +25,7 @@ _INT: Final = "$i"
 """An object with one of these as its only key is a value that JSON does not have."""
 _DECIMAL_BITS: Final = 2_048
 """Python may refuse to write or read longer integers in decimal digits; in others it never does."""
-_ALLOWED: Final = "None, bool, int, float, str, bytes, and list, tuple and dict of these"
+_ALLOWED: Final = "None, bool, int, float, str, bytes, and lists, tuples and dicts of these"
 
 
 class PlainList(list[Any]):
@@ -80,10 +80,10 @@ def _check(value: Any, depth: int) -> None:
     if kind not in _CONTAINERS and not isinstance(value, PlainList | PlainDict):
         what = f"{kind.__name__} cannot be replicated"
         if isinstance(value, set | frozenset):
-            what += ": its order differs between processes; use dict.fromkeys(...)"
-        raise UsageError(f"{what}; possible are {_ALLOWED}")
+            what += " because its order differs between processes (use dict.fromkeys instead)"
+        raise UsageError(f"{what}; supported types are {_ALLOWED}")
     if not depth:
-        raise UsageError(f"more than {PLAIN_DEPTH_MAX} containers within each other")
+        raise UsageError(f"containers are nested too deeply (maximum depth {PLAIN_DEPTH_MAX})")
 
 
 def _unpack(found: dict[str, Any]) -> Any:
@@ -129,4 +129,4 @@ def decode(data: bytes) -> Any:
     try:
         return _decode(str(data, "utf-8", "surrogatepass"))
     except (ValueError, TypeError, RecursionError, Base64Error) as reason:
-        raise WireError(f"{len(data)} bytes are no plain value: {reason}") from reason
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {reason}") from reason

@@ -18,8 +18,8 @@ from unisono.replicated._core.plain_values import ATOMS, decode, encode, pack
 from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replicated
 
 _WHAT_TO_DO: Final = (
-    "end all programs, then start the same one everywhere. Only classes with a version can be "
-    "exchanged one by one: class {}(Replicated, version=1)"
+    "stop all processes, then start the same code everywhere. Rolling upgrades require a "
+    "versioned class: class {}(Replicated, version=1)"
 )
 DIGEST_CHARS: Final = 16
 _MERGED: Final = "writes='always'"
@@ -102,32 +102,37 @@ def find_difference(program: bytes, other: bytes) -> str:
         python, parts, _, *writes = decode(program)
         other_python, other_parts, other_commands, *other_writes = decode(other)
         if python[0] != other_python[0]:
-            return "the others run another version of Unisono: run the same everywhere"
+            return (
+                "the other replicas run a different version of Unisono: use the same one everywhere"
+            )
         if not all(type(each) is str for each in other_commands):
-            raise WireError("commands without names")
+            raise WireError("malformed class fingerprint: command names must be strings")
         names, other_names = ([name for name, _, _ in each] for each in (parts, other_parts))
         if names[0] == other_names[0] and names != other_names:
-            what = f"the others' {names[0]} is made of other classes"
+            what = f"{names[0]} has different base classes in the other replicas"
             return f"{what}: {_WHAT_TO_DO.format(names[0])}"
         if names != other_names:
             return (
-                f"the others replicate a {names[0]} under this name, not a {other_names[0]}: "
-                "use another name"
+                f"the other replicas use this name for a {names[0]}, not a {other_names[0]}: "
+                "choose another name"
             )
         if writes != other_writes:
             how = "with" if writes else "without"
-            return f"the others open it {how} {_MERGED}: do the same in all programs"
+            return (
+                f"the other replicas opened the object {how} {_MERGED}: use the same setting "
+                "everywhere"
+            )
         for (name, version, members), (_, other_version, other_members) in zip(
             parts, other_parts, strict=True
         ):
             if version != other_version:
-                what = f"the others run {_name(name, version)}, this program "
+                what = f"the other replicas run {_name(name, version)}, but this process runs "
                 return f"{what}{_name(name, other_version)}: {_WHAT_TO_DO.format(name)}"
             what = _find_member(members, other_members, is_compiled_alike=python == other_python)
             if what:
-                return f"{name}.{what} differs from the others': {_WHAT_TO_DO.format(name)}"
+                return f"{name}.{what} differs in the other replicas: {_WHAT_TO_DO.format(name)}"
     except (WireError, ValueError, TypeError, IndexError):
-        return "the others do not replicate an object under this name: use another name"
+        return "this name is used by a group that is not a replicated object: choose another name"
     return ""
 
 

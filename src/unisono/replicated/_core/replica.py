@@ -298,7 +298,7 @@ class ReplicaCore:
             if name == self._round and self._quorate:
                 self._on_behind((member[0], member[1]))
         else:
-            raise WireError(f"unknown message of {len(data)} bytes")
+            raise WireError(f"unknown replication message of {len(data)} bytes")
         return None
 
     def _on_operation(self, operation: Operation, *, transitional: bool) -> None:
@@ -355,7 +355,7 @@ class ReplicaCore:
         """New operations; the last number. Empty ones change nothing. ClusterError TOO_BIG."""
         largest, limit = max(map(len, operations)), CPG_ATOMIC_BYTES_MAX - OPERATION_LAYOUT.size
         if largest > limit:
-            what = f"Message too large: {largest} bytes, at most {limit}: divide it"
+            what = f"operation too large: {largest} bytes (maximum {limit}); split it"
             raise ClusterError(CsError.TOO_BIG, what)
         self._uncertain.extend(operations)
         self._uncertain_bytes += sum(map(len, operations)) + len(operations) * OPERATION_LAYOUT.size
@@ -660,7 +660,7 @@ class ReplicaCore:
     def _count_received(self, length: int) -> None:
         self._received_bytes += length
         if self._received_bytes > SNAPSHOT_BYTES_MAX:
-            raise UsageError(f"the state has more than {SNAPSHOT_BYTES_MAX} bytes")
+            raise UsageError(f"state is too large to transfer (maximum {SNAPSHOT_BYTES_MAX} bytes)")
 
     def _on_learned(self, member: Member) -> Synced | None:
         """A learner has the state: it is in step from here on."""
@@ -785,5 +785,8 @@ class ReplicaCore:
             while self.is_replaced and self.log and self.log[0].position <= self.count:
                 self.log.popleft()  # it is in the state, of which the owner needs a copy anyway
             if len(self.log) > OPERATIONS_UNSTORED_MAX:
-                raise UsageError("the disk is slower than the cluster: this copy has ended")
+                raise UsageError(
+                    f"replica stopped: more than {OPERATIONS_UNSTORED_MAX} operations are "
+                    "waiting to be written to disk"
+                )
             self.log.append(Recorded(self._recorded, writer, number, sender, operation))

@@ -1,9 +1,8 @@
-"""Replicated objects: classes whose commands run in all copies, in the same order.
+"""The base class and decorator for replicated objects.
 
-Interface:   `Replicated`, the base class; `command`, the decorator; `Change`, a command that ran.
-Invariants:  a command gets time, random numbers and its writer with its arguments; an object that
-             is not open takes no command.
-See also:    `command_machine` runs the commands; `unisono.replicated._aio.objects` sends them.
+Commands run in every replica in the same order. To keep them deterministic, the time, the random
+seed and the writer's identity are sent along with their arguments. `command_machine` executes
+commands, and `unisono.replicated._aio.objects` sends them.
 """
 
 from __future__ import annotations
@@ -28,18 +27,30 @@ R = TypeVar("R")
 C = TypeVar("C", bound=Callable[..., Awaitable[None]])
 
 COMMAND_ATTRIBUTE: Final = "_unisono_command"
-"""Of a method: the function that runs in all copies."""
+"""The attribute of a command wrapper that holds the undecorated function."""
 TOGETHER_ATTRIBUTE: Final = "_unisono_together"
-"""Of a command: the function that runs instead of many calls behind each other."""
+"""The attribute of a command wrapper that holds its bulk implementation."""
 ITEMS_SHOWN_MAX: Final = 10
-_NOT_OPEN: Final = "open it first: `await node.replicated(name, {})`"
+_NOT_OPEN: Final = "the object is not open: use `await node.replicated(name, {})`"
 
 
 @event
 class Change:
-    """A command that has run, with its arguments, its result and who wrote it.
+    """A command that has been applied, as yielded by `Replicated.changes`.
 
-    `command` is `"copied"` when the whole object was replaced by another copy's.
+    Attributes:
+        command: The method's name, or `"copied"` if a state transfer replaced the whole object.
+        arguments: The command's positional arguments.
+        result: The command's return value.
+        writer: The node ID and process ID of the caller, or None for a state transfer.
+
+    Example:
+        >>> visits = await node.replicated("visits", replicated.Counter)
+        >>> changes = visits.changes()
+        >>> await visits.add(2)
+        2
+        >>> await anext(changes)
+        Change(command='add', arguments=(2,), result=2, writer=...)
     """
 
     command: str
@@ -50,37 +61,37 @@ class Change:
 
 @event
 class CommandContext:
-    """What comes with a command besides its arguments."""
+    """The deterministic inputs that accompany a command's arguments."""
 
     writer: Member
     writer_name: str
-    """Differs between two replicas, even if one process has both after each other."""
+    """The writing replica's unique name, which changes if a process reopens the object."""
     time_ns: int
     seed: int
 
 
 class Driver(Protocol):
-    """What an open object needs of its program."""
+    """The interface through which an open object reaches its replica group."""
 
     @property
     def is_synced(self) -> bool:
-        """Whether commands are carried out now."""
+        """Whether the replica is in sync and quorate."""
 
     def submit(self, name: str, arguments: tuple[Any, ...]) -> Awaitable[Any]:
-        """Send a command."""
+        """Queue a command and return an awaitable for its result."""
 
     async def catch_up(self) -> None:
-        """Until this copy has all that was confirmed before the call, and nothing uncertain."""
+        """Wait until the replica has applied every command committed before this call."""
 
     async def wait_until(self, condition: Callable[[], Any]) -> Any:
-        """Until `condition()` is true here; its value."""
+        """Wait until `condition()` is true for the local replica, and return its value."""
 
     def changes(self) -> AsyncIterator[Change]:
-        """The commands that run from here on."""
+        """Return an iterator over the commands applied from now on."""
 
 
 class Link:
-    """What belongs to an object, but not to its state."""
+    """An object's runtime attachments, which are not part of its replicated state."""
 
     __slots__ = ("context", "driver", "journal", "random")
 
@@ -94,31 +105,43 @@ class Link:
 def command(
     function: Callable[Concatenate[S, P], R],
 ) -> Callable[Concatenate[S, P], Awaitable[R]]:
-    """A method that changes the object: it runs in all copies, in the same order.
+    """Mark a method as a command, which runs in every replica in the same order.
 
-    It may use the object and its arguments, `self.now`, `self.random` and `self.writer`, and
-    nothing else that could differ between processes: no clock, no files, no `hash()` of a string,
-    no order of a set. Calling it returns an awaitable, which gives what the method returned. What
-    it raises is raised by the call alone, and then nothing has changed. If the call is cancelled,
-    the method can run nevertheless.
+    A command must be deterministic. It may use the object, its arguments, `self.now`, `self.random`
+    and `self.writer`, but not clocks, files, string hashes or set iteration order.
+
+    Calling a command submits it and returns an awaitable for its return value. If the method
+    raises, its changes are rolled back and only the caller sees the exception. A cancelled call may
+    still be applied.
+
+    Args:
+        function: A synchronous method without keyword-only parameters.
+
+    Returns:
+        A method that submits the command.
+
+    Raises:
+        UsageError: If `function` is a coroutine function or has keyword-only parameters.
     """
     name = function.__name__
     parameters = inspect.signature(function).parameters.values()
     if inspect.iscoroutinefunction(function):
-        raise UsageError(f"{name}: a command cannot wait: write `def`, not `async def`")
+        raise UsageError(
+            f"command {name} cannot be a coroutine function: use `def`, not `async def`"
+        )
     if any(each.kind in (each.KEYWORD_ONLY, each.VAR_KEYWORD) for each in parameters):
-        raise UsageError(f"{name}: a command has no parameters that are keywords only")
+        raise UsageError(f"command {name} cannot have keyword-only parameters or **kwargs")
 
     @wraps(function)
-    def submit(self: S, *arguments: P.args, **named: P.kwargs) -> Awaitable[R]:
+    def submit(self: S, *arguments: P.args, **kwargs: P.kwargs) -> Awaitable[R]:
         link = self._link
         if link.context is not None:
-            what = "a command cannot wait for another one: move what both do into a method without"
-            raise UsageError(f"{name}: {what} @command")
+            hint = "move the shared code into a method without @command"
+            raise UsageError(f"cannot call command {name} from another command: {hint}")
         if link.driver is None:
             raise UsageError(_NOT_OPEN.format(type(self).__name__))
-        if named:
-            bound = inspect.signature(function).bind(self, *arguments, **named)
+        if kwargs:
+            bound = inspect.signature(function).bind(self, *arguments, **kwargs)
             bound.apply_defaults()
             return link.driver.submit(name, bound.args[1:])
         return link.driver.submit(name, arguments)
@@ -128,9 +151,10 @@ def command(
 
 
 def together(function: Callable[..., None]) -> Callable[[C], C]:
-    """Before `@command`: `function` does what many calls do, with a list for each parameter.
+    """Attach a bulk implementation to a command that returns nothing. Apply above `@command`.
 
-    Such a command returns nothing. If `function` raises, the calls run one by one.
+    `function` replaces a run of consecutive calls and receives one list per parameter. If it
+    raises, the calls are executed individually.
     """
 
     def mark(submit: C) -> C:
@@ -141,29 +165,47 @@ def together(function: Callable[..., None]) -> Callable[[C], C]:
 
 
 class Replicated:
-    """An object with equal copies in several processes.
+    """The base class for objects that have an identical replica in each process.
 
-    Write a class with attributes of plain values (None, bool, int, float, str, bytes, and list,
-    tuple and dict of these) and with methods that change them, marked by `@command`. Other methods
-    read the local copy. `__init__` takes no arguments. Open it by `node.replicated(name, Class)`.
+    A subclass keeps its state in attributes that hold plain values: None, bool, int, float, str,
+    bytes, and lists, tuples and dicts of these. Only methods marked with `command` may change them;
+    other methods read the local replica. `__init__` takes no arguments. Open the object with
+    `Node.replicated`, and use it only from that node's event loop.
 
-    All processes must run the same class; one with other code is refused. If two versions of your
-    code may work together, say so with a number: `class Stock(Replicated, version=2)`. Then only
-    the number has to be equal.
+    All processes must run the same code, or they are rejected. To allow rolling upgrades, declare a
+    version, as in `class Stock(Replicated, version=2)`; then only the versions must match. For
+    `writes="always"`, define `merge(self, other)` to absorb another partition's changes.
 
-    For `writes="always"`, define `merge(self, other)`: it takes what another partition has changed.
+    Besides its own exceptions, any command can raise `UsageError` if an argument is not a plain
+    value or the object is closed, `ClusterError` with code TOO_BIG or QUEUE_FULL, and
+    `CommitUnknown` if its outcome cannot be determined.
+
+    Example:
+        >>> class Seats(replicated.Replicated):
+        ...     def __init__(self):
+        ...         self.free = 10
+        ...
+        ...     @replicated.command
+        ...     def book(self, count):
+        ...         if count > self.free:
+        ...             raise ValueError("sold out")
+        ...         self.free -= count
+        >>> seats = await node.replicated("seats", Seats)
+        >>> await seats.book(4)
+        >>> seats.free
+        6
     """
 
     __slots__ = ("__dict__", "__weakref__", "_link")
     _version: ClassVar[int | None] = None
     _link: Link
 
-    def __init_subclass__(cls, *, version: int | None = None, **named: Any) -> None:
-        super().__init_subclass__(**named)
+    def __init_subclass__(cls, *, version: int | None = None, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
         cls._version = version
 
-    def __new__(cls, *_arguments: Any, **_named: Any) -> Self:
-        """The attributes that `__init__` gives it are the first change."""
+    def __new__(cls, *_arguments: Any, **_kwargs: Any) -> Self:
+        """Create the object with an open journal, so that `__init__` can set attributes."""
         self = super().__new__(cls)
         link = Link()
         link.journal.open()
@@ -172,8 +214,8 @@ class Replicated:
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name in _RESERVED:
-            raise UsageError(f"{name}: every replicated object has this; choose another name")
-        if type(name) is not str:  # of a StrEnum, for example
+            raise UsageError(f"attribute {name!r} is reserved by Replicated: choose another name")
+        if type(name) is not str:  # a StrEnum member, for example
             name = str.__str__(name)
         journal, fields = self._link.journal, self.__dict__
         journal.undo.append((fields, name, fields.get(name, ABSENT)))
@@ -196,59 +238,83 @@ class Replicated:
         values = (f"{name.lstrip('_')}={_shorten(value)}" for name, value in vars(self).items())
         return f"{type(self).__name__}({', '.join(values)})"
 
-    # -- in a command ------------------------------------------------------------------------------
+    # -- inside commands ---------------------------------------------------------------------------
 
     @property
     def now(self) -> float:
-        """In a command: seconds since 1970 by the clock of who wrote it, the same in all copies."""
+        """The caller's wall-clock time, in seconds since the epoch. Available only in commands."""
         return self._context.time_ns / SECOND
 
     @property
     def random(self) -> Random:
-        """In a command: random numbers, the same in all copies. Anybody in the group knows them."""
+        """A random number generator seeded identically in all replicas. Available only in commands.
+
+        Every member of the group knows the seed, so do not use it for secrets.
+        """
         context, link = self._context, self._link
         if link.random is None:
-            link.random = Random(context.seed)  # shared, so never a secret
+            link.random = Random(context.seed)  # not for cryptographic use
         return link.random
 
     @property
     def writer(self) -> Member:
-        """In a command: node and process that wrote it."""
+        """The node ID and process ID of the command's caller. Available only in commands."""
         return self._context.writer
 
     @property
     def _context(self) -> CommandContext:
         if self._link.context is None:
-            raise UsageError("only in a command: it comes with each of them")
+            raise UsageError("`now`, `random` and `writer` are available only inside a command")
         return self._link.context
 
     def _on_members(self, names: frozenset[str]) -> None:
-        """Only replicas with these names are there from here on; runs as a command does."""
+        """Handle a membership change, like a command. `names` holds the remaining writers."""
 
-    # -- for programs ------------------------------------------------------------------------------
+    # -- outside commands --------------------------------------------------------------------------
 
     @property
     def is_synced(self) -> bool:
-        """Whether this copy is in step, with quorum: commands are carried out, not only kept."""
+        """Whether the replica is in sync and quorate. While it is not, commands are queued."""
         return self._driver.is_synced
 
     async def latest(self) -> Self:
-        """This object, as soon as it has everything that was confirmed before the call.
+        """Wait until the local replica has applied every command committed before this call.
 
-        What you read without an `await` in between is linearizable:
-        `(await stock.latest()).count("apple")`. Other reads are local: they take no time, and can
-        be a moment behind the other copies.
+        A read that follows with no `await` in between is linearizable, as in `(await
+        stock.latest())["apples"]`. Other reads are instant but may be stale.
+
+        Returns:
+            This object.
+
+        Raises:
+            UsageError: If the object is not open, or belongs to another event loop.
         """
         await self._driver.catch_up()
         return self
 
     async def until(self, condition: Callable[[], R]) -> R:
-        """Wait until `condition()` is true of the local copy; returns its value."""
+        """Wait until a condition holds for the local replica.
+
+        Args:
+            condition: Called immediately and again after each change. Its exceptions propagate to
+                the caller.
+
+        Returns:
+            The first true value that `condition` returns.
+
+        Raises:
+            UsageError: If the object is not open, or is closed while waiting.
+        """
         found: R = await self._driver.wait_until(condition)
         return found
 
     def changes(self) -> AsyncIterator[Change]:
-        """Every command that runs from now on and does not raise: `async for change in ...`."""
+        """Return an async iterator that yields a `Change` for each successful command from now on.
+
+        Raises:
+            UsageError: If the object is not open. The iterator raises it when the object is closed
+                or more than 100,000 changes are unread.
+        """
         return self._driver.changes()
 
     @property
@@ -259,13 +325,13 @@ class Replicated:
 
 
 def _shorten(value: Any) -> str:
-    """For people: the first items of a container, which can have millions."""
-    left = len(value) - ITEMS_SHOWN_MAX if isinstance(value, dict | list) else 0
-    if left <= 0:
+    """Return the repr of `value`, truncating large containers."""
+    omitted = len(value) - ITEMS_SHOWN_MAX if isinstance(value, dict | list) else 0
+    if omitted <= 0:
         return repr(value)
     is_dict = isinstance(value, dict)
-    some = dict(islice(value.items(), ITEMS_SHOWN_MAX)) if is_dict else value[:ITEMS_SHOWN_MAX]
-    return f"{some!r} and {left} more"
+    head = dict(islice(value.items(), ITEMS_SHOWN_MAX)) if is_dict else value[:ITEMS_SHOWN_MAX]
+    return f"{head!r} and {omitted} more"
 
 
 _RESERVED: Final = frozenset(

@@ -87,7 +87,7 @@ def unpack(layout: Struct, data: bytes) -> tuple[Any, ...]:
     try:
         return layout.unpack_from(data)
     except error as reason:
-        raise WireError(f"message of {len(data)} bytes: {reason}")
+        raise WireError(f"malformed replication message of {len(data)} bytes: {reason}")
 
 
 def encode_status(name: bytes, status: Status) -> bytes:

@@ -45,7 +45,7 @@ class RecordReader:
     def end(self) -> None:
         """That was the last piece. WireError."""
         if self._buffer:
-            raise WireError("the snapshot ends within a record")
+            raise WireError("truncated snapshot: the last record is incomplete")
 
 
 def join_pieces(pieces: deque[bytes]) -> Iterator[bytes]:

@@ -1,84 +1,87 @@
-"""State: what is replicated, as `ReplicaCore` sees it, and what it tells about it.
+"""The interfaces between `ReplicaCore` and the state that it replicates.
 
-Interface:   `State` and `LiveState` for who has one; the core gives the other values.
-Must not:    know how states become equal.
+This module knows nothing about the replication protocol.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol, TypeAlias
 
 Member: TypeAlias = tuple[int, int]
-"""Node and process."""
+"""A node ID and a process ID."""
 Merge: TypeAlias = Callable[[Iterator[bytes]], None]
 
 
 class State(Protocol):
-    """What is replicated. All replicas begin with the same, as a rule an empty one."""
+    """A deterministic state machine. All replicas start with the same state, usually empty."""
 
     def apply(self, operation: bytes, /) -> None:
-        """Change the state; the result depends on the state and the operation alone."""
+        """Apply an operation. The result must depend only on the state and the operation."""
 
     def snapshot(self) -> Iterable[bytes]:
-        """The whole state, in records of any size; nothing changes before the last is taken."""
+        """Return the whole state as records of any size.
+
+        No operation is applied until the last record has been consumed.
+        """
 
     def restore(self, records: Iterator[bytes], /) -> None:
-        """Replace the state by what another replica's `snapshot` gave."""
+        """Replace the state with another replica's snapshot."""
 
 
 class LiveState(State, Protocol):
-    """A state that can be copied while it changes, and that belongs to a program.
+    """A state that supports online state transfer and has a class fingerprint.
 
-    What `snapshot` returns is the state as it was when `snapshot` was called.
+    `snapshot` must return the state as of the call, even if operations are applied while its
+    records are being consumed.
     """
 
     def begin_copy(self) -> "StateCopy":
-        """A place for the state of another replica."""
+        """Return a receiver for another replica's state."""
 
     @property
     def program(self) -> bytes:
-        """What this replica runs, for `find_difference`."""
+        """The fingerprint of this replica's code, for `find_difference`."""
 
     def find_difference(self, program: bytes, other: bytes, /) -> str:
-        """Why the replica that runs `other` cannot take part beside `program`; empty: it can."""
+        """Return why fingerprint `other` is incompatible with `program`, or an empty string."""
 
     def encode_members(self, names: Iterable[bytes], programs: Iterable[bytes], /) -> bytes:
-        """The operation that says which replicas are there from here on, and what they run."""
+        """Encode an operation that announces the current replicas and their fingerprints."""
 
 
 class StateCopy(Protocol):
-    """The state of another replica on its way here; the own one stays as it is until the end."""
+    """An incoming state transfer. The local state is unchanged until `take_over`."""
 
     def add(self, record: bytes, /) -> None:
-        """The next record of the other one's `snapshot`. WireError."""
+        """Add the next snapshot record. Raises WireError if it is malformed."""
 
     def complete(self) -> None:
-        """That was the last one."""
+        """Mark the snapshot as complete."""
 
     def apply(self, operation: bytes, /) -> None:
-        """As that of `State`, after `complete`."""
+        """Apply an operation to the received state, after `complete`."""
 
     def take_over(self) -> None:
-        """From here on, the own state is this one."""
+        """Replace the local state with the received one."""
 
 
 class Saved(NamedTuple):
-    """Which state it is, for a replica that goes on after its program has ended."""
+    """The protocol metadata that a replica needs in order to resume after a restart."""
 
     epoch: int = 0
     position: int = 0
-    """How many operations are in it."""
+    """The number of operations applied to the state."""
     chain: bytes = bytes(32)
     last: tuple[tuple[bytes, int], ...] = ()
     nodes: tuple[int, ...] = ()
     copies: int = 0
-    """As that of `Status`."""
+    """The replication factor, as in `Status`."""
 
 
 class Recorded(NamedTuple):
-    """An operation that is in the state, or will be next, for a log."""
+    """A log entry for an operation that has been applied or is about to be."""
 
     position: int
-    """As that of `Saved`, from here on."""
+    """The number of operations in the state once this one is applied."""
     writer: bytes
     number: int
     sender: Member
@@ -86,16 +89,32 @@ class Recorded(NamedTuple):
 
 
 class Synced(NamedTuple):
-    """All members of the view have the same state, and accept operations."""
+    """A `watch` event: all replicas in the view have the same state and accept operations.
+
+    Example:
+        >>> events = []
+        >>> await node.replicated("seen", replicated.Set, watch=events.append)
+        Set(...)
+        >>> [event for event in events if isinstance(event, unisono.Synced)]
+        [Synced(copied_to=(), received_bytes=0)]
+    """
 
     copied_to: tuple[Member, ...]
-    """Members that had another state until now."""
+    """The node and process IDs of the members that received a state transfer."""
     received_bytes: int
-    """Size of the snapshots that this replica needed."""
+    """The total size of the snapshots that this replica received."""
 
 
 class Waiting(NamedTuple):
-    """Nobody here has a state: a new one begins when replicas have come on more nodes."""
+    """A `watch` event: a new state cannot start until more nodes have a replica.
+
+    Example:
+        >>> def watch(event):
+        ...     if isinstance(event, unisono.Waiting):
+        ...         print(f"waiting for {event.nodes} more nodes")
+        >>> watch(unisono.Waiting(nodes=2))
+        waiting for 2 more nodes
+    """
 
     nodes: int
-    """How many more."""
+    """The number of nodes that are still missing."""

@@ -31,8 +31,8 @@ class _Closed(list[Any]):
 
     def append(self, _change: object) -> NoReturn:
         raise UsageError(
-            "a replicated object changes only by its commands, such as `set` of a Dict; in a class "
-            "of your own, write a method with @command"
+            "cannot modify a replicated object outside a command: call a command such as "
+            "`Dict.set`, or mark your method with @command"
         )
 
     extend = append
@@ -89,7 +89,7 @@ class Journal:
         if kind is tuple:
             copied = copy_plain(value, depth)
             if not _is_fixed(copied):
-                raise UsageError("a tuple in an object holds no list and no dict: write a list")
+                raise UsageError("a replicated tuple cannot contain a list or dict: use a list")
             return copied
         if not depth:
             copy_plain(value, depth)  # says what is wrong
@@ -118,7 +118,7 @@ class Journal:
 
 def _check_key(key: Any, depth: int) -> None:
     if type(key) not in ATOMS and not _is_fixed(copy_plain(key, depth)):
-        raise UsageError("a key is None, bool, int, float, str, bytes or a tuple of these")
+        raise UsageError("keys must be None, bool, int, float, str, bytes or tuples of these")
 
 
 def _is_fixed(value: Any) -> bool:
