@@ -151,13 +151,8 @@ class DeviceLab(Lab):
 
     def cut(self, n: int, others: Iterable[int] = ()) -> None:
         """Host `n` hears nothing from these any more; without others it hears everybody again."""
-        nft = ["nsenter", "-t", str(self.network.host(n).pid), "--net", "--", "nft"]
-        run([*nft, "flush", "ruleset"])
         sources = ", ".join(self.network.addresses(other)[0] for other in others)
-        if sources:
-            chain = "type filter hook input priority 0"
-            rule = f"ip saddr {{ {sources} }} drop"
-            run([*nft, "-f", "-"], f"table inet cut {{ chain input {{ {chain}; {rule}; }}\n}}\n")
+        self.network.drop(n, f"ip saddr {{ {sources} }}" if sources else "")
 
     def split(self, *parts: Iterable[int]) -> None:
         """The nodes of each part hear only each other, and all of them the arbiter."""

@@ -30,11 +30,11 @@ exec cat
 """
 SPACES: Final = ("--net", "--mount", "--uts", "--root", "--wd")
 """What a process enters of a host; its mounts without its root would lead out of a chroot."""
-_LOSS_RULES: Final = """
+_DROP_RULES: Final = """
 table inet lab {
   chain input {
     type filter hook input priority 0;
-    iifname "eth0" meta l4proto udp numgen random mod 1000 < %d drop
+    iifname "eth0" %s drop
   }
 }
 """
@@ -154,10 +154,15 @@ class Network:
 
     def lose(self, n: int, fraction: float) -> None:
         """Drop this share of the UDP datagrams that reach host `n` from the wire, at random."""
+        rule = f"meta l4proto udp numgen random mod 1000 < {round(fraction * 1000)}"
+        self.drop(n, rule if fraction else "")
+
+    def drop(self, n: int, rule: str = "") -> None:
+        """Drop incoming packets on host `n` that match an nft rule, replacing any earlier rule."""
         nft = ["nsenter", "-t", str(self.host(n).pid), "--net", "--", "nft"]
         run([*nft, "flush", "ruleset"])
-        if fraction:
-            run([*nft, "-f", "-"], _LOSS_RULES % round(fraction * 1000))
+        if rule:
+            run([*nft, "-f", "-"], _DROP_RULES % rule)
 
     def capture(self, file: Path) -> "subprocess.Popen[bytes]":
         """Start tcpdump on the bridge; the caller ends it."""

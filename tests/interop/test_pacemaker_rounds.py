@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
-SCRIPT: Final = Path(__file__).parents[1] / "system" / "hard" / "pacemaker3.sh"
+SCRIPT: Final = Path(__file__).with_name("pacemaker3.sh")
 ROUNDS: Final = 10
 NODES: Final = [word for n in (1, 2, 3) for word in (f"node{n}", f"addr=10.79.0.{n}")]
 

@@ -1,6 +1,6 @@
 """Debian's quorum device beside Corosync, and the same beside our daemon.
 
-`python -m tests.system.hard.quorum_device` plays more, with more nodes, algorithms, heuristics and TLS.
+test_quorum_device_scenarios.py covers more nodes, algorithms, heuristics and TLS.
 """
 
 import shutil

@@ -4,7 +4,7 @@
 # Daemons are killed and stopped. What should happen: each step below within its time; the resource
 # runs on exactly one node, and on none without quorum. Needs Debian's pacemaker.
 #
-#     tests/system/hard/pacemaker3.sh [ROUNDS]        five minutes, as root; exit status 0: all came about
+#     tests/interop/pacemaker3.sh [ROUNDS]        five minutes, as root; exit status 0: all came about
 #
 # Environment: TRANSPORT=ust|knet|udpu; KINDS=ucu: node 2 runs Corosync; CONF=FILE: another corosync.conf, of
 # node1 to node3 with the addresses 10.79.0.1 to 3; KEEP=1 leaves the files; UIDGID=1 lets the group haclient

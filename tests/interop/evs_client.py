@@ -1,12 +1,15 @@
-"""The clients of `tests.system.hard.evs_check`: each writes down all that it does and is told.
+"""A client that sends numbered messages and records every event, for test_virtual_synchrony.py.
 
-One line of JSON for each event: when, what, and its values. `state.N` says when client N saw its
-last view, and how many members it had; a file `stop` asks all to come to an end.
+Usage: evs_client.py asyncio|blocking stream|qb DIRECTORY NODE NODES
+
+Client N appends one JSON line per event to `events.N`, and keeps the time and size of its latest
+view in `state.N`. It finishes when a file named `stop` appears in the directory.
 """
 
 import asyncio
 import contextlib
 import json
+import sys
 import time
 from pathlib import Path
 from random import Random
@@ -15,8 +18,7 @@ import unisono
 from unisono import blocking
 
 GROUP = "evs"
-LIMIT_SECONDS = 150
-"""How much longer than planned a client may live."""
+LIMIT_SECONDS = 600
 
 
 def content(author: int, number: int, safe: bool) -> bytes:
@@ -28,13 +30,13 @@ def content(author: int, number: int, safe: bool) -> bytes:
 class Diary:
     """What one client has sent and seen."""
 
-    def __init__(self, folder: str, node: int, nodes: int, seconds: float) -> None:
+    def __init__(self, folder: str, node: int, nodes: int) -> None:
         self.random = Random(node)
         self.sent_end = 0.0
         self.stopping = False
         self._folder = Path(folder)
         self._file = (self._folder / f"events.{node}").open("w", buffering=1 << 20)
-        self._limit = time.monotonic() + seconds + LIMIT_SECONDS
+        self._limit = time.monotonic() + LIMIT_SECONDS
         self._node = node
         self._nodes = nodes
         self._number = 0
@@ -51,12 +53,11 @@ class Diary:
             len(self._ends) >= self._nodes and bool(self.sent_end) and now > self.sent_end + 2
         )
 
-    def next_message(self) -> tuple[int, bytes, bool]:
+    def next_message(self) -> tuple[bytes, bool]:
         """A number, its message, and whether it should be safe: about to be sent."""
         self._number += 1
         safe = self.random.random() < 0.5
-        self.put("sends", self._number, safe)
-        return self._number, content(self._node, self._number, safe), safe
+        return content(self._node, self._number, safe), safe
 
     def last_message(self) -> bytes:
         self.sent_end = time.monotonic()
@@ -91,8 +92,8 @@ def _name(member: unisono.Member) -> str:
     return f"{member.node_id}:{member.pid}"
 
 
-def _talk_blocking(diary: Diary, protocol: str, reconnect: bool) -> None:
-    with blocking.connect(protocol=protocol, reconnect=reconnect, timeout=20) as node:
+def _talk_blocking(diary: Diary, protocol: str) -> None:
+    with blocking.connect(protocol=protocol, reconnect=True, timeout=20) as node:
         group = node.group(GROUP, rings=True)
         group.join()
         due, may_send = 0.0, True
@@ -112,15 +113,14 @@ def _talk_blocking(diary: Diary, protocol: str, reconnect: bool) -> None:
 def _send_some(diary: Diary, group: blocking.Group) -> None:
     if not diary.stopping:
         for _ in range(diary.random.choice((1, 1, 2, 6))):
-            number, data, safe = diary.next_message()
+            data, safe = diary.next_message()
             group.send(data, safe=safe)
-            diary.put("sent", number)
     elif not diary.sent_end:
         group.send(diary.last_message(), safe=True)
 
 
-async def _talk_asyncio(diary: Diary, protocol: str, reconnect: bool) -> None:
-    async with unisono.connect(protocol=protocol, reconnect=reconnect, timeout=20) as node:
+async def _talk_asyncio(diary: Diary, protocol: str) -> None:
+    async with unisono.connect(protocol=protocol, reconnect=True, timeout=20) as node:
         group = node.group(GROUP, rings=True)
         await group.join()
         sender = asyncio.create_task(_send_asyncio(diary, group))
@@ -136,9 +136,8 @@ async def _send_asyncio(diary: Diary, group: unisono.Group) -> None:
     try:
         while not diary.stopping:
             for _ in range(diary.random.choice((1, 1, 2, 6))):
-                number, data, safe = diary.next_message()
+                data, safe = diary.next_message()
                 await group.send(data, safe=safe)
-                diary.put("sent", number)
             await asyncio.sleep(diary.random.random() * 0.03)
         if not diary.sent_end:
             await group.send(diary.last_message(), safe=True)
@@ -146,20 +145,21 @@ async def _send_asyncio(diary: Diary, group: unisono.Group) -> None:
         diary.put("send failed", repr(error))
 
 
-def talk(
-    kind: str, protocol: str, reconnect: bool, folder: str, node: int, nodes: int, seconds: float
-) -> None:
-    """The program: `kind` is `a` for asyncio, `b` for blocking."""
-    diary = Diary(folder, node, nodes, seconds)
+def main(api: str, protocol: str, directory: str, node: str, nodes: str) -> None:
+    diary = Diary(directory, int(node), int(nodes))
     try:
         while not diary.is_over():
             try:
-                if kind == "a":
-                    asyncio.run(_talk_asyncio(diary, protocol, reconnect))
+                if api == "asyncio":
+                    asyncio.run(_talk_asyncio(diary, protocol))
                 else:
-                    _talk_blocking(diary, protocol, reconnect)
+                    _talk_blocking(diary, protocol)
             except unisono.ClusterError as error:
                 diary.put("lost", repr(error))
                 time.sleep(0.05)
     finally:
         diary.finish()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

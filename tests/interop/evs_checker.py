@@ -1,17 +1,16 @@
-"""The verdict of `tests.system.hard.evs_check` on what its clients wrote down.
+"""Check the event logs of evs_client.py for extended virtual synchrony.
 
-Each broken rule is a violation:
+The rules, by the name under which a violation is reported:
 
-same set      clients that go from one ring to the next without a gap, and without seeing each other
-              leave, have the same messages in the same order
-same views    and the same group views
-no hole       while a sender stays in the view its messages come without a hole; its own, too
-once          nothing comes twice, at anybody, whatever happened
-one order     common messages of any two clients come in one order, over the whole run
-safe          what a client got as safe before its daemon was killed is got by all who live on
-whole         every message is as it was sent
-fresh start   after a gap, or a new join, first comes the view in which this client joined
-calm end      at the end all clients hear each other, and end by themselves
+same set      Clients that move to the next ring together deliver the same messages in order.
+same views    They also see the same group views.
+no hole       While a sender stays in the view, none of its messages is skipped.
+once          No message is delivered twice.
+one order     Any two clients deliver their common messages in the same order.
+safe          A safe message delivered on a node that then crashed reaches all survivors.
+whole         Every message arrives unchanged.
+fresh start   The first event after a gap or a join is the view in which the client joined.
+calm end      At the end, all clients hear each other and exit normally.
 """
 
 import json
@@ -83,23 +82,11 @@ class Stretch(list[Event]):
         return next(own, None) or next(listed, "?")
 
 
-class Send:
-    """A message that a client wanted to send."""
-
-    __slots__ = ("has_returned", "safe", "stretch")
-
-    def __init__(self, safe: bool, stretch: int) -> None:
-        self.safe = safe
-        self.stretch = stretch
-        self.has_returned = False
-
-
 class Client:
     """All that one client wrote down."""
 
     def __init__(self, file: Path) -> None:
         self.node = int(file.suffix[1:])
-        self.sends: dict[int, Send] = {}
         self.has_finished = False
         self.places: dict[Key, int] = {}
         """At which place it got each message."""
@@ -120,10 +107,6 @@ class Client:
     def _read(self, at: float, what: str, *values: object) -> None:
         stretch = self._all[-1]
         match what, values:
-            case "sends", (int(number), bool(safe)):
-                self.sends[number] = Send(safe, stretch.number)
-            case "sent", (int(number),):
-                self.sends[number].has_returned = True
             case "message", (str(sender), int(author), int(number), bool(safe), bool(whole)):
                 stretch.append(Message(at, sender, (author, number, safe), whole))
             case "view", (list(members), list(joined), list(left)):
@@ -145,22 +128,13 @@ class Judge:
     def __init__(self, folder: Path) -> None:
         self.violations: defaultdict[str, list[str]] = defaultdict(list)
         self.counts: Counter[str] = Counter()
-        self.notes: list[str] = []
         self._clients = [Client(file) for file in sorted(folder.glob("events.*"))]
-        self._deaths: defaultdict[int, list[float]] = defaultdict(list)
-        kills = folder / "kills"
-        for line in kills.read_text().splitlines() if kills.exists() else ():
-            at, node = line.split()
-            self._deaths[int(node)].append(float(at))
         for client in self._clients:
             self._judge_alone(client)
         for one, two in combinations(self._clients, 2):
             self._judge_order(one, two)
             for mine, theirs in product(one.stretches, two.stretches):
                 self._compare(mine, theirs)
-        for client in self._clients:
-            self._follow_sends(client)
-            self._follow_safe(client)
 
     # -- one client -----------------------------------------------------------------------------
 
@@ -303,53 +277,6 @@ class Judge:
         if safe:
             text = f"{where}: {killed} got {safe[:5]} ({len(safe)}), {alive} never did"
             self.violations["safe"].append(text)
-
-    # -- what became of what was sent -----------------------------------------------------------
-
-    def _got_elsewhere(self, client: Client, key: Key) -> bool:
-        return any(key in other.places for other in self._clients if other is not client)
-
-    def _follow_sends(self, client: Client) -> None:
-        for number, send in client.sends.items():
-            key, kind = (client.node, number, send.safe), "safe" if send.safe else "agreed"
-            back, elsewhere = key in client.places, self._got_elsewhere(client, key)
-            if not send.has_returned:
-                self.counts["send raised or never returned"] += 1
-                self.counts["... and came all the same"] += back or elsewhere
-                continue
-            self.counts[f"{kind}: send returned"] += 1
-            if not back:
-                who = "others only, after a gap" if elsewhere else "nobody"
-                self.counts[f"{kind}: returned, delivered to {who}"] += 1
-
-    def _follow_safe(self, client: Client) -> None:
-        """Did all get it who were in the view in which a safe message came back, and live on?"""
-        for stretch in client.stretches:
-            since: dict[str, float] = {}
-            for event in stretch:
-                if isinstance(event, View):
-                    since = {member: since.get(member, event.at) for member in event.members}
-                elif isinstance(event, Message) and event.key[0] == client.node and event.key[2]:
-                    self.counts["safe: came back to the sender"] += 1
-                    for member, joined in since.items():
-                        self._look_for(client, event, member, joined)
-
-    def _look_for(self, client: Client, message: Message, member: str, joined: float) -> None:
-        node = int(member.partition(":")[0])
-        other = next(each for each in self._clients if each.node == node)
-        if other is client or message.key in other.places:
-            return
-        before = [stretch for stretch in other.stretches if stretch[0].at <= message.at]
-        lives = bool(before) and (
-            not before[-1].is_lost
-            or any(isinstance(e, Ring) and e.at > message.at for e in before[-1])
-        )
-        if not lives or any(joined - 0.5 < at < message.at + 0.5 for at in self._deaths[node]):
-            self.counts["safe: came back, but not to a member whose daemon was killed"] += 1
-            return
-        self.counts["safe: came back, but never to a member that lived on"] += 1
-        text = f"client {client.node} got its own {message.key} at {message.at}, {member} never did"
-        self.notes.append(text)
 
 
 def _keys(events: list[Event]) -> list[Key]:

@@ -1,23 +1,16 @@
-"""Debian's corosync-qdevice and corosync-qnetd beside Corosync, and beside our daemon.
+"""Run corosync-qdevice with Corosync and with our daemon, and compare `corosync-quorumtool -s`."""
 
-What should happen: `corosync-quorumtool -s` prints the same beside both daemons after each step. A
-device that stalls, lies about the ring or vanishes costs its vote, and nothing else. In brackets
-stands what a node said on the way there, for a person to judge.
-
-    python -m tests.system.hard.quorum_device [--daemon c|u|both] [SCENARIO...]     six minutes, as root
-"""
-
-import difflib
-import os
 import signal
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
+
+import pytest
 
 from tests.interop.device_lab import SYNC_TIMEOUT_MS, DeviceLab
 from tests.interop.votequorum_client import Program
-from tests.system.hard.lab import arguments, say
+
+pytestmark = pytest.mark.slow
 
 SETTLED_S: Final = SYNC_TIMEOUT_MS / 1000 + 2
 """After so long without a change nothing is on its way any more."""
@@ -213,77 +206,30 @@ SCENARIOS: Final = {
 }
 
 
-def settle(lab: DeviceLab) -> tuple[str, str]:
-    """What quorumtool says at each node once it has stopped changing, and what it said before."""
-    begin = changed = time.monotonic()
+def settle(lab: DeviceLab) -> dict[int, tuple[int, str]]:
+    """Return quorumtool's exit status and output for each node, once they have stopped changing."""
+    start = changed = time.monotonic()
     last: dict[int, tuple[int, str]] = {}
-    ways: dict[int, list[str]] = {n: [] for n in lab.daemons}
-    while time.monotonic() < min(changed + SETTLED_S, begin + STEP_S_MAX):
-        seen = {n: lab.tool(n) for n in lab.daemons}
-        if seen != last:
-            last, changed = seen, time.monotonic()
-            for n, (status, text) in seen.items():
-                short = lab.summarize(status, text)
-                if ways[n][-1:] != [short]:
-                    ways[n].append(short)
+    while time.monotonic() < min(changed + SETTLED_S, start + STEP_S_MAX):
+        current = {n: lab.tool(n) for n in lab.daemons}
+        if current != last:
+            last, changed = current, time.monotonic()
         time.sleep(0.2)
-    texts = [f"-- host{n}: exit status {status}\n{text}" for n, (status, text) in last.items()]
-    way = "; ".join(f"{n}: {', '.join(said)}" for n, said in ways.items())
-    return "\n".join(texts), f"[{way}; {changed - begin:.0f} s]"
+    return last
 
 
-def play(name: str, kind: str) -> list[tuple[str, str, str]]:
-    """Each step of a scenario with what quorumtool says after it, and what it said on the way."""
-    scenario = SCENARIOS[name]
-    lab = DeviceLab(
-        kind * scenario.nodes,
-        scenario.algorithm,
-        heuristics=scenario.heuristics,
-        tls=scenario.tls,
-    )
-    with lab:
+def run_scenario(scenario: Scenario, kind: str) -> list[tuple[str, object]]:
+    """Return the description of each step, with quorumtool's output after it."""
+    kinds = kind * scenario.nodes
+    with DeviceLab(
+        kinds, scenario.algorithm, heuristics=scenario.heuristics, tls=scenario.tls
+    ) as lab:
         lab.gather()
         if scenario.starts_device:
             lab.start_program()
-        found = [("at first", *settle(lab))]
-        found.extend((step, *settle(lab)) for step in scenario.steps(lab))
-    return found
+        return [("start", settle(lab)), *((step, settle(lab)) for step in scenario.steps(lab))]
 
 
-def show(name: str, runs: dict[str, list[tuple[str, str, str]]]) -> bool:
-    """Print each step, and where the daemons differ; whether they do not."""
-    say(f"== {name}")
-    is_same = True
-    for steps in zip(*runs.values(), strict=True):
-        say(f"   {steps[0][0]}")
-        for kind, (_, _, way) in zip(runs, steps, strict=True):
-            say(f"      {kind} {way}")
-        first, last = ("\n".join(step[:2]).splitlines() for step in (steps[0], steps[-1]))
-        is_same = is_same and first == last
-        for line in difflib.unified_diff(first, last, min(runs), max(runs), lineterm="", n=2):
-            say("      ", line)
-    return is_same
-
-
-def main() -> None:
-    options = arguments(__doc__)
-    options.add_argument("--daemon", choices=("c", "u", "both"), default="both")
-    options.add_argument("--jobs", type=int, default=os.cpu_count(), help="scenarios at a time")
-    options.add_argument("--text", action="store_true", help="print what quorumtool says")
-    options.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=", ".join(SCENARIOS))
-    given = options.parse_args()
-    kinds = "cu" if given.daemon == "both" else given.daemon
-    names = given.scenarios or list(SCENARIOS)
-    with ThreadPoolExecutor(given.jobs) as pool:
-        runs = {name: {kind: pool.submit(play, name, kind) for kind in kinds} for name in names}
-        same = []
-        for name, by_kind in runs.items():
-            found = {kind: run.result() for kind, run in by_kind.items()}
-            same.append(show(name, found))
-            if given.text:
-                say(*(f"{step}\n{text}" for steps in found.values() for step, text, _ in steps))
-    say(f"{sum(same)} of {len(same)} scenarios end alike")
-
-
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_quorum_with_a_device_matches_corosync(name: str) -> None:
+    assert run_scenario(SCENARIOS[name], "u") == run_scenario(SCENARIOS[name], "c")
