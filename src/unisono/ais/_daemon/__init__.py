@@ -1,7 +1,6 @@
-"""unisono-aisd: checkpoints, events, message queues and locks for the programs of this node.
+"""The unisono-aisd daemon, which provides the AIS services to local clients.
 
-Interface:   a Unix socket with the frames of `unisono.ais._wire.stream`; signals; a status socket.
-Invariants:  who calls is what the kernel says; a program that misbehaves costs itself alone; the
-             process has no rights of its own.
-Must not:    decide who may do what (`unisono.ais._services`).
+Clients connect to a Unix socket and speak the protocol of `unisono.ais._wire.stream`. They are
+identified by their kernel credentials, and a misbehaving client affects only itself. The daemon
+needs no privileges. Access to objects is decided in `unisono.ais._services`, not here.
 """

@@ -1,4 +1,4 @@
-"""The program `unisono-aisd`, and `python -m unisono.ais._daemon`."""
+"""Entry point for `unisono-aisd` and `python -m unisono.ais._daemon`."""
 
 import sys
 
@@ -6,7 +6,7 @@ from unisono._runtime.program import run_program
 
 
 def run() -> int:
-    """Load and run the daemon; its exit status."""
+    """Import and run the daemon, and return its exit status."""
     return run_program("unisono.ais._daemon.main")
 
 

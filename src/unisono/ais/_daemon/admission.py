@@ -1,8 +1,7 @@
-"""Admission: accepts programs on the Unix socket, but nobody whom the configuration leaves out.
+"""Admission control for the daemon's Unix socket.
 
-Interface:   `Admission` calls `enter` with a stream and whoever is at its other end.
-Invariants:  nothing is read from a program before it is admitted; one user cannot take all
-             connections, and nobody the daemon's own descriptors.
+Nothing is read from a client before it has been admitted. One user cannot take all connections, and
+some file descriptors are always reserved for the daemon itself.
 """
 
 import os
@@ -26,12 +25,12 @@ from unisono.ais._wire.identity import Doubt, Entry, Principal
 from unisono.ais._wire.stream import FrameKind, Goodbye, encode_frame
 
 MODE: Final = 0o666
-"""Everybody may connect: who is served is decided by what the kernel says."""
+"""The socket's file mode. Any user may connect; admission depends on the peer's credentials."""
 BACKLOG: Final = 128
 
 
 class Admission:
-    """Of one daemon."""
+    """The listener that accepts clients and applies `ais.admit` and the connection limits."""
 
     def __init__(
         self,
@@ -40,15 +39,22 @@ class Admission:
         enter: Callable[[socket.socket, Principal], None],
         refuse: Callable[[Principal, str], None],
     ) -> None:
-        """NotListening. `refuse` hears who was not let in, and why."""
+        """Bind the socket.
+
+        `on_admitted` receives each admitted connection, and `on_rejected` the principal and reason
+        of each rejected one.
+
+        Raises:
+            NotListening: If the socket cannot be bound.
+        """
         self.admitted: tuple[Entry, ...] = ()
         self.connections_max = 0
-        """Of one user."""
+        """The maximum number of connections per user."""
         self._node = node
         self._enter = enter
         self._refuse = refuse
         self._inside: Counter[int] = Counter()
-        """Connections by user."""
+        """The number of open connections, by user ID."""
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._space = min(soft - min(DESCRIPTORS_RESERVED, soft // 2), CLIENT_DESCRIPTORS_MAX)
         self._acceptor: Acceptor | None = None
@@ -58,35 +64,35 @@ class Admission:
         listener = Listener(f"unix:{path}")
         path.chmod(MODE)
         listener.socket.listen(BACKLOG)
-        pass_credentials(listener.socket, True)  # who connects has it, too
+        pass_credentials(listener.socket, True)  # inherited by accepted sockets
         return listener
 
     def open(self) -> None:
-        """Accept programs."""
+        """Start accepting clients."""
         if self._acceptor is None:
             self._acceptor = Acceptor(self._listener.socket, self._on_accept)
         self._acceptor.start()
 
     def close(self) -> None:
-        """Remove the socket."""
+        """Stop accepting clients and remove the socket."""
         if self._acceptor is not None:
             self._acceptor.stop()
         self._listener.close()
 
     def left(self, who: Principal) -> None:
-        """A program is gone."""
+        """Release the connection slot of a client that has disconnected."""
         self._inside[who.uid] -= 1
         if not self._inside[who.uid]:
             del self._inside[who.uid]
 
     def why_not(self, who: Principal) -> str:
-        """Why a program is not admitted; empty if it is."""
+        """Return the reason why a client is not admitted, or an empty string if it is."""
         here = Principal(self._node, 0, 0)
-        who = who._replace(user=b"", group=b"", group_names=())  # known only to those inside
+        who = who._replace(user=b"", group=b"", group_names=())  # resolved after admission
         if who.doubts & Doubt.UNMAPPED:
-            return f"uid {who.uid} stands for all users that have no number here"
+            return f"uid {who.uid} is the overflow ID for unmapped users and is never admitted"
         if who.doubts & Doubt.GROUPS_CUT:
-            return f"a user with more than {AIS_GROUPS_MAX} groups cannot be checked"
+            return f"cannot verify a user with more than {AIS_GROUPS_MAX} groups"
         if not admits(self.admitted, who, here):
             return f"uid {who.uid} is not admitted: add it to ais.admit"
         return ""
@@ -100,7 +106,7 @@ class Admission:
         self.receive(stream, principal)
 
     def receive(self, stream: socket.socket, who: Principal) -> None:
-        """Somebody has connected."""
+        """Admit or reject a newly accepted connection."""
         code, reason = CsError.ACCESS, self.why_not(who)
         if not reason:
             code, reason = CsError.NO_RESOURCES, self._lack(who.uid)
@@ -114,14 +120,25 @@ class Admission:
         self._enter(stream, who)
 
     def _lack(self, uid: int) -> str:
-        """Why a user may not have one more connection; he gets half of what is free, at most."""
+        """Return the reason why the user may not open another connection, or an empty string.
+
+        An ordinary user may take at most half of the free descriptors.
+        """
         total, own = self._inside.total(), self._inside[uid]
         most = self.connections_max * (AIS_ROOT_SHARE if uid == 0 else 1)
         if own >= most:
-            return f"uid {uid} may have {most} connections (quota.connections_per_user)"
+            return (
+                f"uid {uid} has reached its limit of {most} connections "
+                "(quota.connections_per_user)"
+            )
         if uid not in (0, os.geteuid()) and own > self._space - total:
-            return f"uid {uid} has {own} connections, and other users need the rest"
-        return "" if total < self._space else f"there are {total} connections already"
+            return (
+                f"uid {uid} already has {own} connections; the remaining ones are reserved "
+                "for other users"
+            )
+        return (
+            "" if total < self._space else f"too many connections: {total} (maximum {self._space})"
+        )
 
     def _describe(self, peer: Peer) -> Principal:
         doubts = 0

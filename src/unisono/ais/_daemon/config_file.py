@@ -1,7 +1,7 @@
-"""The configuration file and the key of the daemons' group.
+"""Loading of the configuration file and the group keys.
 
-Invariants:  a key that others can read is refused with the command that mends it; relative paths
-             are seen from the directory in which the daemon was started.
+A key file that other users can read is rejected. Relative paths are resolved against the directory
+in which the daemon was started.
 """
 
 from collections.abc import Iterator
@@ -21,16 +21,20 @@ DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"
 
 
 class Configuration(NamedTuple):
-    """What the daemon goes by."""
+    """The daemon's settings and keys, with any warnings from loading them."""
 
     settings: DaemonSettings
     secrets: tuple[bytes, ...]
-    """Of the daemons' group: the key, and while it is replaced, the next or the previous one."""
+    """The current group key, followed by the next or previous one during key rotation."""
     warnings: list[str]
 
 
 def read_configuration(path: Path, directory: Path) -> Configuration:
-    """Read and check everything that a start needs. ConfigErrors."""
+    """Read and validate the configuration and its keys.
+
+    Raises:
+        ConfigErrors: If a file is unreadable or invalid.
+    """
     try:
         with path.open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX + 1)
@@ -51,11 +55,11 @@ def _read_key(path: Path) -> bytes:
     try:
         secret = read_key_file(path, AUTHKEY_BYTES_MAX)
     except MissingKeyFile as error:
-        hint = f"copy it from another node, or make one with `unisono keygen -k {path}`"
+        hint = f"copy it from another node, or generate it with `unisono keygen -k {path}`"
         raise ConfigErrors([f"{error}: {hint}"]) from error
     except ConfigError as error:
         raise ConfigErrors([str(error)]) from error
     if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
-        allowed = f"allowed: {AUTHKEY_BYTES_MIN}..{AUTHKEY_BYTES_MAX}"
-        raise ConfigErrors([f"the key file {path} has {len(secret)} bytes; {allowed}"])
+        allowed = f"expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
+        raise ConfigErrors([f"key file {path} has {len(secret)} bytes: {allowed}"])
     return secret

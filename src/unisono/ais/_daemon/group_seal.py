@@ -1,12 +1,11 @@
-"""Group seal: messages of a process group that only those can write and read who have its key.
+"""Authenticated encryption of process group messages with a shared key.
 
-A message is a byte for its kind, 16 random bytes of its sender's process, a counter in eight, and
-what AES-GCM makes of the data. The key of each process comes from those bytes, its node and its
-number, so that nobody can send another one's messages again as his own. But numbers of processes
-come again: so a process counts from its first *proof* on, which covers a challenge of today.
+A message consists of a type byte, the sender's 16-byte random salt, an eight-byte counter and the
+AES-GCM ciphertext. Each process's key is derived from its salt, node ID and PID, so one process
+cannot replay another's messages as its own. Because PIDs are reused, a sender is accepted only
+after a *proof*: a message that authenticates a fresh challenge.
 
-Interface:   `GroupSeal.seal`, `open`; `prove`, `admit` for proofs; `retain` forgets who has left.
-Invariants:  no counter twice under a key; a message opens once, and in the order of its sender.
+A counter is never reused with the same key. Each message is accepted once, in the order sent.
 """
 
 from collections.abc import Collection, Sequence
@@ -31,11 +30,11 @@ _TAG_BYTES: Final = 16
 OVERHEAD_BYTES: Final = _HEAD.size + _TAG_BYTES
 _KEY_BYTES: Final = 32
 Process = tuple[int, int]
-"""Node and number."""
+"""A node ID and a PID."""
 
 
 class _Sender:
-    """A process that has proved itself."""
+    """The decryption state of an authenticated sender."""
 
     __slots__ = ("cipher", "last", "salt")
 
@@ -43,16 +42,17 @@ class _Sender:
         self.salt = salt
         self.cipher = cipher
         self.last = 0
-        """Counter of its last message."""
+        """The counter of the last accepted message."""
 
 
 class GroupSeal:
-    """For one process in one group."""
+    """One process's encryption and decryption state for a group."""
 
     def __init__(self, secrets: Sequence[bytes], purpose: bytes, me: Process, salt: bytes) -> None:
-        """All members have the first of `secrets`, and may use the others.
+        """Derive the keys.
 
-        `salt` is random, and new for each process.
+        This process encrypts with the first of `secrets` and accepts any of them. `salt` must be
+        random and unique to the process.
         """
         self._roots = [hmac_sha256(purpose, secret) for secret in secrets]
         self._salt = salt
@@ -60,14 +60,14 @@ class GroupSeal:
         self._own = _derive(self._roots[0], me, salt)
         self._senders: dict[Process, _Sender] = {}
 
-    # -- own messages ------------------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------------------
 
     def seal(self, data: bytes) -> bytes:
-        """A message."""
+        """Encrypt and authenticate a message."""
         return self._seal(MESSAGE, data, b"")
 
     def prove(self, data: bytes, challenge: bytes) -> bytes:
-        """A message that shows everybody who knows the challenge that it is not an old one."""
+        """Encrypt a message that also authenticates `challenge`, which proves that it is fresh."""
         return self._seal(PROOF, data, challenge)
 
     def _seal(self, kind: int, data: bytes, covered: bytes) -> bytes:
@@ -75,22 +75,30 @@ class GroupSeal:
         head = _HEAD.pack(kind, self._salt, self._counter)
         return head + self._own.encrypt(head[-12:], data, head + covered)
 
-    # -- those of others ---------------------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------------------
 
     def open(self, message: bytes, sender: Process) -> bytes:
-        """The data. WireError if the sender has not proved himself, or has sent it before."""
+        """Decrypt a message.
+
+        Raises:
+            WireError: If the sender is unauthenticated or the message is forged or replayed.
+        """
         _, salt, counter = _read_head(message, MESSAGE)
         known = self._senders.get(sender)
         if known is None or known.salt != salt:
-            raise WireError("a message of a process that has not proved itself")
+            raise WireError(f"message from unauthenticated process {sender[1]} on node {sender[0]}")
         if counter <= known.last:
-            raise WireError("a message came again")
+            raise WireError(f"replayed message: counter {counter}, expected more than {known.last}")
         data = _decrypt(known.cipher, message, b"")
         known.last = counter
         return data
 
     def admit(self, message: bytes, sender: Process, challenge: bytes) -> bytes:
-        """The data of a proof: from here on the sender's messages open. WireError if it is none."""
+        """Verify a proof, accept its sender from now on, and return the proof's data.
+
+        Raises:
+            WireError: If the proof does not verify against `challenge` with any key.
+        """
         _, salt, _ = _read_head(message, PROOF)
         known = self._senders.get(sender)
         if known is not None and known.salt == salt:
@@ -101,10 +109,10 @@ class GroupSeal:
                 data = _decrypt(cipher, message, challenge)
                 self._senders[sender] = _Sender(salt, cipher)
                 return data
-        raise WireError("a proof that is old, or has another key")
+        raise WireError("authentication failed: the proof is stale or uses an unknown key")
 
     def retain(self, processes: Collection[Process]) -> None:
-        """All others are gone: whoever has one of their numbers later has to prove himself."""
+        """Discard all other senders, so that a process that reuses a PID must authenticate."""
         for gone in self._senders.keys() - processes:
             del self._senders[gone]
 
@@ -116,7 +124,10 @@ def _derive(root: bytes, process: Process, salt: bytes) -> AESGCM:
 
 def _read_head(message: bytes, kind: int) -> tuple[int, bytes, int]:
     if len(message) < OVERHEAD_BYTES or message[0] != kind:
-        raise WireError(f"a message of {len(message)} bytes is not sealed so")
+        raise WireError(
+            f"invalid sealed message of {len(message)} bytes: expected type {kind} and at "
+            f"least {OVERHEAD_BYTES} bytes"
+        )
     found: tuple[int, bytes, int] = _HEAD.unpack_from(message)
     return found
 
@@ -126,4 +137,4 @@ def _decrypt(cipher: AESGCM, message: bytes, covered: bytes) -> bytes:
     try:
         return cipher.decrypt(head[-12:], message[_HEAD.size :], head + covered)
     except InvalidTag:
-        raise WireError("a message has another seal") from None
+        raise WireError("message authentication failed: wrong key or corrupted data") from None

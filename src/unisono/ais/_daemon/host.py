@@ -1,4 +1,4 @@
-"""Host: what the service needs of its machine besides the ring. Tests have simulated ones."""
+"""The daemon's dependencies on its host, which the simulator replaces."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -10,12 +10,12 @@ from unisono.ais._wire.clm import ClusterNode
 
 
 class Host(NamedTuple):
-    """By default the real one."""
+    """The host facilities that the service uses. The defaults are the real ones."""
 
     names: Names = HOST_NAMES
     admission: type[Admission] = Admission
     boot_time: Callable[[], int] = ring_facts.boot_time
-    # Of the ring's daemon, by its instance; these block:
+    # Blocking queries to the ring daemon of the given instance:
     read_nodes: Callable[[str | None], dict[int, ClusterNode]] = ring_facts.read_nodes
     has_quorum_provider: Callable[[str | None], bool] = ring_facts.has_quorum_provider
     find_danger: Callable[[str | None, dict[str, Any] | None], str] = ring_facts.find_danger

@@ -1,8 +1,7 @@
-"""unisono-aisd: its command line, and what its process serves.
+"""The command line and main loop of unisono-aisd.
 
-Interface:   options as unisonod's; SIGHUP reads the configuration again, SIGTERM ends it.
-Invariants:  `-t` only reads; every refusal is a line and an exit status; another configuration
-             holds as a whole or not at all.
+The options match those of unisonod. SIGHUP reloads the configuration, either completely or not at
+all, and SIGTERM stops the daemon. `-t` only reads files.
 """
 
 import argparse
@@ -39,21 +38,21 @@ NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(
     NAME,
     {
-        STATUS_BAD: "wrong arguments, an invalid configuration, or a ring that is not safe",
-        STATUS_NO_STATE_DIR: "the directory for the sockets is missing",
-        EXIT_FATAL_ERROR: "an error that nobody foresaw: the log has more",
-        STATUS_TRY_AGAIN: "the ring's daemon refused it; the same start may succeed later",
+        STATUS_BAD: "invalid arguments or configuration, or an unauthenticated ring",
+        STATUS_NO_STATE_DIR: "the socket directory does not exist",
+        EXIT_FATAL_ERROR: "internal error; see the log",
+        STATUS_TRY_AGAIN: "the ring daemon rejected the connection; a later start may succeed",
     },
 )
 Read = Callable[[], Configuration]
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Return the command-line parser."""
     parser = DaemonParser(
         NAME,
-        "Checkpoints, events, message queues and locks of the Application Interface\n"
-        "Specification, for the programs of this node.",
+        "Provide the checkpoint, event, message and lock services of the Application\nInterface "
+        "Specification to local clients.",
         EXIT_STATUSES,
     )
     add = parser.add_argument
@@ -63,12 +62,12 @@ def build_parser() -> argparse.ArgumentParser:
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add("--instance", metavar="DIR",
-        help="directory for sockets, to run several daemons on one machine")  # fmt: skip
+        help="socket directory, for running several daemons on one host")  # fmt: skip
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `unisono-aisd`; the exit status."""
+    """Run `unisono-aisd` and return its exit status."""
     options = build_parser().parse_args(arguments)
     if options.version:
         print(f"{NAME} {VERSION}")
@@ -97,10 +96,14 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 
 
 async def _serve(configuration: Configuration, read: Read, socket: Path, running: Running) -> int:
-    """Serve until a signal comes; the exit status. ConfigError, Refused at start."""
+    """Serve clients until stopped by a signal, and return the exit status."""
     log = running.log
     if refused := forbid_core_files():
-        log.write(Level.WARNING, "MAIN", f"Core files may show data of programs: {refused}")
+        log.write(
+            Level.WARNING,
+            "MAIN",
+            f"Failed to disable core dumps, which may expose client data: {refused}",
+        )
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     for warning in configuration.warnings:
         log.write(Level.WARNING, "MAIN", warning)
@@ -112,7 +115,11 @@ async def _serve(configuration: Configuration, read: Read, socket: Path, running
             try:
                 status = StatusServer(socket.with_name("ais-status.sock"), service.status)
             except (OSError, NotListening) as error:
-                log.write(Level.WARNING, "MAIN", f"No metrics: {error}")
+                log.write(
+                    Level.WARNING,
+                    "MAIN",
+                    f"Failed to open the status socket; metrics are unavailable: {error}",
+                )
             running.started(service.ready, service.work)
             return await process.run()
     finally:
@@ -121,7 +128,7 @@ async def _serve(configuration: Configuration, read: Read, socket: Path, running
 
 
 class _Process:
-    """Signals, and what they do to the service."""
+    """The signal handlers and lifetime of a running service."""
 
     def __init__(self, service: AisService, running: Running, read: Read) -> None:
         self._service = service
@@ -132,18 +139,22 @@ class _Process:
         self._reloads: set[asyncio.Task[None]] = set()
 
     async def run(self) -> int:
-        """Serve until `stop`. Refused."""
+        """Serve until `stop` is called and return the exit status.
+
+        Raises:
+            Refused: If the service fails because of its configuration or the ring daemon.
+        """
         serving = asyncio.create_task(self._service.serve())
         try:
             await asyncio.wait((serving, self._stopped), return_when=asyncio.FIRST_COMPLETED)
             if serving.done():
-                await serving  # raises
+                await serving  # propagate its exception
             return await self._stopped
         except (UnisonoError, OSError) as error:
             self._log.write(Level.CRIT, "MAIN", f"Stopping: {error}")
             status = STATUS_BAD if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
             raise Refused(str(error), status) from error
-        except Exception as error:  # noqa: BLE001  # told like any other end of a daemon
+        except Exception as error:  # noqa: BLE001  # logged and turned into an exit status
             self._log.failure("MAIN", error)
             return EXIT_FATAL_ERROR
         finally:
@@ -153,13 +164,13 @@ class _Process:
             self._calls.close()
 
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
-        """End. An error that nobody foresaw ends only what it came from, and is in the log."""
+        """Shut down. Unclean stops are ignored: an internal error ends only its own connection."""
         if clean and not self._stopped.done():
             self._log.write(Level.NOTICE, "MAIN", "Stopping")
             self._stopped.set_result(status)
 
     def hang_up(self) -> None:
-        """SIGHUP: open the log files again, and read the configuration again."""
+        """Handle SIGHUP by reopening the log files and reloading the configuration."""
         self._log.reopen()
         task = asyncio.create_task(reload_file(self._log, self._calls, self._read, self._replace))
         self._reloads.add(task)

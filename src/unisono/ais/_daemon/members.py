@@ -1,7 +1,4 @@
-"""Members: CLM for the programs of this node, from the ring's own word; it needs no quorum.
-
-Interface:   `watch` hears of rings, `learn` when a node was booted; `ask` answers programs.
-"""
+"""The daemon's driver for the cluster membership service (CLM), which needs no quorum."""
 
 import asyncio
 from collections.abc import Callable
@@ -26,11 +23,11 @@ from unisono.ais._wire.messages import NUMBERS, decode_message, encode_message
 from unisono.ais._wire.objects import END, Answer, Notice
 
 QUESTIONS: Final = frozenset(NUMBERS[kind] for kind in (AskNode, StopTracking, TrackCluster))
-"""How the bytes of a request begin that is for CLM."""
+"""The prefixes of CLM requests."""
 
 
 class Members:
-    """The nodes of the cluster."""
+    """The adapter that feeds ring changes and timers into `Membership`."""
 
     def __init__(
         self,
@@ -38,7 +35,7 @@ class Members:
         read_nodes: Callable[[], dict[int, ClusterNode]],
         deliver: Callable[[Notice], None],
     ) -> None:
-        """`read_nodes` gives the configuration's nodes, and may block."""
+        """Initialise the service. `read_nodes` returns the configured nodes and may block."""
         self._loop = asyncio.get_running_loop()
         self._membership = Membership(node)
         self._read_nodes = read_nodes
@@ -48,19 +45,19 @@ class Members:
         self._tasks: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._booted: dict[int, int] = {}
-        """What members have said, perhaps while their ring was still looked up."""
+        """The reported boot times, which may arrive while the node list is still being read."""
 
     def watch(self, event: object) -> None:
-        """What the group tells besides messages."""
+        """Handle a group event, starting a view change if it announces a new ring."""
         if isinstance(event, unisono.Ring):
             for node in self._booted.keys() - set(event.members):
-                del self._booted[node]  # when it comes back, it was booted again
+                del self._booted[node]  # it may have rebooted by the time it rejoins
             task = self._loop.create_task(self._change(event.ring_id.seq, event.members))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Look nothing up any more."""
+        """Cancel the timer and any lookups in progress."""
         if self._timer is not None:
             self._timer.cancel()
         for task in (tasks := list(self._tasks)):
@@ -69,13 +66,13 @@ class Members:
         self._calls.close()
 
     def learn(self, node: int, booted: int) -> None:
-        """A node says when it was booted."""
+        """Record the boot time that a node has reported."""
         self._booted[node] = booted
         self._membership.learn(node, booted)
         self._tell()
 
     def ask(self, connection: ConnectionId, body: bytes) -> Answer:
-        """The answer to a request for CLM."""
+        """Return the response to an encoded CLM request."""
         try:
             result = self._membership.ask(connection, decode_message(body))
         except WireError as reason:
@@ -85,11 +82,11 @@ class Members:
         return Answer(CsError.OK, body=encode_message(result))
 
     def leave(self, connection: ConnectionId) -> None:
-        """A program is gone."""
+        """Stop tracking for a client that has disconnected."""
         self._membership.leave(connection)
 
     async def _change(self, number: int, members: tuple[Any, ...]) -> None:
-        with suppress(UnisonoError, OSError):  # the daemon is busy: names stay as they were
+        with suppress(UnisonoError, OSError):  # on failure, keep the previous names
             self._known = await self._calls.run(self._read_nodes)
         unknown = ClusterNode(0, b"", (), False, UNKNOWN_TIME, 0)
         nodes = [self._known.get(each, unknown)._replace(node=each) for each in members]

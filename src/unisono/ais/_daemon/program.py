@@ -1,10 +1,8 @@
-"""Program: one connection to a program of this node, from its first frame to its end.
+"""The daemon's side of one client connection.
 
-Interface:   frames of `unisono.ais._wire.stream` in, calls of its `Owner` out; `answer`, `tell`,
-             `end`.
-Invariants:  whoever writes is the process that connected, by the kernel's word for every read; a
-             program that does not read, or sends rubbish, costs itself alone: its events wait in a
-             queue with a bound, its requests are not read, and finally it is disconnected.
+The kernel credentials of every read must match those of the process that connected. A client that
+does not read its output affects only itself: its events wait in a bounded queue, the daemon stops
+reading its requests, and eventually disconnects it. A protocol error closes the connection.
 """
 
 import asyncio
@@ -47,47 +45,47 @@ from unisono.ais._wire.stream import (
 
 HELLO_BYTES_MAX: Final = 64
 READ_BYTES: Final = 64 * 1024
-"""Most that is read from one program before others have their turn."""
+"""The maximum number of bytes read from one client before others are served."""
 TURN_SECONDS: Final = 0.02
-"""The same in time, after which it has to wait for another turn."""
+"""The maximum time spent on one client's frames before others are served."""
 EVENT_BYTES: Final = 64 * 1024
-"""Unread output above which events wait in their queue, where important ones overtake."""
+"""The amount of unread output above which events stay in the priority queue."""
 PIECES_MAX: Final = 512
-"""Pieces of one gathering write."""
+"""The maximum number of buffers in one `sendmsg` call."""
 _ENDING: Final = frozenset(NUMBERS[kind] for kind in (Close, Unsubscribe))
-"""How requests begin after which some events are not wanted any more."""
+"""The prefixes of requests that make queued events obsolete."""
 
 
 class Owner(Protocol):
-    """Whom a program talks to."""
+    """The callbacks through which a connection reports to the service."""
 
     def welcome(self, program: "Program") -> None:
-        """It has said hello."""
+        """Register a client that has completed the handshake."""
 
     def request(self, program: "Program", sequence: int, body: bytes) -> None:
-        """It asks for something."""
+        """Handle one request."""
 
     def request_run(self, program: "Program", sequence: int, count: int, run: bytes) -> None:
-        """The same for several small things."""
+        """Handle a run of `count` small requests."""
 
     def confirm(self, program: "Program", sequence: int) -> None:
-        """It has all answers up to this one."""
+        """Record that the client has received all responses up to `sequence`."""
 
     def may_read(self, program: "Program") -> bool:
-        """Whether it may ask for more now; `read_on` says when it may again."""
+        """Return True if more requests may be read. If not, call `resume_reading` later."""
 
     def caught_up(self, program: "Program") -> None:
-        """It has read what it was told."""
+        """Resume serving a slow client that has read its output."""
 
     def refused(self, program: "Program", reason: str) -> None:
-        """It has done what only an attacker does."""
+        """Report behaviour that indicates an attack."""
 
     def gone(self, program: "Program", reason: str) -> None:
-        """The connection has ended."""
+        """Clean up after the connection has closed."""
 
 
 class Program:
-    """Of this node."""
+    """A connection to a local client."""
 
     def __init__(
         self,
@@ -97,7 +95,7 @@ class Program:
         owner: Owner,
         backlog: Backlog,
     ) -> None:
-        """`backlog` is that of all programs of its user."""
+        """Start the handshake. `backlog` is shared by all connections of the same user."""
         self.who = who
         self.ident = ident
         self._stream = stream
@@ -105,19 +103,19 @@ class Program:
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(HELLO_BYTES_MAX)
         self._frames: Iterator[Frame] = iter(())
-        """What was read and not yet looked at."""
+        """The frames that have been read but not yet processed."""
         self._turn: asyncio.Handle | None = None
-        """When it goes on with them, if others had to have their turn."""
+        """The callback that continues processing frames after other clients have been served."""
         self._output: deque[bytes | memoryview] = deque()
         self.unread_bytes = 0
         self._backlog = backlog
         self._events = DeliveryQueue(backlog=backlog)
         self._ending: dict[int, Close | Unsubscribe] = {}
-        """By the sequence of the request."""
+        """The pending `Close` and `Unsubscribe` requests, by sequence number."""
         self._guesses = 0
-        """Requests with a handle that it does not have."""
+        """The number of requests that used an invalid handle."""
         self._last = 0
-        """Sequence of its last request."""
+        """The sequence number of the last request."""
         self._is_welcome = False
         self._is_reading = False
         self._will_flush = False
@@ -128,13 +126,13 @@ class Program:
 
     @property
     def is_slow(self) -> bool:
-        """Whether it does not read what it is told."""
+        """Whether the client has fallen behind in reading its output."""
         return self.unread_bytes > AIS_UNREAD_BYTES_SLOW
 
-    # -- what it says ------------------------------------------------------------------------------
+    # -- Input -------------------------------------------------------------------------------------
 
     def read_on(self) -> None:
-        """It may ask for more."""
+        """Resume reading requests, if the service permits it."""
         is_idle = self.is_open and not self._is_reading and self._turn is None
         if is_idle and self._owner.may_read(self):
             self._is_reading = True
@@ -148,8 +146,8 @@ class Program:
     def _on_readable(self) -> None:
         try:
             self._read()
-        except BaseException:  # ours: it must not come again with the next byte
-            self._close("an error in this daemon: its log has more")
+        except BaseException:  # our bug: close, or the next byte would trigger it again
+            self._close("internal daemon error; see the log")
             raise
 
     def _read(self) -> None:
@@ -161,7 +159,7 @@ class Program:
             self._close(reason.strerror or "connection lost")
             return
         if not data:
-            self._close("closed its connection")
+            self._close("closed by the client")
         elif writer is None or (writer.pid, writer.uid, writer.gid) != (
             self.who.pid,
             self.who.uid,
@@ -172,10 +170,8 @@ class Program:
             self._hear(data)
 
     def _refuse_writer(self) -> None:
-        """The connection was handed on, or the program is set-uid: who is it then?"""
-        reason = (
-            "the process that writes is not the one that connected, or its real user is another"
-        )
+        """Disconnect a client whose socket was passed to another process, or that is setuid."""
+        reason = "the sender's credentials differ from those of the process that connected"
         self._owner.refused(self, reason)
         self.end(CsError.ACCESS, reason)
 
@@ -184,7 +180,7 @@ class Program:
         self._go_on()
 
     def _go_on(self) -> None:
-        """Take its frames, for some time; then others have their turn."""
+        """Process buffered frames until the time slice ends, then yield to other clients."""
         end = self._loop.time() + TURN_SECONDS
         try:
             for frame in self._frames:
@@ -217,28 +213,36 @@ class Program:
         elif frame.kind == FrameKind.REQUEST:
             self._check_sequence(frame)
             if frame.body[:2] in _ENDING:
-                with suppress(WireError):  # the answer will say so
+                with suppress(WireError):  # reported when the request is executed
                     self._ending[frame.sequence] = decode_message(frame.body)
             self._owner.request(self, frame.sequence, frame.body)
         elif frame.kind == FrameKind.CONFIRMED:
             decode_body(frame)
             if frame.sequence > self._last:
-                raise WireError(f"answer {frame.sequence} confirmed after request {self._last}")
+                raise WireError(
+                    f"response {frame.sequence} was acknowledged, but the last request is "
+                    f"{self._last}"
+                )
             self._owner.confirm(self, frame.sequence)
         else:
-            raise WireError(f"a frame of kind {frame.kind} from a program")
+            raise WireError(f"unexpected frame type {frame.kind} from a client")
 
     def _check_sequence(self, frame: Frame) -> None:
         if frame.sequence != self._last + 1:
-            raise WireError(f"request {frame.sequence} came after {self._last}")
+            raise WireError(
+                f"invalid request sequence number {frame.sequence}: expected {self._last + 1}"
+            )
         self._last += frame.requests
 
     def _on_hello(self, frame: Frame) -> None:
         if frame.kind != FrameKind.HELLO:
-            raise WireError(f"the first frame is of kind {frame.kind}, and not HELLO")
+            raise WireError(f"invalid first frame of type {frame.kind}: expected HELLO")
         version = decode_body(frame).version
         if version != VERSION:
-            text = f"protocol version {version}: this daemon speaks {VERSION}; install the same"
+            text = (
+                f"unsupported protocol version {version}: the daemon speaks version "
+                f"{VERSION}; install matching versions"
+            )
             self.end(CsError.VERSION, text)
             return
         self._greeting.cancel()
@@ -249,30 +253,35 @@ class Program:
         self._owner.welcome(self)
 
     def _on_silence(self) -> None:
-        self.end(CsError.TIMEOUT, f"no HELLO within {HANDSHAKE_SECONDS_MAX} seconds")
+        self.end(
+            CsError.TIMEOUT, f"handshake timed out: no HELLO within {HANDSHAKE_SECONDS_MAX} seconds"
+        )
 
-    # -- what it is told ---------------------------------------------------------------------------
+    # -- Output ------------------------------------------------------------------------------------
 
     def answer(self, sequence: int, answer: Answer) -> None:
-        """The answer to a request."""
+        """Send the response to a request."""
         if self._ending:
             ended = self._ending.pop(sequence, None)
             if ended is not None and answer.code == CsError.OK:
                 self._events.forget(ended.handle, getattr(ended, "subscription", None))
         self._send(encode_results(sequence, (answer,)))
-        if answer.code == CsError.BAD_HANDLE and answer.reason:  # without: it waited there
+        if answer.code == CsError.BAD_HANDLE and answer.reason:  # no reason: an aborted wait
             self._guesses += 1
             if self._guesses > AIS_GUESSES_MAX:
-                reason = f"{self._guesses} requests had handles that this connection does not have"
+                reason = (
+                    f"too many requests with invalid handles: {self._guesses} (maximum "
+                    f"{AIS_GUESSES_MAX})"
+                )
                 self._owner.refused(self, reason)
                 self.end(CsError.ACCESS, reason)
 
     def answer_all(self, sequence: int, answers: Iterable[Answer]) -> None:
-        """The answers to requests that were carried out together, from this one on."""
+        """Send the responses to consecutive requests, starting at `sequence`."""
         self._send(encode_results(sequence, answers))
 
     def tell(self, value: Any) -> None:
-        """Something that it did not ask for."""
+        """Send a notification. Events pass through the delivery queue."""
         if isinstance(value, EventDelivered):
             self._events.put(value)
             self._flush_soon()
@@ -282,7 +291,7 @@ class Program:
                 self.end(CsError.BAD_HANDLE, value.reason.decode())
                 return
             self._events.forget(value.handle)
-            self._guesses -= AIS_REQUESTS_PER_CONNECTION_MAX  # it may have asked for more already
+            self._guesses -= AIS_REQUESTS_PER_CONNECTION_MAX  # allow for requests in flight
         self._send(encode_frame(FrameKind.NOTICE, value))
 
     def _send(self, data: bytes) -> None:
@@ -295,7 +304,9 @@ class Program:
             self._was_slow = True
             total = self._backlog.output_bytes
             if self.unread_bytes > AIS_UNREAD_BYTES_MAX or total > AIS_UNREAD_BYTES_PER_USER_MAX:
-                self._close(f"did not read {self.unread_bytes} bytes, its user {total}")
+                self._close(
+                    f"too much unread output: {self.unread_bytes} bytes ({total} for its user)"
+                )
 
     def _count(self, size: int) -> None:
         self.unread_bytes += size
@@ -328,7 +339,7 @@ class Program:
         self._flush()
 
     def _fill(self) -> bool:
-        """Let events follow what goes before them; whether there is anything to write."""
+        """Move queued events to the output buffer, and return True if it is not empty."""
         while self.unread_bytes < EVENT_BYTES and (event := self._events.take()) is not None:
             frame = encode_delivery(event)
             self._output.append(frame)
@@ -345,10 +356,10 @@ class Program:
         if count:
             self._output[0] = memoryview(self._output[0])[count:]
 
-    # -- the end -----------------------------------------------------------------------------------
+    # -- Closing -----------------------------------------------------------------------------------
 
     def end(self, code: CsError, reason: str) -> None:
-        """Say why, if the program can be told at once, and close the connection."""
+        """Send GOODBYE if that is possible without blocking, and close the connection."""
         if self.is_open:
             goodbye = encode_frame(FrameKind.GOODBYE, Goodbye(code, reason.encode()))
             self._output.append(goodbye)

@@ -1,21 +1,18 @@
-"""Proven members: a process group as if only those were in it who have the group's key.
+"""The view of a process group, restricted to members that have the group key.
 
-CPG lets everybody into a group who may connect to the ring's daemon, and a replica would wait for
-such a stranger for ever. So a new *phase* begins whenever somebody joins: each member gives a
-nonce, and then proves that it has the key with a message that covers the nonces of all, the
-*challenge*. By its own nonce each knows that no proof is an old one, sent again by a process that
-has the number of a dead member.
+CPG admits any process that can connect to the ring daemon, and a replica would wait forever for one
+that is not an AIS daemon. Whenever a process joins, a new authentication *phase* therefore begins.
+Each member sends a nonce, then proves that it has the key with a message that covers the
+*challenge*, a hash of all nonces. Its own nonce assures each member that no proof was replayed by a
+process that reuses a dead member's PID.
 
-Newcomers count from the moment when all have proved themselves. Who gives no nonce in time is
-waited for no more, and any proven member can end the phase without those who gave one and prove
-nothing. Whoever is late is added then.
+New members enter the view once all have authenticated. A member that sends no nonce in time is no
+longer waited for, and any authenticated member can close the phase without those that sent a nonce
+but no proof. Late members are added afterwards. Members that are already authenticated continue in
+the meantime, but a partition without quorum waits for the new view.
 
-Interface:   the group's events in, the members of a view out, or None if nothing has changed.
-Invariants:  only the ordered events decide, so that all members have equal views at one place of
-             the order. Those who were proven go on meanwhile; who was without quorum waits for the
-             new view.
-Must not:    open or check a message: `proved` and `closed` are called for those that are genuine
-             and cover the challenge.
+Only totally ordered events affect the result, so all members compute the same views. This module
+does no cryptography: the caller verifies a proof before it calls `on_proof` or `on_close`.
 """
 
 from collections import Counter
@@ -34,19 +31,22 @@ PHASE_BYTES: Final = 8
 
 
 def name_phase(members: Iterable[Member]) -> bytes:
-    """Of the phase that begins with these members: nonces of an earlier one may come late."""
+    """Return the ID of the phase that these members start, used to detect stale nonces."""
     return sha256(b"".join(_MEMBER.pack(*each) for each in sorted(members))).digest()[:PHASE_BYTES]
 
 
 class ProvenView(NamedTuple):
-    """Who belongs to the group from here on."""
+    """The authenticated members of the group and whether they have quorum."""
 
     members: frozenset[Member]
     quorate: bool
 
 
 class ProvenMembers:
-    """Of one group, until the connection to it is lost."""
+    """The authentication state of a group, valid until the ring daemon is lost.
+
+    The methods that handle events return the new view, or None if it has not changed.
+    """
 
     def __init__(self) -> None:
         self._members: frozenset[Member] = frozenset()
@@ -54,43 +54,43 @@ class ProvenMembers:
         self._told = ProvenView(frozenset(), False)
         self._phase = b""
         self.challenge = b""
-        """What a proof has to cover; each nonce changes it."""
+        """The value that a proof must cover. Each nonce changes it."""
         self._nonces: Counter[Member] = Counter()
-        """How many each has given in this phase."""
+        """The number of nonces that each member has sent in this phase."""
         self._proved: set[Member] = set()
-        """Who has covered the challenge."""
+        """The members that have sent a proof for the current challenge."""
         self._is_proving = False
-        """Whether somebody has, in this phase: nobody waits for more nonces."""
+        """Whether a proof has arrived in this phase, which ends the wait for nonces."""
         self._is_closed = True
-        """Whether nobody waits for the others any more."""
+        """Whether the phase has ended."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether it is known who belongs there."""
+        """Whether the phase has ended, so that the authenticated members are known."""
         return self._is_closed
 
     @property
     def is_challenged(self) -> bool:
-        """Whether it is time for proofs."""
+        """Whether members should now send their proofs."""
         return self._is_proving or self._nonces.keys() == self._members
 
     @property
     def everybody(self) -> frozenset[Member]:
-        """All that are in the group."""
+        """All members of the group, authenticated or not."""
         return self._members
 
     @property
     def counting(self) -> frozenset[Member]:
-        """Those of the last view that was told: what others say is not for the replica."""
+        """The members of the last reported view. Only their messages reach the replica."""
         return self._told.members
 
     @property
     def strangers(self) -> frozenset[Member]:
-        """Members that have not proved that they belong there."""
+        """The members that have not authenticated."""
         return self._members - self._proved
 
     def view(self, members: Iterable[Member], *, quorate: bool) -> ProvenView | None:
-        """The group has these members from here on."""
+        """Handle a change of the group's membership."""
         former, self._members = self._members, frozenset(members)
         self._quorate = quorate
         if self._members - former:
@@ -110,7 +110,7 @@ class ProvenMembers:
         self._is_proving = self._is_closed = False
 
     def nonce(self, member: Member, phase: bytes, value: bytes) -> bool:
-        """A member wants it to be covered by all proofs from here on; whether it will be."""
+        """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
         is_late = member not in self._members or phase != self._phase
         if is_late or self._nonces[member] >= AIS_NONCES_MAX:
             return False
@@ -121,13 +121,13 @@ class ProvenMembers:
         return True
 
     def proved(self, member: Member) -> ProvenView | None:
-        """A member has covered the challenge."""
+        """Record a member's valid proof."""
         self._proved.add(member)
         self._is_proving = True
         return self._conclude() if self._is_closed or self._have_all_proved() else None
 
     def closed(self) -> ProvenView | None:
-        """Somebody who has proved himself has waited long enough."""
+        """End the phase because an authenticated member has timed out."""
         return None if self._is_closed else self._conclude()
 
     def _have_all_proved(self) -> bool:

@@ -1,7 +1,7 @@
-"""Ring facts: what the ring's daemon, ours or Corosync, says about nodes and their protection.
+"""Blocking queries about the nodes and security of the ring.
 
-Interface:   `read_nodes`, `find_danger`; both block.
-Corosync:    the keys nodelist.node.N and totem of cmap_keys(7), corosync.conf(5).
+They work with both unisonod and Corosync, and raise `ClusterError` if the daemon is unavailable.
+The `nodelist.node.N` and `totem` keys are described in cmap_keys(7) and corosync.conf(5).
 """
 
 import time
@@ -15,12 +15,12 @@ OPEN: Final = ("", "none", None)
 
 
 def boot_time() -> int:
-    """When this node was started, in nanoseconds of the wall clock."""
+    """Return the host's boot time, in nanoseconds since the epoch."""
     return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
 def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
-    """The nodes of the configuration by their ids. ClusterError."""
+    """Return the configured nodes, by node ID."""
     found: dict[str, dict[str, Any]] = {}
     with KeyMap(instance) as keys:
         for key, value in keys.items(NODELIST):
@@ -39,25 +39,25 @@ def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
 
 
 def has_quorum_provider(instance: str | None) -> bool:
-    """Whether the ring can tell which part of it may go on when it breaks. ClusterError."""
+    """Return True if the ring is configured with a quorum provider."""
     with KeyMap(instance) as keys:
         return bool(keys.text("quorum.provider"))
 
 
 def find_danger(instance: str | None, status: dict[str, Any] | None) -> str:
-    """Why somebody in the network can pose as a node; empty if not. ClusterError.
+    """Return the reason why a node could be impersonated, or an empty string.
 
-    `status` is unisonod's; None: the daemon is Corosync.
+    `status` is the status of unisonod, or None if the ring daemon is Corosync.
     """
     if status is not None:
         transport = status.get("daemon", {}).get("transport", {})
         kind, crypto = transport.get("kind"), transport.get("crypto", "none")
         if kind == "knet":
-            return "" if crypto != "none" else "transport knet protects nothing without crypto_hash"
-        return "" if kind == "ust" else f"transport {kind} protects nothing"
+            return "" if crypto != "none" else "knet is used without crypto_hash"
+        return "" if kind == "ust" else f"transport {kind} is unauthenticated"
     with KeyMap(instance) as keys:
         if (kind := keys.text("totem.transport")) in ("udp", "udpu"):
-            return f"transport {kind} protects nothing"
+            return f"transport {kind} is unauthenticated"
         is_on = keys.text("totem.secauth") in ("on", "yes")
         if is_on or keys.text("totem.crypto_hash") not in OPEN:
             return ""

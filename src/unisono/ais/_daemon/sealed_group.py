@@ -1,12 +1,9 @@
-"""Sealed group: the process group of the AIS daemons, which nobody else can take part in.
+"""The AIS daemons' process group, with encryption and member authentication.
 
-CPG lets everybody into a group who may connect to the ring's daemon, so each message is sealed with
-the key of `ais.key_file`, and members without it are left out of every view.
-
-Interface:   `SealedNode` is to `unisono.replicate` what a `unisono.Node` is.
-Invariants:  a replica sees only messages and members that have the key; over libqb it hears of
-             quorum from the service that knows it.
-See also:    `sealed_members` for how members prove themselves.
+CPG admits any process that can connect to the ring daemon. Messages are therefore sealed with the
+key in `ais.key_file`, and the replica sees only the members and messages that use it. Over libqb,
+where views carry no quorum state, that state is taken from the quorum service. The authentication
+protocol is in `sealed_members`.
 """
 
 import asyncio
@@ -26,14 +23,14 @@ from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_STRANGER_SECONDS
 
 HALVINGS_MAX: Final = 6
-"""Of the time that members have: then it is 16 ms, in which the ring carries some messages."""
+"""How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
 LOOK: Final = b"l"
-"""A member has news about quorum, and gives itself a place in the order for them."""
+"""The message with which a member gives its quorum update a position in the total order."""
 VERDICT_SECONDS_MAX: Final = 2.0
 
 
 class SealedNode:
-    """The ring's daemon, as `unisono.replicate` needs it."""
+    """A wrapper around `unisono.Node` whose groups are sealed, for use with `replicate`."""
 
     def __init__(
         self,
@@ -45,8 +42,17 @@ class SealedNode:
         instance: str | None = None,
         found: Callable[[bool], None] = lambda is_there: None,
     ) -> None:
-        """`learn` hears when a node was booted; `tell` takes warnings; `instance`: of the ring.
-        `found` hears at once when the ring's daemon is lost, and if that was not true.
+        """Wrap a node.
+
+        Args:
+            node: The connection to the ring daemon.
+            secrets: The group keys. The first is used for sending.
+            booted: This host's boot time, in nanoseconds since the epoch.
+            record_boot_time: Called with the ID and boot time of each authenticated node.
+            warn: Called with warnings for the log.
+            instance: The ring daemon's instance directory.
+            on_ring_status: Called with False as soon as the ring daemon appears to be lost, and
+                with True if that was a false alarm.
         """
         self.node = node
         self.secrets = secrets
@@ -56,19 +62,19 @@ class SealedNode:
         self.instance = instance
         self.found = found
         self.is_certain = False
-        """Whether all members of the group have the message that is being delivered."""
+        """Whether all members have received the message that is being delivered."""
 
     async def status(self) -> dict[str, Any]:
-        """As `Node.status`."""
+        """Return the ring daemon's status."""
         return await self.node.status()
 
     def group(self, name: str | bytes, *, rings: bool) -> "SealedGroup":
-        """The group of this name."""
+        """Return the sealed group with this name, without joining it."""
         return SealedGroup(self, self.node.group(name, rings=rings))
 
 
 class SealedGroup:
-    """The group as if only daemons with the key were in it."""
+    """A process group in which only daemons with the key are visible."""
 
     def __init__(self, owner: SealedNode, group: unisono.Group) -> None:
         self._owner = owner
@@ -77,19 +83,19 @@ class SealedGroup:
         self._ring = 0
         self._quorum = QuorumWatch(owner.instance, self._on_verdict)
         self._asks_quorum = owner.node.protocol == "qb"
-        """Whether views do not tell it."""
+        """Whether quorum must be queried separately, because views do not include it."""
         self._is_lost = False
-        """The ring's daemon was lost, and the group has not yet noticed."""
+        """Whether the quorum watch has lost the ring daemon and the group has not yet noticed."""
         self._verdict = asyncio.Event()
         self._must_look = False
         self._changed = asyncio.Event()
-        """There may be something to send beside the replica's messages."""
+        """The event that wakes the task that sends control messages."""
         self._timer: asyncio.TimerHandle | None = None
         self._interruptions = 0
-        """How many views have come since it was clear who belongs to the group."""
+        """The number of views since authentication last completed."""
         self._tasks: list[asyncio.Task[None]] = []
         self.refused = 0
-        """Messages of others."""
+        """The number of messages that failed authentication."""
 
     async def __aenter__(self) -> Self:
         await self._group.join()
@@ -119,22 +125,22 @@ class SealedGroup:
 
     @property
     def me(self) -> Member:
-        """This process."""
+        """This process's identity in the group."""
         return self._group.me
 
-    # -- sending -----------------------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------------------
 
     async def send(self, data: bytes) -> None:
-        """As `Group.send`."""
+        """Seal a message and multicast it."""
         await self._group.send(self._members.seal(data))
 
     async def send_many(self, payloads: Sequence[bytes]) -> None:
-        """As `Group.send_many`, but safe: who applies an operation knows that all have it."""
+        """Seal and multicast messages, with safe delivery if the ring daemon supports it."""
         sealed = [self._members.seal(each) for each in payloads]
         await self._group.send_many(sealed, safe=not self._asks_quorum)
 
     async def commit(self, data: bytes) -> None:
-        """As `Group.commit`."""
+        """Seal a message, multicast it and wait until all members have received it."""
         await self._group.commit(self._members.seal(data))
 
     async def _speak(self) -> None:
@@ -147,13 +153,13 @@ class SealedGroup:
                 await self._changed.wait()
                 self._changed.clear()
                 continue
-            with suppress(ClusterError, UsageError):  # the daemon is lost: a phase will begin
+            with suppress(ClusterError, UsageError):  # daemon lost; rejoining restarts the phase
                 await self._group.send(message)
 
-    # -- receiving ---------------------------------------------------------------------------------
+    # -- Receiving ---------------------------------------------------------------------------------
 
     async def batches(self) -> AsyncGenerator[BatchEvent, None]:
-        """As `Group.batches`."""
+        """Yield the group's events, with messages decrypted and views filtered."""
         async for event in self._group.batches():
             match event:
                 case Batch():
@@ -164,7 +170,7 @@ class SealedGroup:
                     is_clear = self._members.is_complete
                     self._interruptions = 0 if is_clear else self._interruptions + 1
                     self._members.meet(members)
-                    self._changed.set()  # the others wait for what it has to say
+                    self._changed.set()  # the others are waiting for our nonce
                     is_quorate = await self._find_quorum(quorate)
                     if view := self._members.view(members, quorate=is_quorate):
                         yield self._as_view(view)
@@ -205,7 +211,7 @@ class SealedGroup:
         if sender != self.me:
             return None
         if self._is_lost:
-            self._is_lost = False  # the group has never lost it
+            self._is_lost = False  # false alarm: the group is still connected
             self._owner.found(True)
         if not self._asks_quorum:
             return None
@@ -213,17 +219,17 @@ class SealedGroup:
         return self._members.view(self._members.everybody, quorate=quorate)
 
     def _as_view(self, view: ProvenView) -> View:
-        if self.me not in view.members:  # it was too slow, and will be added
+        if self.me not in view.members:  # we were too slow and will be added later
             return View((), {}, {}, False)
         members = tuple(Member(NodeId(node), Pid(pid)) for node, pid in sorted(view.members))
         return View(members, {}, {}, view.quorate)
 
-    # -- strangers ---------------------------------------------------------------------------------
+    # -- Unauthenticated members -------------------------------------------------------------------
 
     def _watch_strangers(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        # Who joins again and again would else keep all others waiting.
+        # Shrink the timeout, or a process that keeps rejoining could stall the others forever.
         seconds = AIS_STRANGER_SECONDS / 2 ** min(self._interruptions, HALVINGS_MAX)
         self._timer = asyncio.get_running_loop().call_later(seconds, self._on_time)
 
@@ -235,11 +241,14 @@ class SealedGroup:
             self._watch_strangers()
         elif strangers := self._members.strangers:
             who = ", ".join(f"process {pid} on node {node}" for node, pid in sorted(strangers))
-            text = "in the daemons' group without its key, and left out: find out what it is"
-            hint = "a daemon needs the ais.key_file and the sections `node` that others have"
-            self._owner.tell(f"{who}: {text}; {hint}")
+            text = "joined the daemons' group without authenticating and was excluded"
+            hint = (
+                "if it is a daemon, check that its ais.key_file and `node` sections match "
+                "the others'"
+            )
+            self._owner.tell(f"{who} {text}; {hint}")
 
-    # -- quorum, where the group does not tell -----------------------------------------------------
+    # -- Quorum over libqb -------------------------------------------------------------------------
 
     async def _find_quorum(self, told: bool | None) -> bool:
         if told is not None:
@@ -267,6 +276,6 @@ class SealedGroup:
 
 
 def _raise_error(task: "asyncio.Task[None]") -> None:
-    """Let the loop tell of an error that nobody foresaw."""
+    """Re-raise a task's unexpected exception, so that the event loop reports it."""
     if not task.cancelled() and (error := task.exception()) is not None:
         raise error

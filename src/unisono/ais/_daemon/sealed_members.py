@@ -1,10 +1,9 @@
-"""Sealed members: how a daemon proves that it belongs to the group, and whom it believes.
+"""One daemon's side of the group authentication protocol, without I/O.
 
-Interface:   `meet`, `view`, `receive` take what the group delivers, in its order; `take` has what
-             to send next, `seal` the replica's messages; `hurry` after a while, until all is clear.
-Invariants:  a proof covers this member's own nonce, which is new whenever somebody joins; the
-             replica hears nobody who is not in its view.
-See also:    `unisono.ais._daemon.proven_members` for who is in a view, and when.
+The caller passes in the group's events in delivery order, sends whatever `take` returns, and calls
+`on_timeout` periodically until authentication is complete. Proofs cover this member's own nonce,
+which is renewed whenever a process joins. The replica receives messages only from members of its
+view, which `proven_members` computes.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -23,18 +22,18 @@ from unisono.replicated._core.state import Member
 
 PURPOSE: Final = b"unisono-aisd group 2"
 NONCE: Final = b"n"
-"""Begins a message that has the name of a phase and a nonce, and no seal."""
+"""The type byte of an unencrypted message that carries a phase ID and a nonce."""
 NONCE_BYTES: Final = 16
 HERE: Final = b"h"
-"""In a proof: the sender belongs here; then when its node was booted."""
+"""The type byte of a proof that authenticates its sender and carries its boot time."""
 CLOSED: Final = b"c"
-"""In a proof: whoever has not proved himself by now is left out."""
+"""The type byte of a proof that ends the phase, excluding unauthenticated members."""
 _BOOTED: Final = Struct("<q")
 _PROOF: Final = bytes([PROOF])
 
 
 class SealedMembers:
-    """Of one group, until the connection to it is lost."""
+    """The authentication protocol for one group, valid until the ring daemon is lost."""
 
     def __init__(
         self,
@@ -44,9 +43,14 @@ class SealedMembers:
         learn: Callable[[int, int], None],
         draw: Callable[[int], bytes],
     ) -> None:
-        """`secrets`: keys of the group, the own one first; `booted`: when this node was.
+        """Initialise the protocol.
 
-        `learn` hears that of others; `draw` gives random bytes.
+        Args:
+            secrets: The group keys. The first is used for sending.
+            me: This process's identity in the group.
+            booted: This host's boot time, in nanoseconds since the epoch.
+            record_boot_time: Called with the ID and boot time of each authenticated node.
+            random_bytes: A function that returns the given number of random bytes.
         """
         self._seal = GroupSeal(secrets, PURPOSE, me, draw(SALT_BYTES))
         self._me = me
@@ -58,30 +62,30 @@ class SealedMembers:
         self._is_nonce_sent = True
         self._is_nonce_heard = False
         self._covered: bytes | None = None
-        """By the last proof that was sent."""
+        """The challenge covered by the last proof that this member sent."""
         self._is_patient = True
-        """Whether to wait for the nonces of all."""
+        """Whether to wait for all members' nonces before sending a proof."""
         self._must_close = False
 
     @property
     def is_complete(self) -> bool:
-        """Whether it is known who belongs to the group, and this member does."""
+        """Whether the phase has ended and this member is authenticated."""
         return self._group.is_complete and self._me not in self._group.strangers
 
     @property
     def everybody(self) -> frozenset[Member]:
-        """All that are in the group."""
+        """All members of the group, authenticated or not."""
         return self._group.everybody
 
     @property
     def strangers(self) -> frozenset[Member]:
-        """Members that have not proved that they belong there."""
+        """The members that have not authenticated."""
         return self._group.strangers
 
-    # -- what the group delivers -------------------------------------------------------------------
+    # -- Input -------------------------------------------------------------------------------------
 
     def meet(self, members: Collection[Member]) -> None:
-        """Members of the next `view`: if there are newcomers, they want a nonce at once."""
+        """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
         if not self._group.everybody.issuperset(members):
             self._phase, self._nonce = name_phase(members), self._draw(NONCE_BYTES)
             self._is_nonce_sent = self._is_nonce_heard = self._must_close = False
@@ -89,12 +93,16 @@ class SealedMembers:
             self._is_patient = True
 
     def view(self, members: Collection[Member], *, quorate: bool) -> ProvenView | None:
-        """The group has these members from here on; whom the replica sees, if that has changed."""
+        """Handle a membership change, and return the replica's new view if it has changed."""
         self._seal.retain(members)
         return self._group.view(members, quorate=quorate)
 
     def receive(self, payload: bytes, sender: Member) -> bytes | ProvenView | None:
-        """The next message: the replica's, or who is in the view from here on. WireError."""
+        """Process a message and return a payload for the replica, a new view, or None.
+
+        Raises:
+            WireError: If the message is malformed or fails authentication.
+        """
         kind = payload[:1]
         if kind == NONCE:
             phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
@@ -112,17 +120,17 @@ class SealedMembers:
         try:
             self._learn(sender[0], *_BOOTED.unpack(proof[1:]))
         except error:
-            raise WireError(f"{len(proof)} bytes are no proof")
+            raise WireError(f"invalid proof of {len(proof)} bytes: expected {1 + _BOOTED.size}")
         return self._group.proved(sender)
 
-    # -- what is to be sent ------------------------------------------------------------------------
+    # -- Output ------------------------------------------------------------------------------------
 
     def seal(self, data: bytes) -> bytes:
-        """A message of the replica."""
+        """Encrypt a message from the replica."""
         return self._seal.seal(data)
 
     def take(self) -> bytes | None:
-        """The next message that this member has to send for itself; None without one."""
+        """Return the next control message to send, or None."""
         if not self._is_nonce_sent:
             self._is_nonce_sent = True
             return NONCE + self._phase + self._nonce
@@ -137,7 +145,7 @@ class SealedMembers:
         return None
 
     def hurry(self) -> None:
-        """The others have had long enough for their next step; what this one said may be lost."""
+        """Stop waiting for other members, and resend this member's last step in case it was lost."""
         self._is_patient = False
         if not self._is_nonce_heard:
             self._is_nonce_sent = False

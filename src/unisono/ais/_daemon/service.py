@@ -1,8 +1,7 @@
-"""The service: programs on one side, the state of the cluster on the other, an audit log between.
+"""The service that connects local clients to the replicated state and the audit log.
 
-Interface:   `serve` until `stop`; `configure` takes over another configuration.
-Invariants:  programs are accepted as soon as this node knows its id, for CLM needs no quorum; the
-             state refuses them until it can serve them.
+Clients are accepted as soon as the node ID is known, because CLM needs no quorum. Requests for the
+other services fail with TRY_AGAIN until the replica is ready.
 """
 
 import asyncio
@@ -40,20 +39,20 @@ from unisono.ais._wire.objects import Audit, Notice, Output, Quota, Replies, Rep
 from unisono.ais._wire.records import encode
 
 Tell = Callable[[Level, str, str], None]
-"""Level, subsystem and text of a line for the log."""
+"""A function that logs a message, given its level, subsystem and text."""
 AUDIT: Final = "AUDIT"
-"""Subsystem of the audit log."""
+"""The log subsystem of audit records."""
 CONNECT_SECONDS: Final = 1.0
-"""Between two attempts to reach the ring's daemon."""
+"""The interval between attempts to connect to the ring daemon."""
 RESTART: Final = {
     name: f"ais.{name}"
     for name in ("key_file", "allow_insecure_ring", "instance", "group", "nodes")
 } | {"rules": "a section `node`"}
-"""Settings that hold from the start on, and how they are called."""
+"""The settings that cannot be reloaded, with their names in error messages."""
 
 
 class AisService:
-    """One running daemon."""
+    """A running AIS daemon."""
 
     def __init__(
         self,
@@ -63,9 +62,14 @@ class AisService:
         tell: Tell,
         host: Host | None = None,
     ) -> None:
-        """`secrets`: keys of the daemons' group, the own one first.
+        """Create the service.
 
-        `path`: of the socket for programs; `host`: by default this machine.
+        Args:
+            settings: The parsed configuration.
+            secrets: The group keys. The first is used for sending.
+            path: The path of the client socket.
+            log: The function that writes log messages.
+            host: The host facilities. By default, the real ones.
         """
         self._settings = settings
         self._secrets = secrets
@@ -79,9 +83,9 @@ class AisService:
         self._requests = 0
         self._programs: dict[ConnectionId, Program] = {}
         self._backlogs: WeakValueDictionary[int, Backlog] = WeakValueDictionary()
-        """By user, as long as he has programs."""
+        """The backlog of each user ID, kept while the user has connections."""
         self._paused: dict[ConnectionId, Program] = {}
-        """Those that are not read at present."""
+        """The clients from which reading is paused."""
         self._audit = AuditLog(0)
         self._state: SharedState | None = None
         self._members: Members
@@ -90,12 +94,17 @@ class AisService:
         self._names = UserNames(self._host.names, self._enter)
         self.ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- Lifecycle ---------------------------------------------------------------------------------
 
     async def serve(self) -> None:
-        """Until cancelled. ConfigError when the ring is not safe; ClusterError when it refuses."""
+        """Serve clients until cancelled.
+
+        Raises:
+            ConfigError: If the ring is unauthenticated and that is not allowed.
+            ClusterError: If the ring daemon rejects the connection.
+        """
         if not sees_all_users():
-            text = "This user namespace has not all users: those without a number are not admitted"
+            text = "The user namespace does not map all user IDs; unmapped users will be rejected"
             self._log(Level.WARNING, text)
         try:
             async with await self._reach_ring() as node:
@@ -105,7 +114,7 @@ class AisService:
             self._calls.close()
 
     async def _reach_ring(self) -> unisono.Node:
-        """A node that can be opened; until then wait for its daemon."""
+        """Wait until the ring daemon accepts connections, and return an unopened node."""
         is_told = False
         while True:
             node = unisono.connect(self._instance, reconnect=True)
@@ -115,7 +124,7 @@ class AisService:
                 if reason.code in (CsError.ACCESS, CsError.SECURITY):
                     raise
                 if not is_told:
-                    self._log(Level.WARNING, f"Waiting for the ring's daemon: {reason}")
+                    self._log(Level.WARNING, f"Waiting for the ring daemon: {reason}")
                     is_told = True
                 await asyncio.sleep(CONNECT_SECONDS)
             else:
@@ -128,14 +137,15 @@ class AisService:
         if len(nodes) < 2:
             return
         if not await self._calls.run(self._host.has_quorum_provider, self._instance):
-            text = "The ring has no quorum provider: two halves of it would grant the same lock"
+            text = "The ring has no quorum provider, so two partitions could grant the same lock"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
         if self._settings.allow_insecure_ring:
             return
         if danger := await self._calls.run(self._host.find_danger, self._instance, status):
             raise ConfigError(
-                f"the ring has no authentication ({danger}), so anybody in its network could pose "
-                "as any user: protect it, or set ais.allow_insecure_ring to yes"
+                f"the ring has no authentication ({danger}), so any host on its network could "
+                "impersonate any user: enable authentication, or set ais.allow_insecure_ring to "
+                "yes"
             )
 
     async def _take_part(self, node: unisono.Node) -> None:
@@ -158,39 +168,43 @@ class AisService:
         flushing = asyncio.create_task(self._flush_audit())
         try:
             self._admission.open()
-            self.ready.set_result(f"node {ident} accepts programs at {self._path}")
+            self.ready.set_result(f"node {ident} is accepting clients at {self._path}")
             await self._state.run(sealed, settings.group, settings.nodes or None)
         finally:
             flushing.cancel()
             self._admission.close()
             for program in tuple(self._programs.values()):
-                program.end(CsError.LIBRARY, "the AIS daemon of this node ends")
+                program.end(CsError.LIBRARY, "the AIS daemon is shutting down")
             for line in self._audit.flush():
                 self._tell(Level.NOTICE, AUDIT, line)
             await self._names.close()
             await self._members.close()
 
     def _bind_rules(self) -> list[bytes]:
-        """Keys for daemons that have the same rules about nodes, and for no others."""
+        """Derive keys from the node rules, so that daemons with other rules fail to authenticate."""
         rules = encode(tuple[NodeRule, ...], self._settings.rules)
         return [hmac_sha256(rules, secret) for secret in self._secrets]
 
     async def _flush_audit(self) -> None:
-        """What was left out is told in time, also when nobody does anything more."""
+        """Log the summaries of suppressed audit records periodically, even when idle."""
         while True:
             await asyncio.sleep(LOG_WINDOW_SECONDS)
             for line in self._audit.flush():
                 self._tell(Level.NOTICE, AUDIT, line)
 
     def configure(self, settings: DaemonSettings) -> None:
-        """Go on with other settings. ConfigError when they need more than that."""
+        """Apply new settings and disconnect clients that are no longer admitted.
+
+        Raises:
+            ConfigError: If the change requires a restart or a higher `ais.version`.
+        """
         former = self._settings
         for name, what in RESTART.items():
             if getattr(settings, name) != getattr(former, name):
                 raise ConfigError(f"{what} has changed: restart unisono-aisd")
         if settings.common != former.common and settings.common.version <= former.common.version:
             raise ConfigError(
-                "namespaces, quotas or modes have changed, which are common to all nodes: raise "
+                "cluster-wide settings (namespaces, quotas or modes) have changed: raise "
                 f"ais.version above {former.common.version}"
             )
         self._settings = settings
@@ -203,7 +217,7 @@ class AisService:
                 program.end(CsError.ACCESS, reason)
 
     def status(self) -> dict[str, Any]:
-        """What the daemon tells of itself, without names."""
+        """Return the daemon's status. It contains no user or object names."""
         state = self._state
         replica = state.replica if state else None
         ais = {
@@ -219,7 +233,7 @@ class AisService:
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
 
     def work(self) -> int:
-        """Requests so far."""
+        """Return the number of requests received so far."""
         return self._requests
 
     def _log(self, level: Level, text: str) -> None:
@@ -230,7 +244,7 @@ class AisService:
         self._admission.admitted = settings.admitted
         self._admission.connections_max = settings.common.limits[Quota.CONNECTIONS].per_user
 
-    # -- programs come and go ----------------------------------------------------------------------
+    # -- Connections -------------------------------------------------------------------------------
 
     def _enter(self, stream: socket, who: Principal) -> None:
         assert self._state is not None
@@ -239,24 +253,24 @@ class AisService:
         ident = ConnectionId(who.node, self._state.incarnation, self._connections)
         backlog = self._backlogs.setdefault(who.uid, Backlog())
         program = self._programs[ident] = Program(stream, who, ident, self, backlog)
-        if reason := self._admission.why_not(who):  # not any more: its names took long to find
+        if reason := self._admission.why_not(who):  # reloaded during the name lookup
             program.end(CsError.ACCESS, reason)
 
     def _refuse(self, who: Principal, reason: str) -> None:
         self._write_audit(Audit(who, None, b"connect", b"", 0, True, reason.encode()))
 
     def refused(self, program: Program, reason: str) -> None:
-        """For the program: it has done what only an attacker does."""
+        """Record a client's protocol violation in the audit log."""
         who, connection = program.who, program.ident.number
-        self._write_audit(Audit(who, None, b"speak", b"", connection, True, reason.encode()))
+        self._write_audit(Audit(who, None, b"protocol", b"", connection, True, reason.encode()))
 
     def welcome(self, program: Program) -> None:
-        """The same: it has said hello."""
+        """Announce a client that has completed the handshake to the cluster."""
         assert self._state is not None
         self._state.connect(program.ident, program.who)
 
     def gone(self, program: Program, reason: str) -> None:
-        """The same: the connection has ended."""
+        """Release everything that belonged to a closed connection."""
         assert self._state is not None
         assert self._admission is not None
         del self._programs[program.ident]
@@ -267,10 +281,10 @@ class AisService:
         who = f"uid {program.who.uid}, process {program.who.pid}"
         self._log(Level.DEBUG, f"Connection {program.ident.number} ({who}): {reason}")
 
-    # -- what they say -----------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def request(self, program: Program, sequence: int, body: bytes) -> None:
-        """The same: it asks for something."""
+        """Answer a CLM request locally, or pass any other request to the replica."""
         assert self._state is not None
         self._requests += 1
         if body[:2] in QUESTIONS:
@@ -279,18 +293,18 @@ class AisService:
             self._state.request(program.ident, sequence, body)
 
     def request_run(self, program: Program, sequence: int, count: int, run: bytes) -> None:
-        """The same: several requests that need no look."""
+        """Pass a run of batchable requests to the replica."""
         assert self._state is not None
         self._requests += count
         self._state.request_run(program.ident, sequence, run)
 
     def confirm(self, program: Program, sequence: int) -> None:
-        """The same: it has all answers up to this one."""
+        """Record that the client has received all responses up to `sequence`."""
         assert self._state is not None
         self._state.requests.confirm(program.ident, sequence)
 
     def may_read(self, program: Program) -> bool:
-        """Whether a program may ask for more now."""
+        """Return True if more requests may be read from the client; otherwise mark it as paused."""
         assert self._state is not None
         state, ident = self._state, program.ident
         may = not program.is_slow and (
@@ -311,7 +325,7 @@ class AisService:
             program.read_on()
 
     def caught_up(self, program: Program) -> None:
-        """The same: it has read what it was told."""
+        """Resume serving a slow client that has read its output."""
         assert self._state is not None
         self._state.resume(program.ident)
         program.read_on()
@@ -320,7 +334,7 @@ class AisService:
         program = self._programs.get(connection)
         return program is not None and not program.is_slow
 
-    # -- what they are told ------------------------------------------------------------------------
+    # -- Output ------------------------------------------------------------------------------------
 
     def _deliver(self, output: Output) -> None:
         if isinstance(output, Audit):

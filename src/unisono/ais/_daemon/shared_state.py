@@ -1,9 +1,8 @@
-"""Shared state: this node's copy of the AIS state, and all that is written to it.
+"""The local replica of the AIS state and its queue of pending writes.
 
-Interface:   `run` takes part in the group; `connect`, `request`, `disconnect` for programs;
-             `deliver` gets what programs and the audit log are told.
-Invariants:  docs/explanation/ais.md, "Duties of the daemon": MEMBERS comes first in every round;
-             nothing is delivered that could be taken back; one TICK serves all that wait.
+This module implements the daemon's duties listed in docs/explanation/ais.md: MEMBERS is the first
+operation in every view, no output is delivered while it could still be rolled back, and one TICK
+serves all waiting clients.
 """
 
 import asyncio
@@ -48,21 +47,21 @@ from unisono.ais._wire.objects import (
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.series import split_run
 
-NO_QUORUM: Final = b"this node has no quorum: nothing was done"
-NO_STATE: Final = b"the daemons have no common state yet: nothing was done"
-RING_LOST: Final = b"the ring's daemon on this node was lost: nothing was done"
-LOST: Final = b"this node was cut off: the cluster has ended all that the program had"
-DIFFERS: Final = b"the state of this node was not what the others have, and is copied from them"
+NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
+NO_STATE: Final = b"the replicas are not in sync yet; the request was not executed"
+RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
+LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
+DIFFERS: Final = b"the replica on this node has diverged and is being replaced"
 DEFECTIVE: Final = (
-    "the state of this node differs from that of the others again and again: install the same "
-    "version on all nodes, and test the memory of this machine"
+    "the replica on this node has diverged repeatedly: check that all nodes run the same "
+    "version, and test this host's memory"
 )
 _LATE_SECONDS: Final = 0.001
-"""A timer of the loop can be early by this."""
+"""A margin for event loop timers, which can fire slightly early."""
 
 
 class SharedState:
-    """Of one node."""
+    """The local replica of the AIS state and its queue of pending writes."""
 
     def __init__(
         self,
@@ -76,9 +75,18 @@ class SharedState:
         has_space: Callable[[], None] = lambda: None,
         rules: tuple[NodeRule, ...] = (),
     ) -> None:
-        """`tell` takes lines for the log; `may_answer`: whether a program reads what it is told;
-        `heard` gets all that the group tells besides messages; `has_space` is called when fewer
-        requests wait; `rules` are about nodes, and the same on all.
+        """Create an empty replica.
+
+        Args:
+            node: The local node ID.
+            incarnation: The daemon's incarnation number.
+            settings: The cluster-wide settings from the local configuration.
+            deliver: Called with each response, notification and audit record.
+            log: Called with the level and text of each log message.
+            may_respond: Returns False while a client is not reading its output.
+            on_group_event: Called with each group event other than a message.
+            on_space_available: Called when the request queue has shrunk.
+            rules: The node rules, which must be identical on all nodes.
         """
         self._loop = asyncio.get_running_loop()
         self.node = node
@@ -87,10 +95,10 @@ class SharedState:
         self._may_configure = find_rule(node, rules).trust == Trust.FULL
         self.clock = AgreedClock(wall_time(), self._monotonic())
         self.has_quorum = False
-        """Whether programs can be served."""
+        """Whether client requests can be served."""
         self._settings = settings
         self._theirs = self.state.context.settings
-        """Those of the cluster."""
+        """The settings that were last seen in the replicated state."""
         self._deliver = deliver
         self._tell = tell
         self._heard = heard
@@ -100,27 +108,27 @@ class SharedState:
         self._weigh = partial(weigh, self.state)
         self.requests = Requests(self.state, self._write, may_answer, self._loop.time)
         self._accounts: dict[ConnectionId, Account] = {}
-        """Of programs that are here."""
+        """The account of each local connection."""
         self._unknown: set[ConnectionId] = set()
-        """Those that the state did not have yet."""
+        """The connections whose CONNECT operation has not been applied yet."""
         self._ticks: dict[bytes, list[ConnectionId]] = {}
-        """TICKs that are on their way, with the programs that wait for each."""
+        """The TICK operations in flight, with the connections that wait for each."""
         self._in_flight: set[bytes] = set()
-        """Messages of this daemon that could still get lost."""
+        """This daemon's uncommitted messages."""
         self._numbers = 0
-        """Of TICKs and the like: no two operations are equal."""
+        """The sequence number of the daemon's own operations, which makes each of them unique."""
         self._comparison = Comparison(self.state)
         self._own: dict[Input, bytes] = {}
-        """What it has to say in comparisons."""
+        """The COMPARE and DIGEST operations that are waiting to be sent."""
         self.differences = 0
-        """How often this node's state was not that of the others."""
+        """The number of times that this replica has diverged."""
         self._nodes: tuple[int, ...] = ()
         self._is_in_step = False
         self._must_tell_members = False
         self._must_tick = False
         self._timer: asyncio.TimerHandle | None = None
         self._due = END
-        """When it ends."""
+        """The cluster time for which the timer is set."""
         self._why_not = NO_STATE
         self._change = asyncio.Event()
         self.replica: unisono.Replica | None = None
@@ -129,20 +137,20 @@ class SharedState:
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
 
-    # -- programs ----------------------------------------------------------------------------------
+    # -- Clients -----------------------------------------------------------------------------------
 
     def connect(self, connection: ConnectionId, who: Principal) -> None:
-        """A program has come."""
+        """Announce a new client to the cluster."""
         self._accounts[connection] = who.account
         self._unknown.add(connection)
         self.requests.begin(connection, who.account)
         self._write(Operation(Input.CONNECT, connection, 0, body=encode(Principal, who)))
 
     def disconnect(self, connection: ConnectionId) -> None:
-        """It is gone: all that it held ends."""
+        """Announce that a client has disconnected, which releases everything it held."""
         if connection in self._accounts:
             self.requests.end(connection)
-            # Without quorum nothing is written for long, and programs may come and go all the time.
+            # Without quorum the queue does not drain, so short-lived clients must not fill it.
             account = self._accounts[connection]
             if self.has_quorum or not self._queue.withdraw(account, connection):
                 self._write(Operation(Input.DISCONNECT, connection, 0))
@@ -150,7 +158,7 @@ class SharedState:
             self._unknown.discard(connection)
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
-        """The program asks for something; `deliver` gets the answer."""
+        """Submit a client's request. The response is passed to `deliver`."""
         if not self.has_quorum:
             self._deliver(Reply(connection, sequence, Answer(CsError.TRY_AGAIN, self._why_not)))
             return
@@ -159,7 +167,7 @@ class SharedState:
         self._change.set()
 
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
-        """The same of several, of the kinds `TOGETHER`."""
+        """Submit a run of `BATCHABLE` requests, as one operation if possible."""
         may_be_one = self.has_quorum and not is_costly(self.state, run)
         if may_be_one and self.requests.add_run(connection, sequence, run):
             return
@@ -167,13 +175,13 @@ class SharedState:
             self.request(connection, number, body)
 
     def resume(self, connection: ConnectionId) -> None:
-        """The program has read what it was told."""
+        """Continue with the requests of a slow client that has read its output."""
         if connection in self.requests:
             self.requests.resume(connection)
             self._change.set()
 
     def waiting_bytes(self, who: Principal) -> int:
-        """Requests of a user that wait to be written or answered."""
+        """Return the size of a user's requests that are waiting to be sent or evaluated."""
         return self._queue.size(who.account) + self.requests.size(who.account)
 
     def _convert(self, wall: int) -> int:
@@ -183,29 +191,32 @@ class SharedState:
         self._queue.add(self._accounts[operation.connection], operation)
         self._change.set()
 
-    # -- configuration -----------------------------------------------------------------------------
+    # -- Configuration -----------------------------------------------------------------------------
 
     def configure(self, settings: Settings) -> None:
-        """Another configuration holds on this node."""
+        """Replace the local settings, which are proposed to the cluster if they are newer."""
         self._settings = settings
         self._change.set()
 
     def _check_settings(self) -> None:
-        """The cluster has others than before."""
+        """Warn if the cluster's new settings differ from the local ones of the same version."""
         theirs = self._theirs = self.state.context.settings
         if theirs.version == self._settings.version and theirs != self._settings:
-            text = "the configuration differs from the cluster's, which has the same ais.version"
-            hint = "perhaps a user or group has another number here, see node.users"
-            self._tell(Level.WARNING, f"{text}: the cluster's holds; {hint}")
+            text = "The local configuration differs from the cluster's but has the same ais.version"
+            hint = "a user or group may have a different ID on this node (see node.users)"
+            self._tell(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
 
     def _has_news(self) -> bool:
-        """Whether this node's settings are newer than the cluster's, and count there."""
+        """Return True if the local settings are newer and this node is trusted to set them."""
         return self._may_configure and self._settings.version > self.state.context.settings.version
 
-    # -- writing -----------------------------------------------------------------------------------
+    # -- Sending -----------------------------------------------------------------------------------
 
     async def run(self, node: SealedNode, group: str, nodes: int | None = None) -> None:
-        """Take part until cancelled. `nodes`: how many have a daemon; None: all of the cluster."""
+        """Join the group and replicate until cancelled.
+
+        `nodes` is the number of nodes that run a daemon, or None for all configured nodes.
+        """
         self._ring = node
         ring = cast("unisono.Node", node)  # it has what is needed
         async with unisono.replicate(ring, group, self, nodes=nodes, watch=self._watch) as replica:
@@ -229,7 +240,7 @@ class SharedState:
                     self._timer.cancel()
 
     def _take_batch(self) -> list[bytes]:
-        """What is to be written now, in this order."""
+        """Return the encoded operations to send next, in order."""
         if not self._is_in_step:
             return []
         assert self.replica is not None
@@ -258,11 +269,11 @@ class SharedState:
         return encode_operation(Operation(kind, me, self.now(), self._numbers, body=body))
 
     def now(self) -> int:
-        """Agreed time."""
+        """Return the current cluster time, in nanoseconds."""
         return self.clock.read(self._monotonic())
 
     def _settle(self, batch: list[bytes], last: bytes) -> None:
-        """It cannot get lost any more; `last` is the last message with some of it."""
+        """Release the outputs of a committed batch, whose final message is `last`."""
         for tick in batch:
             self.requests.wait_again(self._ticks.pop(tick, ()))
         for output in self._outbox.certain(last):
@@ -270,10 +281,10 @@ class SharedState:
         if self._outbox.needs_tick or self.requests.need_tick or self._queue:
             self._change.set()
 
-    # -- for the replica ---------------------------------------------------------------------------
+    # -- State machine interface -------------------------------------------------------------------
 
     def apply(self, message: bytes) -> None:
-        """The next operations of all."""
+        """Apply a batch of operations and deliver the outputs that are committed."""
         replica = self.replica
         assert replica is not None
         assert replica.writer is not None
@@ -296,23 +307,25 @@ class SharedState:
         if self._unknown:
             self._unknown.difference_update(self.state.connections)
         while self.state.faults:
-            self._tell(Level.ERROR, f"An error in the services: {self.state.faults.popleft()}")
+            self._tell(
+                Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
+            )
         if self.state.context.settings is not self._theirs:
             self._check_settings()
         self._plan_tick()
         self._change.set()
 
     def snapshot(self) -> Iterable[bytes]:
-        """For a daemon that comes."""
+        """Return the state's records for a state transfer."""
         return self.state.snapshot()
 
     def restore(self, records: Iterator[bytes]) -> None:
-        """What the others have."""
+        """Replace the state with another daemon's snapshot."""
         self.state.restore(records)
         self.clock.adopt(self.state.context.now, self._monotonic())
         self._outbox.copied(self.state.catch_up(self.node))
 
-    # -- comparison with the other nodes -----------------------------------------------------------
+    # -- Divergence detection ----------------------------------------------------------------------
 
     async def _compare_again(self) -> None:
         while True:
@@ -327,12 +340,16 @@ class SharedState:
             self._own[Input.DIGEST] = encode(Digest, digest)
             return
         for node in self._comparison.hear(operation.connection.node, what, self._nodes):
-            self._tell(Level.ERROR, f"The state of node {node} is not what the others have")
+            self._tell(Level.ERROR, f"Replica on node {node} has diverged (digest mismatch)")
             if node == self.node:
                 self._copy_again()
 
     def _copy_again(self) -> None:
-        """What this node's programs know may be wrong, too. ClusterError when it does not help."""
+        """Request a state transfer and disconnect the clients, which may have read bad data.
+
+        Raises:
+            ClusterError: If the replica has diverged too often.
+        """
         assert self.replica is not None
         self.differences += 1
         if self.differences > AIS_DIFFERENCES_MAX:
@@ -341,7 +358,7 @@ class SharedState:
         self._tell_programs(Closed(0, DIFFERS))
         self.replica.verify()
 
-    # -- the cluster -------------------------------------------------------------------------------
+    # -- Membership --------------------------------------------------------------------------------
 
     def _watch(self, event: object) -> None:
         self._heard(event)
@@ -356,12 +373,15 @@ class SharedState:
                 self._lose(RING_LOST)
             case unisono.Waiting(nodes=nodes):
                 self._lose(NO_STATE)
-                self._tell(Level.NOTICE, f"No service before {nodes} more nodes have a daemon")
+                self._tell(
+                    Level.NOTICE,
+                    f"Waiting for daemons on {nodes} more nodes before serving requests",
+                )
             case unisono.Synced(copied_to=copied_to):
                 self._synced(len(copied_to))
 
     def found(self, is_there: bool) -> None:
-        """The ring's daemon is lost, which the group will tell only later; or it never was."""
+        """Suspend service as soon as the ring daemon is lost, or resume after a false alarm."""
         if not is_there:
             self._is_in_step = False
             self._lose(RING_LOST)
@@ -374,20 +394,20 @@ class SharedState:
         self._end_unknown()
         if not self.has_quorum:
             self.has_quorum = True
-            self._tell(Level.NOTICE, f"Programs are served; nodes: {self._nodes}")
+            self._tell(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
             self._tell_programs(QuorumChanged(True))
         if copied:
-            self._tell(Level.INFO, f"{copied} daemons have taken over the state")
-        self._due = -1  # the clock may be another one
+            self._tell(Level.INFO, f"Transferred the state to {copied} daemons")
+        self._due = -1  # the clock may have changed
         self._plan_tick()
         self._change.set()
 
     def _lose(self, why: bytes) -> None:
-        """Tell the programs at once: what they hold may be somebody else's soon."""
+        """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
         self._why_not = why
         if self.has_quorum:
             self.has_quorum = False
-            self._tell(Level.WARNING, f"Programs are not served: {why.decode()}")
+            self._tell(Level.WARNING, f"Rejecting client requests: {why.decode()}")
             self._tell_programs(QuorumChanged(False))
         for reply in self.requests.refuse(CsError.TRY_AGAIN, why):
             self._deliver(reply)
@@ -403,21 +423,21 @@ class SharedState:
             self._deliver(Notice(connection, value))
 
     def _end_unknown(self) -> None:
-        """Programs that the cluster has given up while this node was not there."""
+        """Close the connections that the cluster discarded while this node was partitioned."""
         for connection in tuple(self._accounts):
             if connection not in self._unknown and connection not in self.state.connections:
                 self._deliver(Notice(connection, Closed(0, LOST)))
 
     def _check_incarnation(self) -> None:
-        """Each daemon of a node has a larger number than those before, whatever its clock says."""
+        """Ensure that the incarnation exceeds all earlier ones, even if the clock was set back."""
         before = [each.incarnation for each in self.state.connections if each.node == self.node]
         if before and max(before) > self.incarnation:
             for connection in tuple(self._accounts):
-                self._deliver(Notice(connection, Closed(0, b"the clock was set back: try again")))
+                self._deliver(Notice(connection, Closed(0, b"the clock was set back; reconnect")))
             self.incarnation = max(before) + 1
 
     def _plan_tick(self) -> None:
-        """The node with the lowest id says that time has passed, when that changes something."""
+        """Schedule a TICK for the next deadline, if this node has the lowest ID."""
         is_ours = self._is_in_step and self._nodes[:1] == (self.node,)
         due = self.state.deadline() if is_ours else END
         if due == self._due:

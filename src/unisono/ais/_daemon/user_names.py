@@ -1,8 +1,7 @@
-"""User names: what the users and groups of programs are called, where nodes compare names.
+"""Resolution of user and group names, for realms that compare names.
 
-Interface:   `UserNames.enter` takes a program as it was admitted, and hands it on with its names.
-Invariants:  a directory that is slow delays new programs and nothing else; nothing is read from a
-             program before.
+Lookups run in threads, so a slow directory service delays only new connections. Nothing is read
+from a client until its names are known.
 """
 
 import asyncio
@@ -17,17 +16,17 @@ from unisono._runtime.host import name_group, name_user
 from unisono.ais._wire.identity import Principal
 
 LOOKUPS_MAX: Final = 4
-"""At the same time."""
+"""The maximum number of concurrent lookups."""
 
 
 class Names(NamedTuple):
-    """By number; empty for one without a name."""
+    """Functions that map a user or group ID to its name, or to an empty string."""
 
     user: Callable[[int], str]
     group: Callable[[int], str]
 
     def describe(self, who: Principal) -> Principal:
-        """The same program, with names. It may block."""
+        """Return the principal with its names filled in. This may block."""
         groups = tuple(fsencode(name) for each in who.groups if (name := self.group(each)))
         user, group = fsencode(self.user(who.uid)), fsencode(self.group(who.gid))
         return who._replace(user=user, group=group, group_names=groups)
@@ -37,7 +36,7 @@ HOST_NAMES: Final = Names(name_user, name_group)
 
 
 class UserNames:
-    """Of one node."""
+    """A stage that adds names to admitted connections before passing them on."""
 
     def __init__(self, names: Names, enter: Callable[[socket, Principal], None]) -> None:
         self._names = names
@@ -46,7 +45,7 @@ class UserNames:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def enter(self, stream: socket, who: Principal) -> None:
-        """A program that is admitted."""
+        """Start resolving the names of an admitted client."""
         task = asyncio.create_task(self._look_up(stream, who))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -55,14 +54,14 @@ class UserNames:
         try:
             who = await self._calls.run(self._names.describe, who)
         except UnisonoError:
-            pass  # too many wait: without names it is nobody, and is told so
+            pass  # too many lookups; without names, the client is treated as unmapped
         except asyncio.CancelledError:
             stream.close()
             raise
         self._enter(stream, who)
 
     async def close(self) -> None:
-        """Look nothing up any more."""
+        """Cancel the lookups in progress."""
         for task in (tasks := list(self._tasks)):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -145,7 +145,7 @@ class Groups(Collection[Group]):
     def on_unlink(self, found: Group) -> None:
         """Close the handles of all clients that track the group."""
         for handle, opening in list(found.openings.items()):
-            self.context.notify(opening.connection, Closed(handle, b"the group is deleted"))
+            self.context.notify(opening.connection, Closed(handle, b"the queue group was deleted"))
             self.close(handle)
 
     def _remove_member(self, found: Group, queue: Queue) -> None:

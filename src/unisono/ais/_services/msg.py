@@ -156,7 +156,8 @@ class Queues(Collection[Queue]):
             )
         for area, high, low in zip(found.areas, full, free, strict=True):
             if not 0 <= low <= high <= area.size:
-                raise Refused(CsError.INVALID_PARAM, "use 0 <= free <= full <= size")
+                reason = f"expected 0 <= free <= full <= {area.size}, got {low} and {high}"
+                raise Refused(CsError.INVALID_PARAM, reason)
         self.context.begin()
         for priority, area in enumerate(found.areas):
             area.full, area.free = full[priority], free[priority]

@@ -75,7 +75,7 @@ from unisono.ais._wire.records import decode, encode
 from unisono.ais._wire.series import Series, decode_run
 
 COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
-FAULT: Final = b"an error in the service: its log has more"
+FAULT: Final = b"internal service error; see the daemon's log"
 _COMMON: Final = 0
 _CONNECTION: Final = 255
 _FORMER: Final = 254
@@ -267,7 +267,7 @@ class State:
         rule = find_rule(ident.node, self._rules)
         who = recognise(who, rule)
         if rule.trust == Trust.DENY:
-            reason = b"programs of this node are not served (node.trust)"
+            reason = b"clients of this node are denied by node.trust"
             self.context.outputs.append(Audit(who, None, b"connect", b"", 0, True, reason))
             self.context.notify(ident, Closed(0, reason))
             return
@@ -367,7 +367,7 @@ class State:
                     context.outputs.append(Reply(ident, sequence, answer))
             return
         if not context.has_space_for_answer(connection):
-            refusal = Answer(CsError.TRY_AGAIN, b"confirm some answers first")
+            refusal = Answer(CsError.TRY_AGAIN, b"too many unacknowledged responses")
             if context.is_here(ident):  # not recorded, so the client may retry
                 context.outputs.append(Reply(ident, sequence, refusal))
             return
@@ -478,7 +478,7 @@ class State:
         """
         context = self.context
         if connection not in context.connections:
-            return Answer(CsError.BAD_HANDLE, b"the cluster does not know this connection")
+            return Answer(CsError.BAD_HANDLE, b"the connection is unknown to the cluster")
         context.is_trial = True
         told = len(context.outputs)
         try:

@@ -12,6 +12,7 @@ ANY: Final = -1
 """The wildcard value in a policy entry. It is never a valid user ID."""
 
 
+# Not an IntFlag: its `&` operator is slower than a whole policy lookup.
 class Right(IntEnum):
     """A permission that a policy entry grants or denies.
 

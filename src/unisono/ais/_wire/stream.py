@@ -1,13 +1,12 @@
-"""Frames between a program and the AIS daemon of its node, over a Unix stream socket.
+"""The framing of the Unix stream socket between a client and its local AIS daemon.
 
-A frame is the length of the whole in four bytes, its kind in one, three zero bytes, a sequence in
-eight, and the body; numbers are little-endian. The program says HELLO, the daemon WELCOME; then the
-program numbers its requests from 1, and the daemon answers each with a RESULT of the same sequence.
+A frame has a little-endian header, followed by the body: the total length (four bytes), the frame
+type (one byte), three zero bytes and a sequence number (eight bytes). The client sends HELLO and
+the daemon replies with WELCOME. The client then numbers its requests from 1, and the daemon answers
+each with a RESULT that has the same sequence number.
 
-Interface:   `encode_frame`, `decode_body`; `FrameReader` finds the frames in what was read.
-             The daemon takes many small requests at once, as a *run* (see `series`).
-Invariants:  decoding raises WireError and nothing else; a wrong header is refused before its body
-             has come.
+The daemon reads consecutive small requests as one *run* (see `series`). Decoding raises only
+`WireError`, and an invalid header is rejected before its body arrives.
 """
 
 from collections.abc import Iterable, Iterator
@@ -30,60 +29,60 @@ VERSION: Final = 1
 HEADER: Final = Struct("<IB3sQ")
 _ZEROS: Final = bytes(3)
 RUN: Final = 0
-"""Kind of a frame that `FrameReader` makes of several; it never comes from a program."""
+"""The type of the pseudo-frame into which `FrameReader` merges a run of requests."""
 
 
 class FrameKind(IntEnum):
-    """Kinds of frames: below 64 to the daemon, from 64 on to the program."""
+    """The type of a frame. Types below 64 go to the daemon, the others to the client."""
 
     HELLO = 1
-    """Body: `Hello`."""
+    """The client's first frame. The body is `Hello`."""
     REQUEST = 2
-    """Body: a request, as `messages` encodes it. The sequence rises by 1, from 1."""
+    """An encoded request. Sequence numbers are consecutive and start at 1."""
     CONFIRMED = 3
-    """The program has all answers up to this sequence. Without a body."""
+    """An acknowledgement of all responses up to the sequence number. It has no body."""
     WELCOME = 64
-    """Body: `Welcome`."""
+    """The daemon's reply to HELLO. The body is `Welcome`."""
     RESULT = 65
-    """Body: `Answer`, to the request with this sequence."""
+    """The response to the request with the same sequence number. The body is `Response`."""
     NOTICE = 66
-    """Body: a notice, as `messages` encodes it."""
+    """An encoded notification."""
     GOODBYE = 67
-    """Body: `Goodbye`. The daemon ends the connection."""
+    """The daemon's last frame before it closes the connection. The body is `Goodbye`."""
 
 
 class Hello(NamedTuple):
-    """A program's first frame."""
+    """The client's handshake message."""
 
     version: int = VERSION
 
 
 class Welcome(NamedTuple):
-    """The program is admitted."""
+    """The daemon's handshake message to an admitted client."""
 
     version: int
     connection: ConnectionId
     node: int
-    """The program's own."""
+    """The ID of the client's node."""
 
 
 class Goodbye(NamedTuple):
-    """Why the daemon ends the connection."""
+    """The reason for which the daemon closes a connection."""
 
     code: int
-    """CsError."""
+    """A `CsError` value."""
     reason: bytes
-    """For people."""
+    """A human-readable explanation."""
 
 
 class Frame(NamedTuple):
-    """One frame; `decode_body` has what it says."""
+    """A frame whose body has not yet been decoded by `decode_body`."""
 
     kind: int
     sequence: int
     body: bytes
     requests: int = 1
-    """In a run, how many. Its sequence is that of the first, its body as `series` has it."""
+    """The number of requests in a run. `sequence` is then that of the first request."""
 
 
 _RECORDS: Final[dict[int, type[Any]]] = {
@@ -94,13 +93,13 @@ _RECORDS: Final[dict[int, type[Any]]] = {
 }
 _KINDS: Final = frozenset(FrameKind)
 _DELIVERED: Final = Struct(HEADER.format + "2sqq")
-"""Header, number and fixed part of `EventDelivered`."""
+"""The frame header, message number and fixed part of `EventDelivered`."""
 _RESULT: Final = Struct(HEADER.format + "qIqI")
-"""Header and fixed part of `Answer`."""
+"""The frame header and fixed part of `Response`."""
 
 
 def encode_frame(kind: FrameKind, value: Any = None, sequence: int = 0) -> bytes:
-    """`value` is what the kind says, or nothing."""
+    """Encode a frame. `value` is the body that its type requires, or None."""
     if value is None:
         body = b""
     elif (record := _RECORDS.get(kind)) is not None:
@@ -111,7 +110,7 @@ def encode_frame(kind: FrameKind, value: Any = None, sequence: int = 0) -> bytes
 
 
 def encode_delivery(delivered: EventDelivered) -> bytes:
-    """The same as a NOTICE. Often several programs are told of an event: it is encoded once."""
+    """Encode an event notification, caching small events for delivery to further clients."""
     handle, subscription, event = delivered
     is_small = len(event.data) <= AIS_EVENT_BYTES_SMALL
     body = _encode_event(event) if is_small else encode(Event, event)
@@ -128,7 +127,7 @@ def _encode_event(event: Event) -> bytes:
 
 
 def encode_results(sequence: int, answers: Iterable[Answer]) -> bytes:
-    """RESULT frames for the requests from this one on."""
+    """Encode RESULT frames for consecutive requests, starting at `sequence`."""
     size, kind, pack = _RESULT.size, int(FrameKind.RESULT), _RESULT.pack
     return b"".join(
         [
@@ -142,10 +141,14 @@ def encode_results(sequence: int, answers: Iterable[Answer]) -> bytes:
 
 
 def decode_body(frame: Frame) -> Any:
-    """The value again; None for CONFIRMED. WireError."""
+    """Decode a frame's body, or return None for CONFIRMED.
+
+    Raises:
+        WireError: If the body is malformed.
+    """
     if frame.kind == FrameKind.CONFIRMED:
         if frame.body:
-            raise WireError(f"CONFIRMED with {len(frame.body)} bytes: it has no body")
+            raise WireError(f"CONFIRMED frame has a body of {len(frame.body)} bytes: expected none")
         return None
     record = _RECORDS.get(frame.kind)
     return decode_message(frame.body) if record is None else decode(record, frame.body)
