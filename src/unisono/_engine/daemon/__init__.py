@@ -1,8 +1,6 @@
-"""unisonod: the daemon `unisonod`; the only package that wires machines to drivers.
+"""The `unisonod` daemon, the counterpart of Corosync's exec/main.c.
 
-Interface:   corosync(8)'s options that matter today, signals, the ring-id file.
-Corosync:    corosync exec/main.c.
-Invariants:  one process, one loop; effects are carried out in the order given. Threads only wait
-             for disks and name servers: a log's targets, the configuration, addresses.
-Must not:    decides what a datagram or a request means (totem, services).
+This package adds a command line, signal handling, IPC servers and persistent state to the protocol
+code; it interprets no datagrams or requests itself. The daemon runs on a single event loop and
+executes effects in order. Threads are used only to wait for disks and name servers.
 """

@@ -1,4 +1,4 @@
-"""The program `unisonod`, and `python -m unisono._engine.daemon`."""
+"""Entry point of `unisonod` and `python -m unisono._engine.daemon`."""
 
 import sys
 
@@ -6,7 +6,7 @@ from unisono._runtime.program import run_program
 
 
 def run() -> int:
-    """Load and run the daemon; its exit status."""
+    """Import and run the daemon, and return its exit status."""
     return run_program("unisono._engine.daemon.main")
 
 

@@ -1,7 +1,7 @@
-"""Absent nodes: nodes of the list that were never met, named once with what to compare.
+"""Warnings about configured nodes that have never joined the ring.
 
-Invariants:  a node that was a member is not named: its leaving has a line of its own. One line for
-             all who are missing at the same time; none of them is named again.
+Each node is reported at most once, and nodes that time out together share one log line. Former
+members are not reported, because their departure has already been logged.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ LOOK_SECONDS: Final = 5
 
 
 class AbsentNodes:
-    """Looks every LOOK_SECONDS, from `start` on, until closed."""
+    """A periodic check for configured nodes that have never been members."""
 
     __slots__ = ("_loop", "_members", "_misplaced", "_on_log", "_seconds", "_settings", "_timer")
 
@@ -36,29 +36,30 @@ class AbsentNodes:
         self._on_log = on_log
         self._loop = loop
         self._seconds: dict[NodeId, int] = {}
-        """For how long each node is missing; those that were met or named have the most."""
+        """Seconds that each node has been absent; the maximum once it has joined or been reported.
+        """
         self._misplaced: set[tuple[int, int]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Look, and again later."""
+        """Check now and then every `POLL_INTERVAL_SECONDS`."""
         self.look()
         self._timer = self._loop.call_later(LOOK_SECONDS, self.start)
 
     def is_new(self, node: int, other: int) -> bool:
-        """Whether nobody was told yet that `node` has the address that the list gives `other`."""
+        """Return True the first time that `node` is seen at the address configured for `other`."""
         if (node, other) in self._misplaced or len(self._misplaced) >= NODES_MAX:
             return False
         self._misplaced.add((node, other))
         return True
 
     def close(self) -> None:
-        """Look no more."""
+        """Stop checking."""
         if self._timer is not None:
             self._timer.cancel()
 
     def look(self) -> None:
-        """Count LOOK_SECONDS more of absence; name those who are missing for long enough."""
+        """Add one interval to each node's absence and report the nodes that have timed out."""
         settings, members = self._settings(), self._members()
         before = self._seconds
         self._seconds = {
@@ -82,14 +83,14 @@ class AbsentNodes:
 
 def _line(names: str) -> str:
     return (
-        f"Not reached for {PATIENCE_SECONDS} s: {names}. If unisonod runs there, compare "
-        "transport, ringN_addr, nodeid and mcastport in the configuration files, and let "
-        "firewalls pass UDP"
+        f"Not reachable for {PATIENCE_SECONDS} s: {names}. If unisonod is running there, compare "
+        "transport, ringN_addr, nodeid and mcastport in the configuration files, and check that "
+        "firewalls allow UDP"
     )
 
 
 def _text(node: NodeSettings, settings: Settings) -> str:
-    """`node 2 (192.0.2.2:5405)`: where this node sends to."""
+    """Format a node and its addresses, as in `node 2 (192.0.2.2:5405)`."""
     linked = settings.transport.linked
     ports = {0: settings.transport.port}
     if linked is not None:

@@ -1,9 +1,8 @@
-"""Blackbox control: this daemon's blackbox, its crash dumper, and the dumps that are asked for.
+"""Management of the daemon's blackbox recorder, its crash dumper and on-demand dumps.
 
-Interface:   `DumpAsked` in, `DumpReport` out.
-Corosync:    corosync exec/logsys.c (the blackbox), exec/main.c (the dump on a signal).
-Invariants:  nothing is made before `open`, which is after daemonising and under the pid file's
-             lock; a daemon without a recorder, or without its crash dumper, goes on and says so.
+Nothing is created until `open`, which must be called after daemonising and with the pid file
+locked. If the recorder or the crash dumper is unavailable, the daemon logs that and continues. See
+Corosync's exec/logsys.c (the blackbox) and exec/main.c (dumping on a signal).
 """
 
 import asyncio
@@ -28,7 +27,7 @@ if TYPE_CHECKING:
     from unisono._base.status import RecorderStatus
 
 DUMPER_AGAIN_SECONDS: Final = 10.0
-"""After its end a crash dumper is started again; not more often than that."""
+"""Delay before a crash dumper that has exited is restarted."""
 _PRIORITIES: Final = {
     Level.TRACE: 8,
     Level.DEBUG: 7,
@@ -38,11 +37,11 @@ _PRIORITIES: Final = {
     Level.ERROR: 3,
     Level.CRIT: 2,
 }
-"""As in syslog(3), with trace below."""
+"""The syslog(3) priority of each log level, with trace below debug."""
 
 
 class BlackboxControl:
-    """The recorder of one daemon; off until `open`, and for good where the settings say so."""
+    """A daemon's blackbox. It records from `open` onwards, unless the settings disable it."""
 
     __slots__ = (
         "_asked",
@@ -66,7 +65,7 @@ class BlackboxControl:
         report: Callable[[DumpReport], None],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Dumps go into `directory`; `event` hears of what goes wrong, and may come back here."""
+        """Prepare a blackbox that dumps into `directory`. `on_log` may call back into this object."""
         cells = min(max(settings.blackbox_bytes // CELL_BYTES, TEXT_CELLS_MAX), BLACKBOX_CELLS_MAX)
         self._is_on = settings.blackbox
         self._recorder = Blackbox(node_id, cells=cells, announce=on_log)
@@ -75,13 +74,13 @@ class BlackboxControl:
         self._report = report
         self._loop = loop
         self._asked: list[DumpAsked] = []
-        """For a dump that is being written."""
+        """Requests waiting for the dump that is being written."""
         self._for_libqb: list[DumpAsked] = []
-        """For one that is there, but not yet as libqb's tools read it."""
+        """Requests whose dump has been written but not yet converted to libqb's format."""
         self._timer: asyncio.TimerHandle | None = None
 
     def open(self) -> None:
-        """Begin to record; fatal signals, too."""
+        """Start recording, install the fatal signal handlers and start the crash dumper."""
         if self._is_on and self._recorder.open():
             self._recorder.catch_fatal_signals()
             self._start_dumper()
@@ -89,7 +88,10 @@ class BlackboxControl:
     def shortcut(
         self, counts: dict[LogEvent, int], told: Container[LogEvent], tell: Callable[[Log], None]
     ) -> Callable[[Log], None]:
-        """Takes every log event: counts it, records it, or tells it if it has text or is `told`."""
+        """Return a fast log event handler that counts and records events.
+
+        Events that carry text or are in `logged` are passed to `slow_path`, which must record them.
+        """
         if self._is_on:
             return self._recorder.shortcut(counts, told, tell)
 
@@ -101,17 +103,17 @@ class BlackboxControl:
         return count
 
     def record(self, entry: Log) -> None:
-        """Any log event."""
+        """Record a log event."""
         if self._is_on:
             self._recorder.record(entry.event, entry.a, entry.b, entry.text)
 
     def listener(self, level: Level, subsystem: str, text: str) -> None:
-        """A sentence of the log."""
+        """Record a formatted log line."""
         if self._is_on:
             self._recorder.log(_PRIORITIES.get(level, 2), subsystem, text)
 
     def close(self, *, clean: bool) -> None:
-        """Record no more. Only a `clean` end leaves no dump behind."""
+        """Stop recording. Unless `clean` is set, the crash dumper writes a dump."""
         if self._timer is not None:
             self._timer.cancel()
         if self._dumper.descriptor >= 0:
@@ -121,7 +123,7 @@ class BlackboxControl:
         self._recorder.close()
 
     def status(self) -> "RecorderStatus":
-        """For people: plain values."""
+        """Return the recorder's state for the status report."""
         return {
             "on": self._recorder.descriptor >= 0,
             "bytes": self._recorder.ring_bytes if self._is_on else 0,
@@ -129,10 +131,10 @@ class BlackboxControl:
             "dumper": self._dumper.pid,
         }
 
-    # -- dumps that are asked for ------------------------------------------------------------------
+    # -- on-demand dumps ---------------------------------------------------------------------------
 
     def asked(self, question: DumpAsked) -> None:
-        """A client wants a dump: it is answered when the crash dumper has made it."""
+        """Request a dump for a client, and reply once the crash dumper has written it."""
         error = CsError.OK
         if self._dumper.descriptor < 0:
             error = CsError.NOT_SUPPORTED
@@ -161,7 +163,8 @@ class BlackboxControl:
                 body, error = answer.reason.encode(), CsError.LIBRARY
             self._answer(asked, body, error)
         if self._dumper.descriptor < 0:
-            # It is closed: the next dumper's may have its number, and would never be listened to.
+            # Unregister the closed descriptor. The next dumper's socket may reuse its number and
+            # would otherwise never be polled.
             self._loop.remove_reader(descriptor)
             self._on_dumper_gone()
 

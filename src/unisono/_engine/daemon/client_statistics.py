@@ -1,8 +1,8 @@
-"""What the daemon knows for the map of statistics: its local clients, and its own pauses.
+"""CMAP statistics about local clients and scheduling pauses.
 
-Corosync:    corosync exec/stats.c, exec/ipc_glue.c; exec/main.c (its scheduler timeout).
-Invariants:  nothing is counted for it while a message passes; who asks for one client's keys does
-             not make us look at all.
+Values are computed on demand and add no cost to the message path. A query for one client does not
+iterate over the others. See Corosync's exec/stats.c, exec/ipc_glue.c and the scheduler timeout in
+exec/main.c.
 """
 
 import time
@@ -19,12 +19,12 @@ from unisono._engine.ipc.connection import Connection, QbConnection
 from unisono._engine.services.cmap.computed import Keys
 
 PAUSES_KEPT: Final = 10
-"""MAX_SCHEDMISS_EVENTS."""
+"""Number of pauses to keep (MAX_SCHEDMISS_EVENTS in Corosync)."""
 _PREFIX: Final = "stats.ipcs."
 
 
 def process_name(pid: int) -> str:
-    """What the kernel calls a process, printable; nothing when it has ended."""
+    """Return a process's name with unprintable characters masked, or "" if it has exited."""
     try:
         name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
     except OSError:
@@ -33,17 +33,17 @@ def process_name(pid: int) -> str:
 
 
 class ClientStatistics:
-    """`stats.ipcs.`: who is connected, and whether a client takes what it is sent."""
+    """The source of the `stats.ipcs.` CMAP keys, which describe the connected clients."""
 
     def __init__(self, clients: Clients, read_name: Callable[[int], str] = process_name) -> None:
         self._clients = clients
         self._read_name = read_name
         self._names: dict[ClientId, str] = {}
-        """Of connected clients, as they were when somebody asked first."""
+        """Process names of connected clients, cached on first use."""
         self._cleared = 0
 
     def keys(self, prefix: str) -> Keys:
-        """Of all clients, or of the one that `prefix` names."""
+        """Yield the global keys and those of each client that matches `prefix`."""
         if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
             return
         connections = self._clients.connections
@@ -56,7 +56,7 @@ class ClientStatistics:
                 yield from self._of(connection, head)
 
     def clear(self) -> None:
-        """Count closed connections anew."""
+        """Reset the count of closed connections."""
         self._cleared = self._closed()
 
     def _closed(self) -> int:
@@ -65,7 +65,7 @@ class ClientStatistics:
     def _asked(self, prefix: str) -> Iterable[Connection]:
         connections = self._clients.connections
         parts = prefix.split(".")
-        if len(parts) > 5:  # the client's number is whole
+        if len(parts) > 5:  # the prefix contains a complete client ID
             try:
                 found = connections.get(ClientId(int(parts[4], 16)))
             except ValueError:
@@ -88,29 +88,29 @@ class ClientStatistics:
 
 
 class Pause(NamedTuple):
-    """When the daemon ran again, and how long it had not."""
+    """A scheduling pause: the time at which it ended, and its duration."""
 
     timestamp_ms: int
     delay_ms: int
 
 
 class PauseStatistics:
-    """`stats.schedmiss.`: the last times that the process stood still, the newest first."""
+    """The source of the `stats.schedmiss.` CMAP keys, which list recent pauses, newest first."""
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_KEPT)
 
     def note(self, delay_ms: int) -> None:
-        """It runs again."""
+        """Record a pause that has just ended."""
         self._pauses.appendleft(Pause(int(self._clock() * 1000), delay_ms))
 
     def keys(self, _prefix: str) -> Keys:
-        """All."""
+        """Yield the keys of all recorded pauses."""
         for place, pause in enumerate(self._pauses):
             yield f"stats.schedmiss.{place}.timestamp", U64, pause.timestamp_ms
             yield f"stats.schedmiss.{place}.delay", ValueType.FLOAT, pause.delay_ms
 
     def clear(self) -> None:
-        """Forget them."""
+        """Discard the recorded pauses."""
         self._pauses.clear()

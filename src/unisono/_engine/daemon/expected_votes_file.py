@@ -1,9 +1,8 @@
-"""The expected-votes file: the most votes that were ever expected, which survive a restart.
+"""Persistent storage of the highest expected votes, for `expected_votes_tracking`.
 
-Interface:   `ev_tracking` in the state directory, 4 bytes, the host's byte order.
-Corosync:    corosync exec/votequorum.c, load_ev_tracking_barrier; votequorum(5),
-             expected_votes_tracking.
-Invariants:  the file holds the old or the new number at any moment; nobody stops for its sake.
+The file `ev_tracking` in the state directory holds 4 bytes in host byte order and is replaced
+atomically. I/O errors are logged but never stop the daemon. See votequorum(5) and
+load_ev_tracking_barrier in Corosync's exec/votequorum.c.
 """
 
 import struct
@@ -24,7 +23,7 @@ assert LAYOUT.size == 4
 
 
 class ExpectedVotesFile:
-    """The file of one daemon; it is there once votes were stored."""
+    """A daemon's `ev_tracking` file, which is created by the first `store`."""
 
     __slots__ = ("_on_log", "path")
 
@@ -33,7 +32,7 @@ class ExpectedVotesFile:
         self._on_log = on_log
 
     def load(self) -> int:
-        """The stored number; 0 when there is none, or it cannot be read, which is logged."""
+        """Return the stored votes, or 0 if the file is missing or unreadable. Errors are logged."""
         try:
             content = self.path.read_bytes()
         except FileNotFoundError:
@@ -42,13 +41,13 @@ class ExpectedVotesFile:
             self._complain("read", errno_hint(error))
             return 0
         if len(content) != LAYOUT.size:
-            self._complain("read", f"{len(content)} bytes, 4 expected")
+            self._complain("read", f"file has {len(content)} bytes, expected {LAYOUT.size}")
             return 0
         votes: int = LAYOUT.unpack(content)[0]
         return votes
 
     def store(self, effect: StoreExpectedVotes) -> None:
-        """Replace the number, on disk when this returns; a failure is logged."""
+        """Durably replace the stored votes. Errors are logged."""
         try:
             write_atomically(
                 self.path, LAYOUT.pack(effect.votes), mode=FILE_MODE, single_writer=True

@@ -1,10 +1,8 @@
-"""Host monitor: whether this node is still of use, and so whether its watchdog is fed.
+"""A sans-I/O state machine that monitors host resources and decides when to feed the watchdog.
 
-Interface:   the five verbs of a machine, without `receive`: it hears of nothing but this host.
-Corosync:    corosync exec/mon.c, exec/wd.c.
-Invariants:  the watchdog is armed when the node becomes a member for the first time, so that one
-             that cannot start does not reset itself for ever. Only settings, which come from the
-             configuration file, decide what it does.
+The watchdog is armed only once the node first becomes a member, so a node that cannot start does
+not enter a reboot loop. Only the configuration file controls its behaviour. See Corosync's
+exec/mon.c and exec/wd.c.
 """
 
 from enum import Enum
@@ -20,35 +18,35 @@ from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.services.cmap import Keys
 
 RESOURCES: Final = "resources.system."
-"""How its keys in CMAP begin."""
+"""Prefix of the monitor's CMAP keys."""
 FEEDS_PER_TIMEOUT: Final = 2
 
 
 class ResourceState(Enum):
-    """What is known of a resource."""
+    """The state of a monitored resource."""
 
     STOPPED = "stopped"
-    """It has no limit: nobody looks."""
+    """No limit is configured, so the resource is not measured."""
     RUNNING = "running"
     FAILED = "failed"
-    """It is above its limit."""
+    """The resource exceeds its limit."""
 
 
 @event
 class Joined:
-    """This node is a member of a ring on which the services agree."""
+    """Notification that this node has joined a ring and its services have synchronised."""
 
 
 @event
 class Armed:
-    """The watchdog runs; its time-out may be another than was asked for."""
+    """Notification that the watchdog is armed. Its timeout may differ from the requested one."""
 
     timeout_seconds: int
 
 
 @event
 class Measured:
-    """What a resource is at now."""
+    """The result of measuring a resource."""
 
     resource: str
     value: float
@@ -56,19 +54,19 @@ class Measured:
 
 @event
 class Arm:
-    """Arm the watchdog; `Armed` answers, if it can be had."""
+    """An effect that arms the watchdog. On success, the driver submits `Armed`."""
 
     timeout_seconds: int
 
 
 @event
 class Feed:
-    """Tell the watchdog that all is well."""
+    """An effect that feeds the watchdog."""
 
 
 @event
 class Measure:
-    """Look how a resource is doing; `Measured` answers."""
+    """An effect that measures a resource. On success, the driver submits `Measured`."""
 
     resource: str
 
@@ -92,7 +90,7 @@ class _Resource:
 
 
 class HostMonitor:
-    """That of one node."""
+    """The resource and watchdog state machine of one node."""
 
     def __init__(self, settings: WatchdogSettings) -> None:
         self._settings = settings
@@ -116,7 +114,7 @@ class HostMonitor:
         }
 
     def submit(self, request: Request, now: Nanos) -> None:
-        """Something has happened on this host."""
+        """Process a notification from the driver."""
         match request:
             case Joined():
                 if self._settings.device and not self._is_member:
@@ -129,7 +127,7 @@ class HostMonitor:
                 self._compare(request, self._resources[request.resource], now)
 
     def expire(self, now: Nanos) -> None:
-        """Feed the watchdog, unless it is to reset the node, and look at what is due."""
+        """Request the measurements that are due, and feed the watchdog if the node is healthy."""
         for name, resource in self._resources.items():
             if resource.due is not None and resource.due <= now:
                 resource.due = Nanos(now + resource.period_ns)
@@ -140,25 +138,25 @@ class HostMonitor:
                 self._effects.append(Feed())
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called."""
+        """Return the time at which `expire` must next be called, or None."""
         due = [self._feed_at, *(resource.due for resource in self._resources.values())]
         return min((one for one in due if one is not None), default=None)
 
     def drain(self) -> list[Effect]:
-        """What is to be done, in order."""
+        """Remove and return the pending effects, in order."""
         effects, self._effects = self._effects, []
         return effects
 
     @property
     def is_healthy(self) -> bool:
-        """Whether nothing wants this node to be reset."""
+        """Whether no failed resource calls for a reset of this node."""
         return not any(
             resource.resets and resource.state is ResourceState.FAILED
             for resource in self._resources.values()
         )
 
     def cmap_keys(self) -> Keys:
-        """How the resources are doing, under the names of CMAP."""
+        """Yield the state of each resource as CMAP keys."""
         for name, resource in self._resources.items():
             prefix = f"{RESOURCES}{name}."
             yield prefix + "current", resource.kind, resource.value
@@ -173,7 +171,7 @@ class HostMonitor:
         if state is resource.state:
             return
         resource.state = state
-        text = f"{measured.resource} is {measured.value:g}, its limit {resource.highest:g}"
+        text = f"{measured.resource} is {measured.value:g} (limit {resource.highest:g})"
         if is_above and resource.resets and self._feed_at is not None:
             text += "; the watchdog will reset this node"
         event = LogEvent.RESOURCE_FAILED if is_above else LogEvent.RESOURCE_RECOVERED

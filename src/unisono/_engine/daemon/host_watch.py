@@ -1,8 +1,7 @@
-"""The driver of the host monitor: a timer, two files of /proc, and the watchdog device.
+"""The driver that connects the host monitor to a timer, /proc and the watchdog device.
 
-Interface:   `start`, `joined`, `close`.
-Invariants:  the watchdog is fed from the loop that serves the ring: if that hangs, it is not.
-             Without a device and without limits there is no timer.
+The watchdog is fed from the event loop that serves the ring, so it fires if that loop hangs. No
+timer runs unless a device or a resource limit is configured.
 """
 
 import asyncio
@@ -32,12 +31,12 @@ _MEMORY: Final = re.compile(rb"^(MemTotal|MemAvailable): +(\d+) kB$", re.MULTILI
 
 
 def load_15min() -> float:
-    """Processes that ran or waited for a disk, on average."""
+    """Return the system's 15-minute load average."""
     return float(Path("/proc/loadavg").read_text().split()[2])
 
 
 def memory_used() -> float:
-    """Percent of the memory that programs could not have if they wanted it."""
+    """Return the percentage of memory that is not available to applications."""
     found = {name: int(size) for name, size in _MEMORY.findall(Path("/proc/meminfo").read_bytes())}
     return round(100 * (1 - found[b"MemAvailable"] / found[b"MemTotal"]))
 
@@ -49,7 +48,7 @@ SENSORS: Final[dict[str, Callable[[], float]]] = {
 
 
 class HostWatch:
-    """That of one daemon."""
+    """The event-loop driver of a daemon's `HostMonitor`."""
 
     def __init__(
         self,
@@ -70,19 +69,19 @@ class HostWatch:
         self._arm = arm
         self._watchdog: Watchdog | None = None
         self._unknown: set[str] = set()
-        """Resources that could not be measured the last time, which was told."""
+        """Resources whose last measurement failed. Repeated failures are not logged."""
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Look at the resources that have limits."""
+        """Start measuring the resources that have limits."""
         self._run()
 
     def joined(self) -> None:
-        """This node is a member: from now on it has something to lose."""
+        """Arm the watchdog, if one is configured, now that the node is a member."""
         self._submit(Joined())
 
     def close(self, *, clean: bool) -> None:
-        """Stop. After an end that is not `clean`, the watchdog resets the node."""
+        """Stop monitoring. Unless `clean` is set, the watchdog stays armed and resets the node."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -93,14 +92,14 @@ class HostWatch:
         elif watchdog is not None:
             watchdog.abandon()
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _submit(self, request: Request) -> None:
         self.monitor.submit(request, Nanos(self._clock()))
         self._run()
 
     def _run(self) -> None:
-        """Do all that the monitor wants, and set the timer for the rest."""
+        """Execute the monitor's pending effects and rearm the timer."""
         monitor = self.monitor
         now = Nanos(self._clock())
         monitor.expire(now)
@@ -121,13 +120,13 @@ class HostWatch:
         self._timer = None if due is None else self._loop.call_at(due / SECOND, self._run)
 
     def _measure(self, resource: str, now: Nanos) -> None:
-        """A host that does not tell (no free descriptor, a container's own /proc) ends nobody."""
+        """Measure a resource. A failure, such as EMFILE or a restricted /proc, is only logged."""
         try:
             value = SENSORS[resource]()
         except OSError as error:
             if resource not in self._unknown:
                 self._unknown.add(resource)
-                text = f"{resource} cannot be measured: {errno_hint(error)}"
+                text = f"cannot measure {resource}: {errno_hint(error)}"
                 self._on_log(Log(LogEvent.RESOURCE_FAILED, text=text))
             return
         self._unknown.discard(resource)
@@ -145,7 +144,7 @@ class HostWatch:
         self._on_log(Log(LogEvent.WATCHDOG_ARMED, watchdog.timeout_seconds, text=self._device))
 
     def _feed(self) -> None:
-        assert self._watchdog is not None, "only an armed one is fed"
+        assert self._watchdog is not None, "the watchdog must be armed before it is fed"
         try:
             self._watchdog.feed()
         except OSError as error:

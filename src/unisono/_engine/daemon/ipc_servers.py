@@ -1,7 +1,7 @@
-"""IPC servers: every server of local clients that this daemon runs, as one.
+"""The daemon's IPC servers, managed as a unit.
 
-Corosync:    corosync exec/ipc_glue.c (cs_ipcs_service_init).
-Invariants:  all of them listen, or none; who only asks is answered, too, while the members agree.
+Either all of them listen or none does. Services that do not depend on the ring keep answering
+during a membership change. See cs_ipcs_service_init in Corosync's exec/ipc_glue.c.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ LIBQB_SERVICES: Final = (
 
 
 class IpcServers:
-    """The servers of one daemon."""
+    """One libqb server per Corosync service, plus the stream server."""
 
     __slots__ = ("_servers", "clients", "paused")
 
@@ -41,9 +41,8 @@ class IpcServers:
         ipc_type: str,
         log_events: Callable[[Log], None],
     ) -> None:
-        """Nothing listens before `start`."""
         clients = self.clients = Clients(Budget.of_process())
-        """Of all servers together."""
+        """The client table shared by all servers."""
         self._servers: dict[Service, AnyServer] = {
             service: QbServer(
                 service,
@@ -65,9 +64,10 @@ class IpcServers:
         self.paused = False
 
     def start(self) -> None:
-        """Listen everywhere; ConfigError when an address cannot be had, and then nowhere.
+        """Start all servers and remove shared memory left behind by dead daemons.
 
-        Shared memory that clients of a killed daemon had is given back.
+        Raises:
+            ConfigError: If an address cannot be bound. All servers are then closed.
         """
         try:
             for server in self._servers.values():
@@ -78,9 +78,10 @@ class IpcServers:
         sweep()
 
     def pause(self) -> None:
-        """Read no client until `resume`, but a quorum device: the services may wait for its vote.
+        """Stop reading requests until `resume`, except from VOTEQUORUM clients.
 
-        Clients of VOTEQUORUM have one message under way at most.
+        The services may be waiting for a quorum device's vote, and each VOTEQUORUM client has at
+        most one message in flight.
         """
         self.paused = True
         for service, server in self._servers.items():
@@ -88,29 +89,29 @@ class IpcServers:
                 server.pause()
 
     def answer(self) -> None:
-        """Read the clients of those services again that answer whatever the ring does."""
+        """Resume reading requests only for services that do not depend on the ring's state."""
         for service in ANSWERING:
             self._servers[service].resume()
 
     def resume(self) -> None:
-        """Read clients again."""
+        """Resume reading all requests."""
         self.paused = False
         for server in self._servers.values():
             server.resume()
 
     def counts(self) -> dict[str, int]:
-        """Connected clients by service."""
+        """Return the number of connected clients per service."""
         return {
             service.name.lower(): len(server.connections)
             for service, server in self._servers.items()
         }
 
     def descriptors(self) -> dict[str, int]:
-        """File descriptors that clients hold, and may hold together."""
+        """Return the number of descriptors that clients hold, and their combined limit."""
         budget = self.clients.budget
         return {"held": budget.limit - budget.free, "limit": budget.limit}
 
     def close(self) -> None:
-        """Stop listening and end every client."""
+        """Stop listening and close all connections."""
         for server in self._servers.values():
             server.close()

@@ -1,8 +1,8 @@
-"""unisonod: its command line, and what its process serves.
+"""The command line and main function of `unisonod`.
 
-Interface:   corosync(8)'s options that matter today; SIGTERM, SIGINT, SIGQUIT leave the ring.
-Corosync:    corosync exec/main.c.
-Invariants:  `-v` touches nothing, `-t` only reads; every refusal is a line and an exit status.
+The daemon supports the options of corosync(8) that are still relevant; see Corosync's exec/main.c.
+SIGTERM, SIGINT and SIGQUIT make it leave the ring. `-v` and `-t` have no side effects, and every
+start-up failure produces an error message and an exit status.
 """
 
 import argparse
@@ -49,20 +49,19 @@ _TRANSPORT_NAMES: Final = {
 EXIT_STATUSES: Final = exit_statuses(
     "unisonod",
     {
-        EXIT_FATAL_ERROR: "an error that nobody foresaw: the log has more",
+        EXIT_FATAL_ERROR: "unexpected error; see the log for details",
         EXIT_RING_ID_FILE: "the ring sequence cannot be stored in the state directory",
-        STATUS_TRY_AGAIN: "an address or a port is not available; the same start may succeed later",
-        EXIT_KILLED: "ended from another node, or its config_version is older than theirs",
+        STATUS_TRY_AGAIN: "an address or port is unavailable; a retry may succeed",
+        EXIT_KILLED: "killed from another node, or config_version is older than the cluster's",
     },
 )
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Create the argument parser."""
     parser = DaemonParser(
         "unisonod",
-        "The cluster daemon. Without -f it goes into the background as soon as this\n"
-        "node is a member of a cluster.",
+        "Run the cluster daemon. Without -f, it detaches once this node has joined\na cluster.",
         EXIT_STATUSES,
     )
     add = parser.add_argument
@@ -78,19 +77,19 @@ def build_parser() -> argparse.ArgumentParser:
     add(
         "--instance",
         metavar="DIR",
-        help="directory for sockets and state, to run several daemons on one machine",
+        help="directory for sockets and state, to run several daemons on one host",
     )
-    add("--node-id", type=int, metavar="N", help="which node of the nodelist this machine is")
+    add("--node-id", type=int, metavar="N", help="this host's node ID in the nodelist")
     add(
         "--corosync",
         action="store_true",
-        help="read the configuration as corosync does: without totem.transport, it means knet",
+        help="use Corosync's defaults: totem.transport defaults to knet",
     )
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `unisonod`; the exit status."""
+    """Run `unisonod` and return its exit status."""
     options = build_parser().parse_args(arguments)
     if options.version:
         print(f"unisonod {VERSION}")
@@ -130,15 +129,22 @@ def _report_test(loaded: Loaded, file: str, instance: Instance) -> int:
 
 
 def _describe(transport: TransportSettings) -> str:
-    """Which it is and why."""
+    """Format the transport's name and the reason why it was selected."""
     return f"{transport.kind}: {transport.reason}"
 
 
 async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Running) -> int:
-    """Run one node until it has stopped; its exit status. ConfigError, Refused at start."""
+    """Run the node until it stops and return its exit status.
+
+    Raises:
+        ConfigError: If the sockets or keys cannot be opened.
+        Refused: If the ring sequence cannot be stored.
+    """
     settings, log = loaded.settings, running.log
     if settings.transport.linked is not None and (refused := forbid_core_files()):
-        log.write(Level.WARNING, "MAIN", f"Core files may show keys: {refused}")
+        log.write(
+            Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {refused}"
+        )
     log.write(Level.NOTICE, "MAIN", f"Unisono Cluster Engine {VERSION} starting up")
     for choice in loaded.choices:
         log.write(Level.DEBUG, "MAIN", f"Using {choice}")
@@ -155,7 +161,7 @@ async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Runn
         with running.signals(node.stop, node.hang_up):
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
-                node.recording.open()  # its crash dumper must not inherit our priority
+                node.recording.open()  # the crash dumper must not inherit our priority
                 ask_for_priority(node.on_log, real_time=settings.sched_rr)
                 node.start()
                 running.started(node.formed, node.work)

@@ -1,9 +1,7 @@
-"""Node: one daemon without its command line: ring, services, clients and transport, wired.
+"""The daemon's node: ring, services, IPC servers and transport, without the command line.
 
-Corosync:    corosync exec/main.c.
-Invariants:  the stored ring sequence is raised and on disk before the ring hears of this life;
-             whoever may connect is decided by services.access.
-Must not:    carries effects out (turn), reads arguments or files (main).
+The stored ring sequence is incremented and synced to disk before this incarnation sends anything.
+Access decisions are delegated to `services.access`. The counterpart in Corosync is exec/main.c.
 """
 
 import asyncio
@@ -57,11 +55,11 @@ if TYPE_CHECKING:
     from unisono._base.status import ClientBacklog, DaemonStatus
 
 UNREAD_TOLD: Final = MIB
-"""Unread bytes from which on the status names a client."""
+"""Unread bytes above which a client is listed in the status report."""
 UNREAD_TOLD_MAX: Final = 16
-"""How many it names."""
+"""Maximum number of backlogged clients listed in the status report."""
 EXIT_RING_ID_FILE = 21
-"""Exit status when the ring sequence cannot be stored at the start, as Corosync's."""
+"""Exit status if the ring sequence cannot be stored at start-up. It matches Corosync's."""
 
 
 def _with_listener(
@@ -75,7 +73,7 @@ def _with_listener(
 
 
 class Node:
-    """One node of the ring, in the running loop. `start` it, await `stopped`, `close` it."""
+    """A daemon's ring member. Call `start`, await `stopped`, then call `close`."""
 
     __slots__ = (
         "_absence",
@@ -114,10 +112,19 @@ class Node:
         clock: Callable[[], int] = time.monotonic_ns,
         listener: Callable[[Log], None] | None = None,
     ) -> None:
-        """Load and raise the stored ring sequence; RingStoreError when it cannot be kept.
+        """Create the node in the running loop and increment the stored ring sequence.
 
-        `config_file` is where `settings` came from: it may hold a key; `load` reads it again.
-        `listener` is told of every log event before it is made.
+        Args:
+            settings: The initial settings.
+            instance: The location of the daemon's sockets and state.
+            log: The daemon's log.
+            config_file: The file that `settings` came from, which may contain a key.
+            load: Reloads the configuration.
+            clock: Returns the monotonic time in nanoseconds.
+            listener: Called with every log event before it is processed.
+
+        Raises:
+            RingIdFileError: If the ring sequence cannot be read or stored.
         """
         self._settings = settings
         self._log = log
@@ -135,16 +142,16 @@ class Node:
             report=self._on_dumped,
             loop=self._loop,
         )
-        """Records from its `open` on."""
+        """The blackbox, which records once its `open` method has been called."""
         take = self.recording.shortcut(self.counters.counts, log.told, self._tell)
         self.on_log = take if listener is None else _with_listener(listener, take)
-        """Count, record and log what is noteworthy."""
+        """The handler that counts, records and logs each log event."""
         log.listener = self.recording.listener
         log.later = self._loop.call_later
         self.stopped: asyncio.Future[int] = self._loop.create_future()
-        """The exit status, once the node has ended."""
+        """Resolves to the exit status when the node has stopped."""
         self.formed: asyncio.Future[str] = self._loop.create_future()
-        """The members in words, once the first configuration is agreed upon."""
+        """Resolves to a description of the members when the first configuration is agreed."""
         store = RingIdFile(instance.state_dir(settings), settings.node_id)
         self._ring_seq = RingSeqWriter(store, self._on_log, self._loop)
         ring_seq = self._next_ring_seq(store)
@@ -180,7 +187,7 @@ class Node:
             loop=self._loop,
         )
         self._engine.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
-        # As the handler of local clients; methods of their own would cost each message a call.
+        # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.requested
         self.submitted = self._driver.requests_end
         self._driver.register_handler(self._on_end, Left, ShutDown)
@@ -193,11 +200,11 @@ class Node:
         self._driver.register_handler(self._on_settings, SettingsChanged)
         self._driver.register_handler(self._on_reopen, ReopenLogs)
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open network and IPC servers, and begin; ConfigError if something is in the way."""
-        self._ipc.pause()  # until the core says otherwise
+        """Open the network and the IPC servers and start the ring. Raises ConfigError on failure."""
+        self._ipc.pause()  # the core resumes the servers when it is ready
         try:
             self._network.open(self._settings)
             if self._network.statistics is not None:
@@ -212,7 +219,7 @@ class Node:
         self._driver.submit(Start())
 
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
-        """Leave the ring (when `clean`), then resolve `stopped` with `status`."""
+        """Leave the ring if `clean` is set, then resolve `stopped` with `status`."""
         if self.stopped.done() or (clean and self._leaving):
             return
         self.on_log(Log(LogEvent.STOPPING, status, text=reason))
@@ -225,7 +232,7 @@ class Node:
         self._driver.submit(Leave())
 
     def close(self) -> None:
-        """Close everything at once, without a goodbye. Twice is harmless."""
+        """Release all resources without notifying the peers. This is idempotent."""
         self._driver.stop()
         self._host.close(clean=self._status != EXIT_FATAL_ERROR)
         self._reading.close()
@@ -237,7 +244,7 @@ class Node:
         self._finish()
 
     def _say_farewell(self) -> None:
-        """The ring's goodbye is said, or has taken too long: the transport's own, then the end."""
+        """Notify the peers' transports and stop, after leaving the ring or timing out."""
         if not self.stopped.done():
             self._network.farewell()
         self._finish()
@@ -251,9 +258,9 @@ class Node:
             self._host.joined()
 
     def _next_ring_seq(self, store: RingIdFile) -> int:
-        """The stored sequence plus one, stored: no two lives of this node share a ring id."""
+        """Increment, store and return the ring sequence, so that no restart reuses a ring ID."""
         if store.is_damaged:
-            text = f"{store.path} is damaged; beginning with ring sequence 0"
+            text = f"{store.path} is corrupt; starting with ring sequence 0"
             self.on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
         seq = store.load() + 1
         store.store(seq)
@@ -264,20 +271,20 @@ class Node:
             case Left():
                 self._say_farewell()
             case ShutDown():
-                # A later turn: the answer that announces it may still be on its way to a client.
+                # Defer the stop: the reply that announces it may not have been flushed yet.
                 self._loop.call_soon(
                     lambda: self.stop(effect.reason, status=effect.status, clean=effect.clean)
                 )
 
     def _on_failure(self, error: BaseException) -> None:
-        """Something that no machine could foresee: stop at once; the others carry on."""
+        """Log an unexpected exception and stop without leaving the ring."""
         self._log.failure("MAIN", error)
         self.stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
 
-    # -- changes while it runs ---------------------------------------------------------------------
+    # -- runtime changes ---------------------------------------------------------------------------
 
     def hang_up(self) -> None:
-        """SIGHUP: open the log files again, and read the configuration again on the whole ring."""
+        """Handle SIGHUP: reopen the log files and reload the configuration on all members."""
         self._reopen_logs()
         self._driver.submit(ReloadAsked())
 
@@ -289,10 +296,10 @@ class Node:
         self._reopen_logs()
 
     def _on_dumped(self, report: DumpReport) -> None:
-        self._driver.submit(report)  # which is made after the recorder
+        self._driver.submit(report)  # the driver is created after the blackbox
 
     def _on_settings(self, effect: SettingsChanged) -> None:
-        """Other settings hold from here on; the services have them already."""
+        """Apply reloaded settings to the log, ring and network. The services already have them."""
         changes = effect.changes
         settings = self._settings = changes.settings
         for change in changes.applied:
@@ -306,19 +313,19 @@ class Node:
             self._driver.submit(Reconfigure(settings.ring, nodes))
             self._network.reconfigure(settings)
 
-    # -- the handler of local clients --------------------------------------------------------------
+    # -- client admission --------------------------------------------------------------------------
 
     def admit(self, service: Service, credentials: Credentials) -> int:
-        """0, or the errno to refuse with: the ring is changing, or this user may not."""
+        """Return 0 to admit a client, EACCES if it is not allowed, or EAGAIN during a ring change."""
         if not is_allowed(credentials, service, Role.READ, self._engine.access, os.geteuid()):
             return errno.EACCES
         answers = service in ANSWERING and self._core.has_agreed
         return 0 if answers or self._engine.accepting else errno.EAGAIN
 
-    # -- facts -------------------------------------------------------------------------------------
+    # -- logging and status ------------------------------------------------------------------------
 
     def _on_log(self, entry: Log) -> None:
-        self.on_log(entry)  # which is not yet there when the first parts are made
+        self.on_log(entry)  # `on_log` does not exist yet when the first components are created
 
     def _tell(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
@@ -330,7 +337,7 @@ class Node:
             self._log.on_log(entry)
 
     def facts(self) -> "DaemonStatus":
-        """What the daemon knows, for the status: plain values only."""
+        """Return the daemon's section of the status report."""
         totem = self._totem
         return {
             "version": VERSION,
@@ -368,14 +375,14 @@ class Node:
         }
 
     def _ports(self) -> list[int]:
-        """UDP ports on which the nodes talk to each other."""
+        """Return the UDP ports used between nodes."""
         transport = self._settings.transport
         if transport.linked is None:
             return [transport.port]
         return sorted({link.port for link in transport.linked.links})
 
     def _unread(self) -> "list[ClientBacklog]":
-        """The clients that leave much unread, the worst first."""
+        """Return the clients with the most unread output, largest backlog first."""
         behind = [
             each
             for each in self._ipc.clients.connections.values()
@@ -393,5 +400,5 @@ class Node:
         ]
 
     def work(self) -> int:
-        """Reads made so far: the collector's measure of how busy the node is."""
+        """Return the number of socket reads, which the GC policy uses as a measure of load."""
         return self._network.reads

@@ -1,10 +1,11 @@
-"""The ring-id file: the ring sequence that survives a restart.
+"""Persistent storage of the ring sequence.
 
-Interface:   `ringid_<nodeid>`, 8 bytes, the host's byte order, mode 0600.
-Corosync:    corosync exec/main.c, corosync_ring_id_create_or_load, corosync_ring_id_store.
-Invariants:  the file holds the old or the new sequence at any moment: it is made aside and renamed,
-             then its 8 bytes are written in place, which lie in one sector. So a full disk does not
-             matter, nor a process without free descriptors: one is kept for this.
+The file `ringid_<nodeid>` has mode 0600 and holds 8 bytes in host byte order. It is created
+atomically and then overwritten in place, within a single sector, so it always holds either the old
+or the new value. Updates need no free disk space, and a reserved descriptor lets them succeed when
+the process has no others left.
+
+See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exec/main.c.
 """
 
 import asyncio
@@ -28,15 +29,15 @@ RING_SEQ_LAYOUT: Final = struct.Struct("=Q")
 assert RING_SEQ_LAYOUT.size == 8
 FILE_MODE: Final = 0o600
 RETRY_SECONDS: Final = 1.0
-"""Pause between two attempts to store what could not be stored."""
+"""Delay before a failed write is retried."""
 
 
 class RingIdFileError(UnisonoError):
-    """The ring sequence cannot be stored: a node must not start with it."""
+    """The ring sequence cannot be read or stored, so the node must not start."""
 
 
 class RingIdFile:
-    """The stored ring sequence of one node. `close` it when done."""
+    """The file that holds a node's ring sequence. Call `close` when done."""
 
     __slots__ = ("_directory", "_spare", "path")
 
@@ -44,12 +45,13 @@ class RingIdFile:
         self._directory = Path(directory)
         self.path = self._directory / f"ringid_{node_id}"
         self._spare = -1
-        """The directory, open: closed for a moment whenever the file has to be opened."""
+        """A reserved descriptor, which is released briefly whenever the file must be opened."""
 
     def load(self) -> int:
-        """The stored sequence; 0 when there is no file or it is damaged, as Corosync has it.
+        """Return the stored sequence, or 0 if the file is missing or corrupt, as Corosync does.
 
-        RingIdFileError when it is there and may not be read.
+        Raises:
+            RingIdFileError: If the file exists but cannot be read.
         """
         try:
             content = self.path.read_bytes()
@@ -64,7 +66,7 @@ class RingIdFile:
 
     @property
     def is_damaged(self) -> bool:
-        """Whether a file is there that is no ring sequence."""
+        """Whether the file exists but does not hold a valid ring sequence."""
         try:
             content = self.path.read_bytes()
         except OSError:
@@ -75,7 +77,7 @@ class RingIdFile:
         return seq > RING_SEQ_STORED_MAX
 
     def store(self, seq: int) -> None:
-        """Replace the stored sequence, on disk when this returns; RingIdFileError if it cannot."""
+        """Durably replace the stored sequence. Raises RingIdFileError on failure."""
         content = RING_SEQ_LAYOUT.pack(seq)
         self.close()
         try:
@@ -88,13 +90,13 @@ class RingIdFile:
             ) from error
 
     def close(self) -> None:
-        """Give the spare descriptor back. Twice is harmless."""
+        """Release the reserved descriptor. This is idempotent."""
         if self._spare >= 0:
             os.close(self._spare)
             self._spare = -1
 
     def _overwrite(self, content: bytes) -> bool:
-        """Write into the file, which takes no space; False if it is missing or of another size."""
+        """Overwrite the file in place. Return False if it is missing or has the wrong size."""
         try:
             descriptor = os.open(self.path, os.O_WRONLY | os.O_NOFOLLOW)
         except FileNotFoundError:
@@ -111,16 +113,17 @@ class RingIdFile:
 
 
 class RingSeqWriter:
-    """Stores the sequences of a running node: at once, or again and again until it succeeds.
+    """A writer that stores a running node's ring sequence and retries until it succeeds.
 
-    A node that cannot store goes on, as Corosync does with a full disk: to stop all nodes with a
-    full disk would turn one failure into the end of the cluster. What must not happen is that a
-    later life of this node forms a ring with an id of this one while somebody is still on that
-    ring. While this process lives, the sequence in its memory counts. The next one refuses to
-    start as long as nothing can be stored, and whatever was mended meanwhile has been written by
-    our next attempt, unless this process died before. Then the repair has taken longer than the
-    others need to leave a ring that lost a member, and the joins that they send since then name
-    higher sequences, which every node takes up.
+    Like Corosync, a node keeps running when it cannot store the sequence; otherwise full disks
+    could take down the whole cluster. The risk is that a later incarnation reuses a ring ID while
+    another node is still on that ring. This does not happen, for the following reasons.
+
+    While this process lives, it uses the sequence in memory. Its successor refuses to start while
+    the file cannot be written. If the disk is repaired while this process lives, the next retry
+    stores the sequence. If this process dies first, the repair takes longer than the other nodes
+    need to abandon a ring that has lost a member, and their join messages then carry higher
+    sequences, which every node adopts.
     """
 
     __slots__ = ("_loop", "_on_log", "_seq", "_store", "_timer", "trouble")
@@ -134,10 +137,10 @@ class RingSeqWriter:
         self._seq = 0
         self._timer: asyncio.TimerHandle | None = None
         self.trouble = ""
-        """Why the present sequence is not stored; empty when it is."""
+        """The error that prevents the current sequence from being stored, or "" if it is stored."""
 
     def store(self, seq: int) -> None:
-        """Store the sequence of the ring that is being formed; a failure is told once."""
+        """Store the sequence of the ring being formed. Repeated failures are logged only once."""
         self._seq = seq
         try:
             self._store.store(seq)
@@ -154,7 +157,7 @@ class RingSeqWriter:
             self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._store.path)))
 
     def close(self) -> None:
-        """Make a last attempt if there is trouble. Twice is harmless."""
+        """Retry a failed write one last time and close the file. This is idempotent."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,7 +1,6 @@
-"""Member: one member of a ring on an event loop, wherever that loop runs.
+"""The code that runs a ring member on an event loop.
 
-Interface:   `NodeDriver`, `Network`: the node core with its timer, its sockets and its keys.
-Corosync:    exec/main.c, exec/totemnet.c.
-Invariants:  the daemon and the member in a program's own process are driven by the same code.
-Must not:    serves other processes, reads configuration files, ends the process (daemons).
+`NodeDriver` and `Network` connect the sans-I/O node core to timers, sockets and keys, like
+Corosync's exec/main.c and exec/totemnet.c. The daemon and embedded members share this code, so it
+neither serves other processes nor exits the process.
 """

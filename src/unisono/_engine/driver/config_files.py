@@ -1,7 +1,7 @@
-"""Configuration: where the daemon's file is, and how it is read at the start and again later.
+"""Loading of the configuration file, at start-up and on reload.
 
-Corosync:    corosync exec/main.c (-c, COROSYNC_MAIN_CONFIG_FILE), exec/coroparse.c.
-Invariants:  paths are seen from the directory in which the daemon was started, also after it left.
+Relative paths are resolved against the directory in which the daemon was started, even after it has
+changed directory. See Corosync's exec/main.c (-c, COROSYNC_MAIN_CONFIG_FILE) and exec/coroparse.c.
 """
 
 import os
@@ -24,7 +24,7 @@ from unisono._runtime.logs.routes import log_files
 
 CONFIG_BYTES_MAX: Final = 16 * 1024 * 1024
 Files: TypeAlias = tuple[Path, Load]
-"""The configuration file, and what reads it again."""
+"""The path of the configuration file and the function that reloads it."""
 
 
 def read_configuration(
@@ -33,9 +33,15 @@ def read_configuration(
     *,
     as_corosync: bool = False,
 ) -> tuple[Loaded, str]:
-    """The configuration and the path it came from. ConfigErrors, also when it is unreadable.
+    """Load the configuration and return it together with the path that it was read from.
 
-    `as_corosync` is for `config.load`.
+    Args:
+        argument: The path given on the command line, if any.
+        node_id: This host's node ID, if given explicitly.
+        as_corosync: Whether to apply Corosync's defaults; see `config.load`.
+
+    Raises:
+        ConfigErrors: If the file is unreadable or invalid.
     """
     file = choose(PathSetting.MAIN_FILE, os.environ, argument=argument).path
     try:
@@ -65,7 +71,7 @@ def reader_of(
     *,
     as_corosync: bool = False,
 ) -> Load:
-    """What reads the configuration again, and refuses one that the next start would refuse."""
+    """Return a function that reloads the configuration and rejects one that could not start."""
 
     def read(asked: ReadConfiguration) -> Loaded:
         if asked.running is not None:
@@ -83,9 +89,12 @@ def reader_of(
 def _with_written(
     running: Settings, written: Mapping[str, str | None], file: Path, *, as_corosync: bool
 ) -> Loaded:
-    """What holds, with these keys put in. ConfigErrors.
+    """Return the running configuration with the CMAP keys in `written` applied.
 
-    Neither files nor names are looked up again: what has changed there waits for a reload.
+    Files and host names are not read again; changes to them take effect on the next reload.
+
+    Raises:
+        ConfigErrors: If the resulting configuration is invalid.
     """
     known = _Known(running)
     main, extra = running.texts or Texts("", ())
@@ -111,7 +120,7 @@ def _with_written(
 
 
 class _Known(SystemResolver, ThisHost):
-    """This host and its names as the settings have them that hold."""
+    """A resolver and host description that answer from the running settings."""
 
     def __init__(self, running: Settings) -> None:
         super().__init__(running.node_id)
@@ -123,12 +132,12 @@ class _Known(SystemResolver, ThisHost):
                 self.addresses = [*filter(None, node.addresses), *self.addresses]
 
     def resolve(self, name: str, ip_version: str) -> Sequence[str]:
-        """The addresses in use."""
+        """Return the addresses in use for `name`, falling back to the system resolver."""
         return self._hosts.get(name) or super().resolve(name, ip_version)
 
 
 def with_absolute_paths(loaded: Loaded, directory: Path) -> Loaded:
-    """The same, with the key files' paths seen from this directory."""
+    """Return `loaded` with its key file paths resolved against `directory`."""
     transport = loaded.settings.transport
     secure, knet = transport.secure, transport.knet
     if secure is not None:
@@ -144,11 +153,15 @@ def with_absolute_paths(loaded: Loaded, directory: Path) -> Loaded:
 
 
 def with_knet_key(loaded: Loaded, config_file: Path) -> Loaded:
-    """The same; with knet, the key's bytes are settings: a reload changes them. ConfigError."""
+    """Return `loaded` with the knet key read into the settings, so that a reload can change it.
+
+    Raises:
+        ConfigError: If the key is missing, invalid or accessible to other users.
+    """
     transport = loaded.settings.transport
     if transport.knet is None or not transport.knet.needs_key:
         return loaded
-    from unisono._engine.driver.key_files import knet_authkey  # with `cryptography`
+    from unisono._engine.driver.key_files import knet_authkey  # imports `cryptography`
 
     knet = replace(transport.knet, secret=knet_authkey(transport.knet, config_file))
     return _with_transport(loaded, replace(transport, knet=knet))

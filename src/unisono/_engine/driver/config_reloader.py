@@ -1,9 +1,8 @@
-"""Configuration reloader: reads the file again, in a thread, and compares it with what holds.
+"""Background reloading of the configuration.
 
-Interface:   effects `ReadConfiguration`, requests `ConfigurationRead`.
-Corosync:    corosync exec/totemconfig.c, which reads in the ring's own thread.
-Invariants:  the ring never waits for a disk or a name server; one thread at a time, whatever is
-             asked; every ticket is answered, in time or with the reason.
+The reloader answers each `ReadConfiguration` effect with a `ConfigurationRead` request that holds
+either the changes or the errors. Unlike Corosync (exec/totemconfig.c), it reads in a separate
+thread, so the ring never waits for a disk or a name server. At most one such thread runs at a time.
 """
 
 import asyncio
@@ -24,9 +23,12 @@ from unisono._base.ids import NodeId
 from unisono._engine.limits import RELOADS_WAITING_MAX
 
 PATIENCE_SECONDS: Final = 10.0
-"""A file, or a name in it, that takes longer has failed, whatever it says later."""
+"""Time after which a reload fails. A result that arrives later is discarded."""
 Load: TypeAlias = Callable[[ReadConfiguration], Loaded]
-"""Reads and checks what is asked for; blocks; ConfigErrors, UnisonoError, OSError."""
+"""A blocking function that loads and validates the configuration.
+
+It may raise ConfigErrors, UnisonoError or OSError.
+"""
 
 
 class _Found(NamedTuple):
@@ -35,7 +37,7 @@ class _Found(NamedTuple):
 
 
 class ConfigReloader:
-    """Reads when the services want it."""
+    """A queue of reload requests, which are executed in a worker thread."""
 
     __slots__ = (
         "_asked", "_load", "_loop", "_members", "_patience", "_running", "_tell", "_thread",
@@ -53,10 +55,16 @@ class ConfigReloader:
         loop: asyncio.AbstractEventLoop,
         patience: float = PATIENCE_SECONDS,
     ) -> None:
-        """`running` gives what holds at present; `tell` takes every answer, in the loop.
+        """Create the reloader.
 
-        `members` are the nodes whose daemons run, as far as this one knows; `warn` hears what
-        `-t` would warn of.
+        Args:
+            load: Loads the configuration. It runs in the worker thread.
+            running: Returns the settings currently in effect.
+            on_result: Called in the event loop with the result of each request.
+            members: Returns the nodes that are known to be running.
+            warn: Called with each warning that `unisonod -t` would print.
+            loop: The event loop.
+            timeout_seconds: Maximum duration of one reload.
         """
         self._load = load
         self._running = running
@@ -66,22 +74,28 @@ class ConfigReloader:
         self._loop = loop
         self._patience = patience
         self._waiting: list[ReadConfiguration] = []
-        """For the next readings: the file may have changed since the present one began."""
+        """Requests for a later reload, since the file may have changed after this one began."""
         self._asked: list[ReadConfiguration] = []
-        """Who gets the answer of the present reading."""
+        """Requests that the reload in progress will answer."""
         self._thread: threading.Thread | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def read(self, effect: ReadConfiguration) -> None:
-        """Answer this ticket, with what differs from what holds."""
+        """Queue a reload. Its result is reported with the ticket of `effect`."""
         if len(self._waiting) >= RELOADS_WAITING_MAX:
-            self._tell(ConfigurationRead(effect.ticket, None, ("too many reloads at once",)))
+            self._tell(
+                ConfigurationRead(
+                    effect.ticket,
+                    None,
+                    (f"too many pending reloads (maximum {RELOADS_WAITING_MAX})",),
+                )
+            )
             return
         self._waiting.append(effect)
         self._start()
 
     def close(self) -> None:
-        """Answer nothing any more."""
+        """Discard all pending requests without answering them."""
         self._waiting.clear()
         self._asked.clear()
         if self._timer is not None:
@@ -94,15 +108,17 @@ class ConfigReloader:
         together = list(takewhile(partial(_is_same, first), self._waiting))
         self._asked, self._waiting = together, self._waiting[len(together) :]
         if self._thread is not None:
-            self._answer(_Found(None, ("the reading before has not come to an end yet",)))
+            self._answer(
+                _Found(None, ("the previous reload is still blocked on a file or host name",))
+            )
             return
-        # A daemon thread: nobody waits for it when the daemon ends.
+        # A daemon thread, so that a blocked reload does not delay exit.
         self._thread = threading.Thread(
             target=self._work, args=(first,), name="reload", daemon=True
         )
         try:
             self._thread.start()
-        except RuntimeError as error:  # no space for one more thread
+        except RuntimeError as error:  # cannot create another thread
             self._thread = None
             self._answer(_Found(None, (str(error),)))
             return
@@ -120,7 +136,7 @@ class ConfigReloader:
         try:
             self._loop.call_soon_threadsafe(self._found, found)
         except RuntimeError:
-            return  # the loop was closed meanwhile: nobody wants to know
+            return  # the loop has been closed
 
     def _found(self, found: _Found) -> None:
         self._thread = None
@@ -131,7 +147,9 @@ class ConfigReloader:
 
     def _give_up(self) -> None:
         self._timer = None
-        self._answer(_Found(None, (f"no answer within {self._patience:g} s",)))
+        self._answer(
+            _Found(None, (f"reading the configuration timed out after {self._patience:g} s",))
+        )
 
     def _answer(self, found: _Found) -> None:
         asked, self._asked = self._asked, []
@@ -148,10 +166,10 @@ class ConfigReloader:
 
 
 def _is_same(one: ReadConfiguration, other: ReadConfiguration) -> bool:
-    """Whether one reading answers both."""
+    """Return True if a single reload can answer both requests."""
     return one.written == other.written and one.running is other.running
 
 
 def nothing_to_read(_asked: ReadConfiguration) -> Loaded:
-    """The Load of a node that was made without a file."""
-    raise UnisonoError("this daemon was started without a configuration file")
+    """Fail a reload. This is the `Load` function of a node without a configuration file."""
+    raise UnisonoError("cannot reload: this node was started without a configuration file")

@@ -1,9 +1,8 @@
-"""The driver: feeds the node core, carries out its effects in their order, and sets one timer.
+"""The driver that feeds events to the node core and executes its effects in order.
 
-Interface:   datagrams, requests of clients and of the daemon; handlers for each kind of effect.
-Corosync:    exec/main.c.
-Invariants:  what may run is run to its end before the loop goes on; after an error that nobody
-             foresaw, nothing runs any more.
+All runnable work is completed before control returns to the event loop, and a single timer covers
+all deadlines. After an unexpected exception the driver stops for good, because the core's state may
+be inconsistent. The counterpart in Corosync is exec/main.c.
 """
 
 import asyncio
@@ -33,17 +32,17 @@ from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.sockets.interface import Transport
 
 IDLE_NS: Final = 1_000_000
-"""After this long without a message of ours, our client's wake-up comes before the other nodes'.
+"""Idle time after which the driver yields to a woken client before it sends datagrams.
 
-The kernel tends to wake a client on the processor of its daemon, where it would wait for our
-datagrams to leave, and behind the daemons of this host that those wake.
+The kernel tends to wake a client on the daemon's CPU. There the client would wait for our datagrams
+to be sent, and then for any local daemons that they wake.
 """
 ALONE_NS: Final = 100_000
-"""After this long without a message of ours, a client's requests leave before others are read."""
+"""Idle time after which requests are sent immediately instead of being batched."""
 
 
 class NodeDriver:
-    """Drives one node core. `transport` is set before the first datagram may leave."""
+    """The event-loop driver of one node core. Set `transport` before starting the ring."""
 
     __slots__ = (
         "_are_clients_apart", "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_is_asked",
@@ -64,9 +63,17 @@ class NodeDriver:
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """`on_failure` hears of an error that nobody foresaw, after which nothing runs.
+        """Create the driver.
 
-        `are_clients_apart`: they are other processes, whose turn comes before our datagrams.
+        Args:
+            core: The node core to drive.
+            ipc: The node's local clients.
+            has_external_clients: Whether clients run in other processes, to which the driver should
+                yield before it sends datagrams.
+            on_log: Called with each log event.
+            on_failure: Called with an unexpected exception, after the driver has stopped.
+            clock: Returns the monotonic time in nanoseconds.
+            loop: The event loop.
         """
         self._core = core
         self._notify = ipc.clients.notify
@@ -101,19 +108,19 @@ class NodeDriver:
         }
 
     def register_handler(self, handler: Callable[[Any], None], *kinds: type) -> None:
-        """Let `handler` carry out effects of these kinds, in their order among the others."""
+        """Make `handler` execute effects of the given types, in order with all other effects."""
         for kind in kinds:
             self._handlers[kind] = handler
 
-    # -- what happens to the node ------------------------------------------------------------------
+    # -- inputs ------------------------------------------------------------------------------------
 
     def received(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
-        """The datagrams of one read."""
+        """Process the datagrams from one socket read."""
         if self._is_stopped:
             return
         try:
             now = Nanos(self._clock())
-            if self._is_due:  # clients spoke first
+            if self._is_due:  # earlier client requests go first
                 self._carry_out(now)
             receive = self._core.receive
             for datagram in datagrams:
@@ -125,7 +132,7 @@ class NodeDriver:
     def requested(
         self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind
     ) -> None:
-        """Something a client did; `requests_end` follows when that was a request."""
+        """Process a client event. A batch of `ClientRequest`s must be followed by `end_batch`."""
         if self._is_stopped:
             return
         try:
@@ -141,12 +148,12 @@ class NodeDriver:
         except Exception as error:  # noqa: BLE001  as above
             self._fail(error)
         if type(request) is ClientRequest:
-            self._is_asked = True  # and `requests_end` follows
+            self._is_asked = True  # `end_batch` will follow
         else:
             self._schedule()
 
     def requests_end(self) -> None:
-        """The requests that came in one reading were made: serve them, or more with them."""
+        """Run the submitted requests now if the node was idle, or else batch them with later ones."""
         if not self._is_asked:
             return
         self._is_asked = False
@@ -157,14 +164,14 @@ class NodeDriver:
             self._schedule()
 
     def submit(self, request: Any) -> None:
-        """A request of the daemon itself; what comes of it follows when the loop turns."""
+        """Submit a request from the node itself. Its effects run in the next loop iteration."""
         if self._is_stopped:
             return
         self._core.submit(request, Nanos(self._clock()))
         self._schedule()
 
     def run(self) -> None:
-        """Everything that is to be done now."""
+        """Execute all pending effects."""
         self._run(Nanos(self._clock()))
 
     def _run(self, now: Nanos) -> None:
@@ -177,19 +184,19 @@ class NodeDriver:
             self._fail(error)
 
     def stop(self) -> None:
-        """Do nothing any more, ever."""
+        """Stop the driver permanently."""
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
 
-    # -- effects and time --------------------------------------------------------------------------
+    # -- effects and timer -------------------------------------------------------------------------
 
     def _carry_out(self, now: Nanos) -> None:
         self._is_running = True
         handlers, notify = self._handlers, self._notify
         for effect in self._core.drain(now):
             kind = type(effect)
-            if kind is Notify:  # most are
+            if kind is Notify:  # the common case
                 notify(effect.client, effect.pieces)
             else:
                 handlers[kind](effect)
@@ -207,7 +214,7 @@ class NodeDriver:
         self._on_failure(error)
 
     def _arm(self, now: Nanos) -> None:
-        """One timer, never later than the next deadline; one that comes too early costs a look."""
+        """Ensure that the timer fires no later than the next deadline. Firing early is harmless."""
         due = self._core.deadline()
         if due is None:
             return
@@ -232,7 +239,7 @@ class NodeDriver:
         self.run()
 
     def _send_all(self, effect: SendAll) -> None:
-        """Clients run while we talk to the kernel: their deliveries come first."""
+        """Flush deliveries to clients, then send the datagrams, so that both proceed in parallel."""
         now = self._clock()
         if self._flush() and self._are_clients_apart and now - self._sent_ns > IDLE_NS:
             os.sched_yield()

@@ -1,10 +1,8 @@
-"""Keys: the secrets that the configuration names, from their files to what the transport holds.
+"""Loading and validation of the keys that the configuration refers to.
 
-Interface:   `load_keyring` and `load_static_keys` at start; `active_authkey` and `read_authkey` for
-             who changes keys; `knet_authkey` for knet; `check_keys` for `unisonod -t`.
-Corosync:    corosync exec/totemconfig.c, totem_config_keyread.
-Invariants:  a key that others can read is refused with the command that mends it; nothing here
-             shows more of a key than its size or what is public of it.
+A key file that other users can read is rejected, with the command that fixes its mode. Error
+messages reveal at most a key's size or its public part. See totem_config_keyread in Corosync's
+exec/totemconfig.c.
 """
 
 import os
@@ -50,10 +48,12 @@ _KEYGEN_NODE: Final = "run `unisono keygen --node` on this node and give its lin
 def load_keyring(
     secure: SecureSettings, cluster: str, config_file: Path, *, alone: bool
 ) -> Keyring:
-    """The cluster's key, and those before and after it while they change. ConfigError.
+    """Load the cluster key, plus the next and previous keys during a rotation, into a keyring.
 
-    A cluster of one node (`alone`) has nobody to agree with: without a key file it makes a key
-    for this life.
+    If `single_node` is set and there is no key file, an ephemeral key is generated.
+
+    Raises:
+        ConfigError: If a key is missing, invalid or accessible to other users.
     """
     keys = load_authkeys(secure, cluster, config_file, alone=alone)
     ring = Keyring(keys.active.keys)
@@ -64,7 +64,7 @@ def load_keyring(
 def load_authkeys(
     secure: SecureSettings, cluster: str, config_file: Path, *, alone: bool
 ) -> Authkeys:
-    """The same with the keys themselves, for who changes them. ConfigError."""
+    """Load the same keys as `load_keyring`, but keep the raw secrets that rotation needs."""
     if alone and not secure.key and not Path(secure.key_file).exists():
         return Authkeys(Authkey.of(os.urandom(AUTHKEY_BYTES_MIN), cluster))
     active = Authkey.of(active_authkey(secure, config_file), cluster)
@@ -77,7 +77,11 @@ def load_authkeys(
 
 
 def read_retired(path: Path) -> tuple[bytes, ...]:
-    """The fingerprints of removed keys; those of a damaged file are forgotten. ConfigError."""
+    """Return the fingerprints of retired keys, or none if the file is missing or corrupt.
+
+    Raises:
+        ConfigError: If the file is unreadable or accessible to other users.
+    """
     try:
         text = read_key_file(path, _RETIRED_BYTES_MAX)
     except MissingKeyFile:
@@ -90,9 +94,11 @@ def read_retired(path: Path) -> tuple[bytes, ...]:
 
 
 def active_authkey(linked: LinkedSettings, config_file: Path) -> bytes:
-    """The authkey that the configuration names, 128 to 4096 bytes. ConfigError.
+    """Return the configured authkey, which has 128 to 4096 bytes.
 
-    `config_file` holds `linked.key` when that is set: then others must not be able to read it.
+    Raises:
+        ConfigError: If the key is missing or invalid, or if other users can read it. For an inline
+            `totem.key`, the permissions of `config_file` are checked.
     """
     if linked.key:
         check_config_file(config_file)
@@ -105,7 +111,11 @@ def active_authkey(linked: LinkedSettings, config_file: Path) -> bytes:
 
 
 def knet_authkey(knet: KnetSettings, config_file: Path) -> bytes:
-    """The same for knet, where a longer file counts with its first 4096 bytes. ConfigError."""
+    """Return the authkey for knet, which uses only the first 4096 bytes of a longer file.
+
+    Raises:
+        ConfigError: If the key is missing, invalid or accessible to other users.
+    """
     if knet.key:
         return active_authkey(knet, config_file)
     try:
@@ -120,7 +130,11 @@ def _missing(key_file: str) -> ConfigError:
 
 
 def read_authkey(path: Path) -> bytes | None:
-    """The authkey in a file, 128 to 4096 bytes; None without a file. ConfigError."""
+    """Return the authkey stored at `path`, or None if the file does not exist.
+
+    Raises:
+        ConfigError: If the key has an invalid size or is accessible to other users.
+    """
     try:
         raw = read_key_file(path, AUTHKEY_BYTES_MAX)
     except MissingKeyFile:
@@ -131,7 +145,11 @@ def read_authkey(path: Path) -> bytes | None:
 def load_static_keys(
     secure: SecureSettings, nodes: Sequence[NodeSettings], me: NodeId
 ) -> dict[NodeId, StaticKeys]:
-    """Level 2: the static keys for each peer; empty on level 1. ConfigError."""
+    """Return the static keys for each peer, or an empty dict if per-node keys are not in use.
+
+    Raises:
+        ConfigError: If the private key is unusable or a public key in the node list is invalid.
+    """
     if not secure.private_key_file:
         return {}
     path = Path(secure.private_key_file)
@@ -140,7 +158,7 @@ def load_static_keys(
     except MissingKeyFile as error:
         raise ConfigError(f"{error}: {_KEYGEN_NODE}") from error
     if len(secret) != KEY_BYTES:
-        raise ConfigError(f"the key file {path} is no private key: it has not {KEY_BYTES} bytes")
+        raise ConfigError(f"invalid private key in {path}: expected exactly {KEY_BYTES} bytes")
     own = X25519PrivateKey.from_private_bytes(secret)
     public = own.public_key().public_bytes_raw()
     for node in nodes:
@@ -151,7 +169,7 @@ def load_static_keys(
             )
         if not _is_usable(own, node.public_key):
             raise ConfigError(
-                f"nodelist.node.ust_pubkey of node {node.node_id} is no public key of anybody: "
+                f"nodelist.node.ust_pubkey of node {node.node_id} is not a valid public key: "
                 f"{_KEYGEN_NODE}"
             )
     return {
@@ -160,7 +178,7 @@ def load_static_keys(
 
 
 def check_keys(settings: Settings, config_file: Path) -> list[str]:
-    """What is wrong with the keys of a configuration, a line each; nothing is written."""
+    """Validate the configured keys without writing anything, and return one line per error."""
     secure, knet = settings.transport.secure, settings.transport.knet
     looks: list[Callable[[], object]] = []
     if secure is not None:
@@ -184,13 +202,13 @@ def _checked(authkey: bytes, what: str) -> bytes:
     if not AUTHKEY_BYTES_MIN <= len(authkey) <= AUTHKEY_BYTES_MAX:
         size = str(len(authkey)) if len(authkey) < AUTHKEY_BYTES_MIN else "more"
         raise ConfigError(
-            f"{what} has {size} bytes; allowed: {AUTHKEY_BYTES_MIN}..{AUTHKEY_BYTES_MAX}"
+            f"{what} has {size} bytes: expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
         )
     return authkey
 
 
 def _is_usable(own: X25519PrivateKey, public: bytes) -> bool:
-    """Whether an agreement with it gives a key: a point of small order gives the same to all."""
+    """Return False if `public` is a low-order point, which yields a predictable shared secret."""
     try:
         own.exchange(X25519PublicKey.from_public_bytes(public))
     except ValueError:

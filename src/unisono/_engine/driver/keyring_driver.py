@@ -1,9 +1,8 @@
-"""Keyring: the rotation's files, its timer, and its answers to operators.
+"""The driver for key rotation: key files, the timer and replies to the operator.
 
-Interface:   the five verbs of secure.rotation; KEYRING, PROGRESS and ANSWER of the stream protocol.
-Corosync:    none; Corosync changes its key by a reload on all nodes at once (corosync-cfgtool -R).
-Invariants:  keys are on the disk before any node hears that they are; of two files that change, the
-             one is written first without which a crash between them would lock this node out.
+Keys are on disk before any other node is told so. When several files change, they are written in an
+order that cannot lock this node out after a crash. Corosync has no equivalent; it changes the key
+by reloading all nodes at once (corosync-cfgtool -R).
 """
 
 import asyncio
@@ -35,23 +34,22 @@ Event: TypeAlias = KeyringView | KeyringDelivered | KeyringAsked
 
 
 class KeyFiles:
-    """The key file, and beside it the next key, the previous one, and the removed ones' names."""
+    """The files that hold the active, next and previous keys and the retired fingerprints."""
 
     __slots__ = ("_path", "_problem", "_stored")
 
     def __init__(self, secure: SecureSettings, stored: Authkeys) -> None:
-        """`stored` is what was read from them."""
+        """Track the files named in `secure`, whose current content is `stored`."""
         self._path = Path(secure.key_file)
         self._problem = ""
         if secure.key:
             self._problem = (
-                "the key stands in the configuration (totem.key): "
-                f"write it to {self._path} and remove that line"
+                f"the key is set inline (totem.key): write it to {self._path} and remove that line"
             )
         self._stored = stored
 
     def store(self, keys: Authkeys) -> str:
-        """Write what differs; why it could not be done, or nothing."""
+        """Write the keys that have changed. Return an error message, or "" on success."""
         if self._problem:
             return self._problem
         try:
@@ -62,8 +60,9 @@ class KeyFiles:
         return ""
 
     def _write(self, keys: Authkeys) -> None:
-        # Removed names first: a key that is on the disk still is not accepted after a crash.
-        # The previous key before the active one: no moment without a key that others accept.
+        # Write the retired list first, so that a retired key left on disk by a crash is not
+        # accepted. Write the previous key before the active one, so that there is always a key on
+        # disk that the peers accept.
         before, path = self._stored, self._path
         if keys.retired != before.retired:
             text = "".join(f"{kid.hex()}\n" for kid in keys.retired)
@@ -84,7 +83,7 @@ def _remove_if_none(key: Authkey | None, path: Path) -> None:
 
 
 class KeyringDriver:
-    """The driver of one node's rotation."""
+    """The event-loop driver of a node's key rotation state machine."""
 
     __slots__ = (
         "_clock",
@@ -111,7 +110,7 @@ class KeyringDriver:
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """`secure` takes requests for the secure transport; it is set once that is open."""
+        """Create the driver. The caller sets `submit_to_transport` once the transport is open."""
         self._rotation = rotation
         self._files = files
         self._multicast = multicast
@@ -123,10 +122,10 @@ class KeyringDriver:
         self._timer: asyncio.TimerHandle | None = None
         self.secure: Callable[[Tell | KeysChanged], None] = lambda _request: None
 
-    # -- what happens ------------------------------------------------------------------------------
+    # -- inputs ------------------------------------------------------------------------------------
 
     def take(self, event: Event) -> None:
-        """An effect of the services, at its place in their order."""
+        """Process a keyring effect from the services, in delivery order."""
         now = Nanos(self._clock())
         if isinstance(event, KeyringAsked):
             self._rotation.submit(event, now)
@@ -135,24 +134,24 @@ class KeyringDriver:
         self._finish(now)
 
     def told(self, event: SessionEstablished | KeyReceived) -> None:
-        """What the secure transport found out."""
+        """Process a session or key event from the secure transport."""
         now = Nanos(self._clock())
         self._rotation.submit(event, now)
         self._finish(now)
 
     def reconfigure(self, nodes: Sequence[NodeId]) -> None:
-        """Other nodes are in the configuration."""
+        """Update the list of configured nodes."""
         self._rotation.reconfigure(nodes)
 
     def close(self) -> None:
-        """Nothing is due any more."""
+        """Cancel the timer."""
         if self._timer is not None:
             self._timer.cancel()
 
-    # -- what is to be done ------------------------------------------------------------------------
+    # -- effects and timer -------------------------------------------------------------------------
 
     def _finish(self, now: Nanos) -> None:
-        """Carry out everything, then set the timer."""
+        """Execute all pending effects and rearm the timer."""
         carry_out(self._rotation.drain, partial(self._carry_out, now))
         due = self._rotation.deadline()
         self.close()

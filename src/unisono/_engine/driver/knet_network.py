@@ -1,9 +1,10 @@
-"""knet network: transport knet of one node, its statistics, and the live change of its keys.
+"""A node's knet transport, its statistics and live key changes.
 
-Corosync:    corosync exec/totemknet.c; exec/stats.c for `stats.knet.`.
-Invariants:  packets under the former keys are read until all nodes send under the new ones. Where
-             others are ahead, since the order to reload was lost on its way here, the file is read
-             without it. Only who uses this transport loads this module.
+During a key change, packets under the old keys are accepted until all nodes send under the new
+ones. If peers are ahead because the reload request was lost on its way here, this node rereads its
+configuration unprompted. The module is imported only when knet is configured.
+
+See Corosync's exec/totemknet.c, and exec/stats.c for the `stats.knet.` keys.
 """
 
 import asyncio
@@ -47,11 +48,11 @@ _LINK_KEYS: Final = [
 _GAUGES: Final = frozenset(
     (*LINK_KEYS_U8, "mtu", *(f"latency_{what}" for what in ("min", "max", "ave", "samples")))
 )
-"""What a link is like now: nothing that is counted."""
+"""Statistics that describe a link's current state and are therefore never reset."""
 
 
 class KnetNetwork:
-    """Sockets and keys of one node; open from the beginning."""
+    """The knet sockets and keys of one node."""
 
     __slots__ = ("_crypto", "_machine", "_reader", "_settings", "statistics", "transport")
 
@@ -67,9 +68,9 @@ class KnetNetwork:
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Open the sockets; ConfigError when something is in the way.
+        """Open the sockets. Raises ConfigError if that fails.
 
-        `load` reads the configuration again.
+        `load` is used to reread the configuration when peers use different keys.
         """
         self._crypto = knet.crypto
         self._settings = settings
@@ -85,28 +86,28 @@ class KnetNetwork:
             machine=self._machine,
             gone=lambda node: driver.submit(NodeDown(node)),
             on_failure=on_failure,
-            detects_ends=False,  # libknet would take the probes for packets
+            detects_ends=False,  # libknet would mistake the probes for packets
             clock=clock,
         )
         self.transport.register_handler(self._on_other_crypto, CryptoDiffers)
         driver.register_handler(self._on_step, CryptoStepDue)
 
     def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
-        """Read packets under other keys, too, if the configuration has others now."""
+        """Apply new settings. If the keys have changed, start accepting the new ones as well."""
         self._settings = settings
         if knet.crypto != self._crypto:
             self._crypto = knet.crypto
             self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
 
     def link_states(self) -> dict[tuple[NodeId, int], LinkState]:
-        """Every link to every other node."""
+        """Return the state of each link, keyed by peer and link number."""
         return {
             where: LinkState(is_up=bool(counts["connected"]), mtu_bytes=counts["mtu"])
             for where, counts in self._machine.link_statistics().items()
         }
 
     def close(self) -> None:
-        """Read no file any more; the transport is closed by its owner."""
+        """Cancel pending reloads. The caller closes the transport."""
         self._reader.close()
 
     def _on_other_crypto(self, _effect: CryptoDiffers) -> None:
@@ -114,7 +115,8 @@ class KnetNetwork:
 
     def _on_read(self, found: ConfigurationRead) -> None:
         knet = found.changes.settings.transport.knet if found.changes is not None else None
-        # Anybody can send what makes this node read the file: clear text takes a true reload.
+        # Anyone can trigger this reload with a forged packet, so it must never disable encryption.
+        # That requires an explicit reload.
         if knet is not None and knet.needs_key:
             self.transport.submit(PrepareCrypto(PacketCrypto(*knet.crypto)))
 
@@ -124,14 +126,14 @@ class KnetNetwork:
 
 
 class KnetStatistics:
-    """`stats.knet.`: each link to each node, and what all have in common."""
+    """The source of the `stats.knet.` CMAP keys, per link and for the whole transport."""
 
     def __init__(self, machine: KnetTransport) -> None:
         self._machine = machine
         self._cleared: dict[str, Mapping[str, int]] = {}
 
     def _read(self) -> dict[str, Mapping[str, int]]:
-        """Counts by the beginning of their keys."""
+        """Return the current counters, grouped by key prefix."""
         found: dict[str, Mapping[str, int]] = {
             f"{_PREFIX}node{node}.link{link}.": counts
             for (node, link), counts in self._machine.link_statistics().items()
@@ -139,7 +141,7 @@ class KnetStatistics:
         return {f"{_PREFIX}handle.": self._machine.handle_statistics(), **found}
 
     def keys(self, prefix: str) -> Keys:
-        """All, or none."""
+        """Yield all knet statistics if `prefix` can match any of them."""
         if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
             return
         for start, counts in self._read().items():
@@ -150,5 +152,5 @@ class KnetStatistics:
                 yield start + name, kind, max(0, counts[name] - before)
 
     def clear(self) -> None:
-        """Count anew what is counted."""
+        """Reset the counters to zero."""
         self._cleared = self._read()

@@ -1,6 +1,6 @@
-"""Local clients as the driver sees them: who is reached through which connection is not its matter.
+"""The driver's transport-independent view of local clients.
 
-Corosync:    corosync exec/ipc_glue.c.
+The counterpart in Corosync is exec/ipc_glue.c.
 """
 
 from typing import Protocol
@@ -9,21 +9,21 @@ from unisono._engine.ipc.clients import Clients
 
 
 class LocalClients(Protocol):
-    """The clients of one member, in other processes or in its own."""
+    """The clients of one member, whether in other processes or in its own."""
 
     @property
     def clients(self) -> Clients:
-        """All of them, by number."""
+        """The table of connected clients."""
         ...
 
     def pause(self) -> None:
-        """Read no requests until `resume`."""
+        """Stop reading requests until `resume` is called."""
         ...
 
     def answer(self) -> None:
-        """Read requests again to those services that answer whatever the ring does."""
+        """Resume reading requests only for services that do not depend on the ring's state."""
         ...
 
     def resume(self) -> None:
-        """Read requests again."""
+        """Resume reading all requests."""
         ...

@@ -1,4 +1,4 @@
-"""Member services: the services, with what only their process knows added to their status."""
+"""The service manager, extended with the status of its host process."""
 
 import os
 from collections.abc import Callable
@@ -12,17 +12,17 @@ if TYPE_CHECKING:
 
 
 class MemberServices(ServiceManager):
-    """The services of one member."""
+    """A service manager whose status report includes a section about the host process."""
 
     __slots__ = ("_facts",)
 
     def __init__(
         self, settings: Settings, facts: "Callable[[], DaemonStatus]", highest_expected: int = 0
     ) -> None:
-        """`facts` are plain values; `highest_expected` as for ServiceManager."""
+        """Create the services. `get_status` returns the "daemon" section of the status report."""
         super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
         self._facts = facts
 
     def status(self) -> "Status":
-        """What `unisono status` shows; plain values only."""
+        """Return the JSON-serialisable report that `unisono status` displays."""
         return {**super().status(), "daemon": self._facts()}

@@ -1,8 +1,8 @@
-"""Network: the transport of one node, and the names by which the others are found.
+"""A node's transport and the resolution of its peers' host names.
 
-Corosync:    corosync exec/totemnet.c and the parts of totemconfig.c that feed it.
-Invariants:  what cannot be opened is a ConfigError at start and a log event later; a transport is
-             loaded only if it is the one that the configuration asks for.
+Only the configured transport is imported. A failure to open something raises ConfigError at
+start-up and is logged at any later time. See Corosync's exec/totemnet.c and the related parts of
+totemconfig.c.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """The way to the other nodes; closed until `open`."""
+    """A node's connection to its peers. No socket exists until `open` is called."""
 
     __slots__ = (
         "_addresses",
@@ -57,8 +57,17 @@ class Network:
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """`config_file` may hold a key, `load` reads it again; `on_failure` hears what no machine
-        could foresee.
+        """Create the network.
+
+        Args:
+            driver: The driver that receives incoming datagrams.
+            ipc: The local clients, which receive the replies to key rotation requests.
+            config_file: The configuration file, which may contain a key.
+            load: Reloads the configuration.
+            on_log: Called with each log event.
+            on_failure: Called with an unexpected exception.
+            clock: Returns the monotonic time in nanoseconds.
+            loop: The event loop.
         """
         self._driver = driver
         self._ipc = ipc
@@ -74,7 +83,7 @@ class Network:
         self.transport: Transport | None = None
 
     def open(self, settings: Settings) -> None:
-        """Read the keys, open the sockets; ConfigError when something is in the way."""
+        """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
         self._watch_addresses(settings, self.transport)
 
@@ -119,7 +128,7 @@ class Network:
         return self._knet.transport
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other nodes, addresses of theirs, priorities or times hold from here on."""
+        """Apply changed nodes, addresses, link priorities and timeouts."""
         if self.transport is None:
             return
         secure, knet = settings.transport.secure, settings.transport.knet
@@ -131,42 +140,42 @@ class Network:
         self._watch_addresses(settings, self.transport)
 
     def farewell(self) -> None:
-        """The transport's own goodbye."""
+        """Tell the peers at transport level that this node is shutting down."""
         if self.transport is not None:
             self.transport.farewell()
 
     def disown(self) -> None:
-        """This process was forked from the member's: it lets the sockets go."""
+        """Close the inherited sockets in a forked child."""
         if self._secure is not None:
             self._secure.disown()
 
     def close(self) -> None:
-        """Close everything at once. Twice is harmless."""
+        """Close the transport without notifying the peers. This is idempotent."""
         for part in (self._secure, self._knet, self._addresses, self.transport):
             if part is not None:
                 part.close()
 
     def status(self) -> "TransportStatus":
-        """For people: plain values."""
+        """Return the transport's counters and state for the status report."""
         if self.transport is None:
             return {}
         return {**self.transport.counters.as_dict(), **self.transport.status()}
 
     def link_states(self) -> Mapping[tuple[NodeId, int], LinkState]:
-        """Each link to each other node, as far as the transport knows."""
+        """Return the state of each knet link. Other transports return an empty mapping."""
         return self._knet.link_states() if self._knet is not None else {}
 
     @property
     def statistics(self) -> Source | None:
-        """What `stats.knet.` of CMAP shows."""
+        """The source of the `stats.knet.` CMAP keys, or None for other transports."""
         return self._knet.statistics if self._knet is not None else None
 
     @property
     def reads(self) -> int:
-        """Reads made so far."""
+        """The total number of socket reads."""
         return self.transport.counters.reads if self.transport is not None else 0
 
-    # -- names -------------------------------------------------------------------------------------
+    # -- name resolution ---------------------------------------------------------------------------
 
     def _watch_addresses(self, settings: Settings, transport: Transport) -> None:
         if self._addresses is not None:

@@ -1,9 +1,9 @@
-"""Peer resolver: names in the nodelist are looked up again, and who has moved is followed.
+"""Periodic re-resolution of the host names in the node list.
 
-Corosync:    corosync, which looks names up at start and at a reload of its configuration.
-Invariants:  the ring never waits for a name server: look-ups run in threads that nobody joins; a
-             name that cannot be resolved, or not in time, leaves the address as it is. This node's
-             own addresses are never moved: its sockets are bound to them.
+Corosync resolves names only at start-up and on reload. Here, a peer whose address changes is
+followed automatically. Lookups run in daemon threads, so the ring never waits for a name server,
+and a lookup that fails or times out leaves the address unchanged. This node's own addresses never
+change, because its sockets are bound to them.
 """
 
 import asyncio
@@ -24,34 +24,37 @@ from unisono._linux.sockets import family_of
 
 RESOLVE_SECONDS: Final = 60.0
 PATIENCE_SECONDS: Final = 10.0
-"""A look-up that takes longer has failed, whatever it says later."""
+"""Time after which a lookup fails. A result that arrives later is discarded."""
 
 Resolve: TypeAlias = Callable[[str, int], Sequence[str]]
-"""Numeric addresses of a name in a family (AF_INET, AF_INET6), best first; blocks; OSError."""
+"""A blocking function that returns a name's addresses in an address family, best first.
+
+It raises OSError on failure.
+"""
 Readdress: TypeAlias = Callable[[NodeId, int, str], None]
 
 
 def look_up(name: str, family: int) -> Sequence[str]:
-    """As the system resolves it: getaddrinfo(3)."""
+    """Resolve `name` to numeric addresses with getaddrinfo(3)."""
     return [str(entry[4][0]) for entry in socket.getaddrinfo(name, None, family, socket.SOCK_DGRAM)]
 
 
 @dataclass(slots=True)
 class _Entry:
-    """A name that stands for a node on a link, and the address in use."""
+    """A peer's host name on one link, and the address currently in use."""
 
     node: NodeId
     link: int
     name: str
     address: str
     has_failed: bool = False
-    """Since it was last resolved: failures are logged once."""
+    """Whether the last lookup failed. Only the first of several failures in a row is logged."""
     is_asked: bool = False
-    """A thread has not come back with it: it is not asked for twice."""
+    """Whether a lookup is still running, in which case no other is started."""
 
 
 class PeerResolver:
-    """Looks every name of the other nodes up, one round every RESOLVE_SECONDS, until closed."""
+    """A resolver that looks up all peers' host names every `period` seconds until it is closed."""
 
     __slots__ = (
         "_entries", "_loop", "_on_log", "_patience", "_period", "_readdress", "_resolve",
@@ -69,7 +72,7 @@ class PeerResolver:
         period: float = RESOLVE_SECONDS,
         patience: float = PATIENCE_SECONDS,
     ) -> None:
-        """Nothing happens when no other node has a name. Times in seconds."""
+        """Schedule the first round of lookups, unless all peers have numeric addresses."""
         self._readdress = readdress
         self._on_log = on_log
         self._loop = loop
@@ -79,24 +82,24 @@ class PeerResolver:
         self._entries = _names(settings)
         self._waiting: deque[_Entry] = deque()
         self._running = 0
-        """Threads that have not ended, those included that were given up."""
+        """Number of running lookup threads, including those that have timed out."""
         self._timers: set[asyncio.TimerHandle] = set()
         if self._entries:
             self._after(self._period, self._begin)
 
     def close(self) -> None:
-        """Look nothing up any more."""
+        """Cancel all scheduled lookups and ignore the results of running ones."""
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()
         self._waiting.clear()
         self._entries.clear()
 
-    # -- rounds ------------------------------------------------------------------------------------
+    # -- scheduling --------------------------------------------------------------------------------
 
     def _begin(self) -> None:
         self._after(self._period, self._begin)
-        self._waiting.clear()  # what the last round did not reach comes again now
+        self._waiting.clear()  # names left over from the last round are queued again below
         self._waiting.extend(entry for entry in self._entries if not entry.is_asked)
         self._start()
 
@@ -121,7 +124,7 @@ class PeerResolver:
         self._running -= 1
         self._start()
 
-    # -- answers -----------------------------------------------------------------------------------
+    # -- results -----------------------------------------------------------------------------------
 
     def _found(self, entry: _Entry, addresses: Sequence[str]) -> None:
         entry.has_failed = False
@@ -141,7 +144,7 @@ class PeerResolver:
 
 
 class _LookUp:
-    """One name being resolved in a thread of its own; the answer counts once, and in time only."""
+    """A single lookup in its own thread. It reports either a result or a timeout, never both."""
 
     __slots__ = ("_entry", "_is_over", "_timer", "_watch")
 
@@ -152,24 +155,24 @@ class _LookUp:
         self._timer = watch._after(watch._patience, self._give_up)
 
     def start(self) -> None:
-        # A daemon thread: an executor would be waited for when the daemon ends.
+        # Use a daemon thread, because an executor's threads would be joined at exit.
         thread = threading.Thread(target=self._work, name="look-up", daemon=True)
         try:
             thread.start()
-        except RuntimeError as error:  # no space for one more thread
+        except RuntimeError as error:  # cannot create another thread
             self._watch._loop.call_soon(self._answered, (), str(error))
 
     def _work(self) -> None:
         watch, entry = self._watch, self._entry
         try:
             answer: Sequence[str] = watch._resolve(entry.name, family_of(entry.address))
-            reason = "" if answer else "it has no address"
+            reason = "" if answer else "no address found"
         except (OSError, UnicodeError) as error:
             answer, reason = (), getattr(error, "strerror", None) or str(error)
         try:
             watch._loop.call_soon_threadsafe(self._answered, answer, reason)
         except RuntimeError:
-            return  # the loop was closed meanwhile: nobody wants to know
+            return  # the loop has been closed
 
     def _answered(self, answer: Sequence[str], reason: str) -> None:
         self._timer.cancel()
@@ -181,7 +184,7 @@ class _LookUp:
 
     def _give_up(self) -> None:
         self._is_over = True
-        self._tell((), "no answer in time")
+        self._tell((), "lookup timed out")
 
     def _tell(self, answer: Sequence[str], reason: str) -> None:
         if reason:
@@ -191,7 +194,7 @@ class _LookUp:
 
 
 def _names(settings: Settings) -> list[_Entry]:
-    """Who is known by a name, with the address it had at start."""
+    """Return an entry for each peer address that is configured as a host name."""
     return [
         _Entry(node.node_id, link, name, address)
         for node in settings.nodes

@@ -1,8 +1,8 @@
-"""Secure network: the secure transport of one node, with the keys of its cluster.
+"""A node's secure transport (ust) and its keys.
 
-Corosync:    corosync exec/totemknet.c and the parts of totemconfig.c that read the key.
-Invariants:  keys and sessions live here and are never seen by the ring. Only who uses this
-             transport loads this module, and with it `cryptography`.
+Keys and sessions are never visible to the ring. This module, and with it `cryptography`, is
+imported only when the transport is configured. Compare Corosync's exec/totemknet.c and the key
+handling in totemconfig.c.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ BOOT_BYTES: Final = 16
 
 
 class SecureNetwork:
-    """Keys and transport; nothing is open before `open`."""
+    """The secure transport and its key rotation. No socket exists until `open` is called."""
 
     __slots__ = (
         "_context", "_driver", "_keyring", "_loop", "_on_failure", "_on_log", "_clock",
@@ -52,7 +52,7 @@ class SecureNetwork:
         clock: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Read the keys; ConfigError."""
+        """Load the keys. Raises ConfigError if they are missing or invalid."""
         self._driver = driver
         self._on_log = on_log
         self._on_failure = on_failure
@@ -86,7 +86,7 @@ class SecureNetwork:
         driver.register_handler(self._keyring.take, KeyringView, KeyringDelivered, KeyringAsked)
 
     def open(self, settings: Settings) -> LinkedTransport:
-        """Open the sockets; ConfigError when something is in the way."""
+        """Open the sockets and return the transport. Raises ConfigError if that fails."""
         owner = SecureOwner(
             self._context, self._end_node, self._keyring.told, self._on_failure, self._clock
         )
@@ -97,22 +97,22 @@ class SecureNetwork:
         return transport
 
     def reconfigure(self, settings: Settings, secure: SecureSettings) -> None:
-        """Other nodes hold from here on; the transport hears of them next."""
+        """Update the keys for a changed node list. Call this before reconfiguring the transport."""
         self._learn_static_keys(secure, settings)
         self._context.config_version = settings.config_version
         self._keyring.reconfigure([node.node_id for node in settings.nodes])
 
     def disown(self) -> None:
-        """This process was forked from the member's: it lets the sockets go."""
+        """Close the inherited sockets in a forked child."""
         if self._transport is not None:
             self._transport.disown()
 
     def close(self) -> None:
-        """Stop the timer of the keys. Twice is harmless."""
+        """Cancel the key rotation timer. This is idempotent."""
         self._keyring.close()
 
     def _learn_static_keys(self, secure: SecureSettings, settings: Settings) -> None:
-        """Those of new nodes; the file was checked when it was read, a moment ago."""
+        """Load the static keys of new nodes. The reload has just validated them."""
         try:
             keys = load_static_keys(secure, settings.nodes, settings.node_id)
         except ConfigError as error:
@@ -121,5 +121,5 @@ class SecureNetwork:
             self._context.static_keys.update(keys)
 
     def _end_node(self, node: NodeId) -> None:
-        """There can be no ring with that node: its daemon has ended, or not all hear it."""
+        """Exclude a node from the ring because it has exited or is not reachable by all members."""
         self._driver.submit(NodeDown(node))

@@ -1,8 +1,7 @@
-"""Start checks: what would keep the daemon from starting, found by looking.
+"""Read-only checks for conditions that would prevent the daemon from starting.
 
-Corosync:    corosync -t, which reads the configuration file and no more.
-Invariants:  `unisonod -t` and a reload accept only what the next start accepts.
-Must not:    makes or writes a file, binds a socket.
+`unisonod -t` and reloads use them to reject a configuration with which the next start would fail.
+They never write a file or bind a socket. `corosync -t`, by contrast, only parses the configuration.
 """
 
 import os
@@ -20,10 +19,13 @@ from unisono._runtime.logs.routes import log_files
 def find_obstacles(
     settings: Settings, instance: Instance, config_file: Path, *, is_running: bool = False
 ) -> list[str]:
-    """One line for each; `is_running`: the daemon that asks has the sockets already."""
+    """Return a message for each problem that would prevent the daemon from starting.
+
+    Set `is_running` if the caller is the daemon itself, whose ports are already bound.
+    """
     found: list[str] = []
     if settings.transport.linked is not None:
-        from unisono._engine.driver.key_files import check_keys  # with `cryptography`
+        from unisono._engine.driver.key_files import check_keys  # imports `cryptography`
 
         found += check_keys(settings, config_file)
     directory = Path(instance.state_dir(settings))
@@ -43,7 +45,7 @@ def find_obstacles(
 
 
 def log_obstacles(settings: LoggingSettings) -> list[str]:
-    """Those in the way of log files."""
+    """Return a message for each log file that cannot be written."""
     reasons = {path: _why_no_file(Path(path)) for path in log_files(settings)}
     return [f"log file {path}: {reason}" for path, reason in reasons.items() if reason]
 
@@ -56,28 +58,32 @@ def _port_obstacles(settings: Settings) -> Iterator[str]:
         ports = [(own.addresses[link.number], link.port) for link in transport.linked.links]
     for address, port in ports:
         if needs_privileges(port):
-            yield f"port {port} needs privileges; choose a mcastport of 1026 or more"
-        elif transport.kind != UDP and is_port_taken(address, port):  # its sockets may share one
+            yield f"port {port} requires privileges; choose a mcastport of 1026 or higher"
+        # multicast ports can be shared
+        elif transport.kind != UDP and is_port_taken(address, port):
             yield (
-                f"port {port} of {address} is in use by another program; stop that, or choose "
+                f"port {port} of {address} is in use by another program; stop it, or choose "
                 "another address or mcastport"
             )
 
 
 def _why_no_directory(path: Path) -> str:
-    """Why it can neither be used nor made; the start makes one level, not a whole path."""
+    """Return why `path` is unusable as a directory, or "" if it is usable.
+
+    The daemon creates a missing directory, but not its parents.
+    """
     if path.is_dir():
         return "" if _may_write(path) else _no_right(path)
     if path.exists():
-        return "it is not a directory"
+        return "not a directory"
     if not path.parent.is_dir():
-        return f"it is missing; run `mkdir -p {path}`"
-    return "" if _may_write(path.parent) else f"it is missing; run `mkdir {path}` as root"
+        return f"does not exist; run `mkdir -p {path}`"
+    return "" if _may_write(path.parent) else f"does not exist; run `mkdir {path}` as root"
 
 
 def _why_no_file(path: Path) -> str:
     if path.is_dir():
-        return "it is a directory"
+        return "is a directory"
     if path.exists():
         return "" if os.access(path, os.W_OK, effective_ids=True) else _no_right(path)
     reason = _why_no_directory(path.parent)
@@ -89,4 +95,4 @@ def _may_write(directory: Path) -> bool:
 
 
 def _no_right(path: Path) -> str:
-    return f"uid {os.geteuid()} may not write to {path}, or its file system is read-only"
+    return f"uid {os.geteuid()} has no write permission for {path}, or the file system is read-only"

@@ -1,7 +1,6 @@
-"""Embedding: a member of the ring within the program itself, without daemon, root or configuration.
+"""A ring member that runs inside an application, without a daemon, root or configuration file.
 
-Interface:   `unisono.embedded`, whose node is the same as that of `unisono.connect`.
-Corosync:    none; corosync#775 asks for it.
-Invariants:  ring, services and secure transport are the daemon's, on the program's own event loop.
-Must not:    is loaded by programs that only connect.
+`unisono.embedded` returns the same `Node` interface as `unisono.connect`. It runs the daemon's
+ring, services and secure transport on the application's event loop. Applications that only connect
+to a daemon never import this package. Corosync has no equivalent; corosync#775 requests one.
 """

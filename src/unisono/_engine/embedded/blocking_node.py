@@ -1,7 +1,7 @@
-"""`unisono.blocking.embedded`: a member of the ring in a thread of its own, for any program.
+"""The implementation of `unisono.blocking.embedded`.
 
-Interface:   `embedded`, whose node is the same as that of `unisono.blocking.connect`.
-Invariants:  the member lives in the loop that has the objects; groups reach it through a socket.
+The member runs on the same background event loop as the node's replicated objects. Each group
+connects to it through a socket pair.
 """
 
 from __future__ import annotations
@@ -28,10 +28,39 @@ def embedded(
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
-    """A member of the cluster `name` within this program, to be opened by `with`.
+    """Create a blocking node that runs its own cluster member inside this process.
 
-    It runs in a thread of its own, so that the program may block. The parameters are those of
+    This is the blocking version of `unisono.embedded`. The member runs in a background thread, so
+    the application is free to block. It starts when the `with` block is entered and leaves the
+    cluster when the block exits. Entering the block raises the same exceptions as for
     `unisono.embedded`.
+
+    Args:
+        name: The cluster name, which must be the same on all members.
+        listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
+            is an address of this host.
+        peers: The addresses of all members, including this one, as `"HOST:PORT"`. All members must
+            use the same list, unless `size` is given.
+        size: The maximum number of simultaneous members, for a cluster whose members change.
+            `peers` then only needs to name some of them.
+        key_file: The file that holds the cluster's shared key. It is created if it does not exist,
+            and is required if the cluster has more than one member.
+        reconnect: Ignored; accepted for compatibility with `connect`.
+        timeout: Maximum time to wait for the member to start, and the default timeout of the node's
+            operations, in seconds.
+
+    Returns:
+        A node that is not yet open.
+
+    Raises:
+        UsageError: If an address or `size` is invalid, or a required argument is missing.
+
+    Example:
+        >>> with blocking.embedded("shop", listen="127.0.0.1:17402") as member:
+        ...     counts = member.dict("counts")
+        ...     counts.set("apples", 3)
+        ...     counts.get("apples")
+        3
     """
     made = node.embedded(
         name,
@@ -47,7 +76,7 @@ def embedded(
 
 
 class EmbeddedNode(Node):
-    """A node with its own member."""
+    """A blocking node backed by a member in this process."""
 
     __slots__ = ("_is_opening", "_made")
 
@@ -57,9 +86,14 @@ class EmbeddedNode(Node):
         self._is_opening = False
 
     def open(self) -> None:
-        """Start the member. UsageError, ConfigError when its address or key cannot be used."""
+        """Start the member and wait until it has formed a ring.
+
+        Raises:
+            UsageError: If the node is already open or its own address cannot be determined.
+            ConfigError: If the address or the key file cannot be used.
+        """
         if self._twin is not None:
-            raise UsageError("open already")
+            raise UsageError("the node is already open")
         self._is_opening = True
         try:
             super().open()
@@ -70,14 +104,14 @@ class EmbeddedNode(Node):
             self._is_opening = False
 
     def close(self) -> None:
-        """Leave all groups and the ring; the other members see no failure."""
+        """Leave all groups and then the ring, so that the other members see a clean departure."""
         for group in sorted(self.groups, key=lambda group: group.name):
             with suppress(ClusterError):
                 group.leave()
         super().close()
 
     def open_connection(self, deadline: float) -> StreamConnection:
-        """A further connection to the own member, greeted: one for each group."""
+        """Open a connection to the member and complete its handshake. Each group has its own."""
         loop, _ = self._open_twin()
         connection = StreamConnection(loop.run(self._made.open_socket))
         try:
@@ -89,5 +123,5 @@ class EmbeddedNode(Node):
 
     def _make_twin(self) -> node.EmbeddedNode:
         if not self._is_opening:
-            _ = self._opened  # UsageError if it is not
+            _ = self._opened  # raises UsageError unless the node is open
         return self._made

@@ -1,12 +1,12 @@
-"""Changing members: never more than `size` at a time, each wherever it happens to run.
+"""Dynamic membership: at most `size` members at a time, at addresses not known in advance.
 
-Interface:   addresses that the program names, that others tell and that strangers come from, in;
-             the nodes to reach and what to tell them, out.
-See also:    memberlist of HashiCorp, for the join address; votequorum(5), expected_votes.
-Invariants:  a member's number follows from its address, so that nobody has to hand numbers out, and
-             what is told of an address is true or useless; only who hears a member tells others of
-             it, so that those who are gone are forgotten everywhere.
-Must not:    counts votes: the majority is one of `size`, whoever is there.
+Members are discovered from the configured peers, from gossip and from incoming handshakes, much as
+with the join address of HashiCorp's memberlist. A node ID is derived from the member's address, so
+IDs need no coordination and gossip cannot bind an ID to a wrong address. A member gossips only
+about peers that it is connected to, so departed members are eventually forgotten everywhere.
+
+Quorum does not depend on the known members: it is always a majority of `size`, like expected_votes
+in votequorum(5).
 """
 
 from collections.abc import Iterable, Set
@@ -20,19 +20,19 @@ from unisono._engine.embedded.addresses import Addresses, Peer, find_place, plac
 from unisono._linux.sockets import family_of
 
 FORGET_SECONDS: Final = 30.0
-"""Whom nobody names and nobody hears for so long may be forgotten."""
+"""Time after which an unreachable member that is not among the configured peers may expire."""
 MISSING_MAX: Final = NODES_MAX // 2
-"""No more than so many who may only be cut off are looked for: newcomers must fit in as well."""
+"""Maximum number of unreachable members to retain, which leaves room for new ones."""
 
 
 def node_id_of(place: Peer) -> NodeId:
-    """The number of the member at a numeric address: 31 bits of a digest, never 0."""
+    """Derive the node ID for a numeric address: 31 bits of its hash, and never 0."""
     digest = sha256(place.packed + place.port.to_bytes(2, "big")).digest()
     return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
 
 
 class ChangingMembers:
-    """Everybody whom this member knows."""
+    """The members that this one knows about, in a cluster with dynamic membership."""
 
     welcomes_strangers = True
 
@@ -42,27 +42,27 @@ class ChangingMembers:
         self.count = size
         self._own = Peer("", 0)
         self.node_id = NodeId(0)
-        """This member's own, once `place` was called."""
+        """The local node ID, which is set by `locate`."""
         self._named: set[NodeId] = set()
-        """Whom the program's `peers` stand for at present."""
+        """The members that the configured peers currently resolve to."""
         self._places: dict[NodeId, Peer] = {}
         self._heard: dict[NodeId, float | None] = {}
-        """When each of them was heard last, None while it is heard."""
+        """The time at which each member was last reachable, or None while it is connected."""
         self._silent: dict[NodeId, float] = {}
-        """Since when those of them have not answered who should be heard."""
+        """For each connected member that has stopped responding, the time at which it stopped."""
 
     @property
     def identity(self) -> str:
-        """What all programs must have in common besides the name and the key."""
+        """The part of the cluster identity that all members must share besides name and key."""
         return f"size {self.count}"
 
     def place(self, addresses: Addresses) -> None:
-        """Find out where this program is; UsageError."""
+        """Determine the local address and node ID. Raises UsageError if that is not possible."""
         self._own = find_place(self._peers, self._listen, addresses)
         self.node_id = node_id_of(self._own)
 
     def nodes(self, addresses: Addresses | None = None) -> tuple[NodeSettings, ...]:
-        """All of them; `addresses` are what the names stand for now."""
+        """Return all known members, first adding any that appear in newly resolved `addresses`."""
         if addresses is not None:
             family = family_of(self._own.host)
             places = places_of(self._peers, addresses)
@@ -76,7 +76,7 @@ class ChangingMembers:
         )
 
     def learn(self, places: Iterable[Peer], now: float) -> bool:
-        """Members may be there; whether any of them is new."""
+        """Add possible members at the given addresses, and return True if any is new."""
         before = len(self._places)
         for place in places:
             node = node_id_of(place)
@@ -87,11 +87,14 @@ class ChangingMembers:
         return len(self._places) > before
 
     def greeted(self, node: NodeId, source: Peer, now: float) -> bool:
-        """A stranger with the key greets from there; whether it is what it says, and new."""
+        """Add an unknown peer that holds the key.
+
+        Return True if it is new and its ID fits `source`.
+        """
         return node == node_id_of(source) and self.learn([source], now)
 
     def met(self, node: NodeId) -> dict[NodeId, list[Peer]]:
-        """This member is heard from now on: whom to tell of which places."""
+        """Mark `node` as connected, and return the addresses to gossip, keyed by recipient."""
         if node not in self._places:
             return {}
         self._heard[node] = None
@@ -100,7 +103,7 @@ class ChangingMembers:
         return {**told, node: [self._places[each] for each in others]} if others else {}
 
     def words(self) -> dict[NodeId, list[Peer]]:
-        """Whom to tell of which places now and then, since what is told once may get lost."""
+        """Return the addresses to gossip periodically, by recipient, to make up for lost messages."""
         heard = [node for node, at in self._heard.items() if at is None]
         return {
             node: [self._places[each] for each in heard if each != node]
@@ -109,12 +112,12 @@ class ChangingMembers:
         }
 
     def lost(self, node: NodeId, now: float) -> None:
-        """It is not heard any more."""
+        """Record that the session with `node` has ended."""
         if node in self._heard:
             self._heard[node] = now
 
     def look(self, present: Set[NodeId], now: float) -> None:
-        """These answer at present: who has lost its power does not, though nobody said so."""
+        """Update reachability from the nodes that respond now, to detect silent failures."""
         silent = [node for node, at in self._heard.items() if at is None and node not in present]
         self._silent = {node: self._silent.get(node, now) for node in silent}
         self._heard.update(dict.fromkeys(self._heard.keys() & present))
@@ -123,13 +126,15 @@ class ChangingMembers:
                 self._heard[node] = since
 
     def hears(self, node: NodeId) -> bool:
-        """Whether there is a session with that member."""
+        """Return True if there is a session with `node`."""
         return node in self._heard and self._heard[node] is None
 
     def forget(self, now: float) -> bool:
-        """Look no more for those who are gone; whether there are any.
+        """Remove members that have been unreachable for too long, and return True if there were
+        any.
 
-        While the cluster is incomplete they may be cut off, and nobody else may know of them.
+        While the cluster is incomplete, up to `MISSING_MAX` of them are retained: they may only be
+        partitioned, and no other member may know their addresses.
         """
         silent = {node: at for node, at in self._heard.items() if at is not None}
         is_complete = len(self._heard) - len(silent) >= self.count - 1

@@ -1,7 +1,7 @@
-"""Fixed members: every program has the same list, and each line of it is one member.
+"""Static membership: all members use the same peer list, with one entry per member.
 
-Invariants:  programs with other lists have other keys: a majority of one list must never meet one
-             of another.
+The list is part of the key derivation, so members with different lists cannot communicate. This
+keeps majorities of different lists apart.
 """
 
 from hashlib import sha256
@@ -14,7 +14,7 @@ from unisono._linux.sockets import family_of
 
 
 class FixedMembers:
-    """The members by their place in the list, numbered from 1."""
+    """A static member list, in which node IDs are list positions starting from 1."""
 
     welcomes_strangers = False
 
@@ -23,34 +23,38 @@ class FixedMembers:
         self._listen = listen
         self._own = Peer("", 0)
         self.node_id = NodeId(0)
-        """This member's own, once `place` was called."""
+        """The local node ID, which is set by `locate`."""
         self._addresses: dict[int, str] = {}
-        """Where each was found last: one whose name nobody answers for is still there."""
+        """The last known address of each member, which is used while its name does not resolve."""
 
     @property
     def count(self) -> int:
-        """How many members the cluster has."""
+        """The number of members in the cluster."""
         return len(self._peers)
 
     @property
     def identity(self) -> str:
-        """What all programs must have in common besides the name and the key."""
+        """The part of the cluster identity that all members must share besides name and key."""
         return sha256("\n".join(map(str, self._peers)).encode()).hexdigest()
 
     def place(self, addresses: Addresses) -> None:
-        """Find out which of them this program is; UsageError."""
+        """Determine which peer is this member. Raises UsageError if none is."""
         own = self._own = find_place(self._peers, self._listen, addresses)
         for number, peer in enumerate(self._peers, 1):
             if peer == self._listen or (peer.port == own.port and own.host in addresses[peer]):
                 self.node_id = NodeId(number)
                 return
         raise UsageError(
-            f"listen: {own} is none of the peers, {listed(self._peers)}: write one of them, or add "
-            "it to the peers of every member"
+            f"listen: {own} is not one of the peers ({listed(self._peers)}): use one of them, or "
+            "add it to the peers of every member"
         )
 
     def nodes(self, addresses: Addresses) -> tuple[NodeSettings, ...]:
-        """All of them with their present addresses; UsageError."""
+        """Return all members with their current addresses.
+
+        Raises:
+            UsageError: If a peer's name resolves to more than one address.
+        """
         family = family_of(self._own.host)
         nodes = []
         for number, peer in enumerate(self._peers, 1):
@@ -59,8 +63,8 @@ class FixedMembers:
                 found = [self._own.host]
             elif len(found) > 1:
                 raise UsageError(
-                    f"{peer.host} stands for {len(found)} addresses: write `size`, the number of "
-                    "members, or a name for each member"
+                    f"{peer.host} resolves to {len(found)} addresses: set `size` to the number of "
+                    "members, or use a separate name for each member"
                 )
             address = found[0] if found else self._addresses.get(number, "")
             self._addresses[number] = address

@@ -1,7 +1,7 @@
-"""The key of a cluster of programs: made by whoever starts first, when there is none.
+"""Creation of an embedded cluster's key file on first use.
 
-Invariants:  of several that start at once one makes the key, and all use it; no other user can read
-             it.
+If several processes start concurrently, one of them creates the key and all of them use it. Only
+the owner can read the file.
 """
 
 import os
@@ -16,7 +16,11 @@ KEY_BYTES: Final = 256
 
 
 def make_key_file(path: Path) -> bool:
-    """Whether there was none, and now is; ConfigError when it cannot be written."""
+    """Create a random key at `path` unless the file exists, and return True if it was created.
+
+    Raises:
+        ConfigError: If the file cannot be written.
+    """
     try:
         if path.exists():
             return False
@@ -24,5 +28,5 @@ def make_key_file(path: Path) -> bool:
             write_key_file(path, os.urandom(KEY_BYTES), replace=False)
             return True
     except OSError as error:
-        raise ConfigError(f"cannot make the key file {path}: {error.strerror}") from error
+        raise ConfigError(f"cannot create the key file {path}: {error.strerror}") from error
     return False

@@ -1,10 +1,8 @@
-"""Loop watch: names the line at which a program blocks its event loop, while there is time to act.
+"""A monitor that warns when the application blocks the event loop, and names the source line.
 
-Interface:   one thread for each loop with embedded members, however many they are.
-Corosync:    none; a daemon has no other work, and tells of a pause when it is over.
-Invariants:  each pause is told once, by a thread, since the loop itself cannot; the thread ends
-             with the last member.
-Must not:    ends the program or the member: who stands still for long is dropped by the others.
+A blocked loop cannot report on itself, so a thread does, once per stall and while the stall is
+still in progress. There is one thread per loop, which exits with the loop's last embedded member.
+The monitor only logs; it is the other members that remove an unresponsive one.
 """
 
 import asyncio
@@ -22,18 +20,18 @@ from unisono._engine.embedded.program_log import LOGGER
 
 BEATS_PER_WARNING: Final = 4
 WARNING_SHARE: Final = 0.1
-"""Part of the time after which the others go on without a member that says nothing."""
+"""Fraction of the failure detection timeout after which a stall is reported."""
 OTHERS_CODE: Final = (
     sysconfig.get_path("stdlib"),
     sysconfig.get_path("purelib"),
     str(Path(__file__).parents[2]),
     "<frozen",
 )
-"""Where code is that the user has not written."""
+"""Path prefixes of code that is not part of the application."""
 
 
 class LoopWatch:
-    """The watch over one loop."""
+    """A stall detector for one event loop, shared by all members on that loop."""
 
     __slots__ = (
         "_beat_at", "_beat_seconds", "_end", "_holders", "_loop", "_thread", "_thread_id", "_timer",
@@ -41,7 +39,10 @@ class LoopWatch:
     )  # fmt: skip
 
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_seconds: float) -> None:
-        """To be made by the thread that runs `loop`; the others wait `timeout_seconds` for us."""
+        """Create the monitor. This must be called in the thread that runs `loop`.
+
+        `timeout_seconds` is the time after which peers consider a silent member to have failed.
+        """
         self._loop = loop
         self._timeout_seconds = timeout_seconds
         self._beat_seconds = timeout_seconds * WARNING_SHARE / BEATS_PER_WARNING
@@ -50,18 +51,18 @@ class LoopWatch:
         self._end = threading.Event()
         self._thread_id = threading.get_ident()
         self._timer: asyncio.TimerHandle | None = None
-        # A daemon thread: a program that ends without a goodbye does not wait for it.
+        # A daemon thread, so that it does not delay a process that exits without cleaning up.
         self._thread = threading.Thread(target=self._work, name="unisono-loop-watch", daemon=True)
 
     def hold(self) -> None:
-        """One more member needs it."""
+        """Add a reference, starting the monitor if it is the first."""
         self._holders += 1
         if self._holders == 1:
             self._beat()
             self._thread.start()
 
     def release(self) -> bool:
-        """One member less; True when that was the last, and the watch has ended."""
+        """Drop a reference. If it was the last, stop the monitor and return True."""
         self._holders -= 1
         if self._holders:
             return False
@@ -77,7 +78,7 @@ class LoopWatch:
     def _work(self) -> None:
         told_at = 0.0
         while not self._end.wait(self._beat_seconds):
-            if self._loop.is_closed():  # the program has ended without a goodbye
+            if self._loop.is_closed():  # the member was never stopped
                 return
             beat_at = self._beat_at
             silence = time.monotonic() - beat_at
@@ -89,17 +90,17 @@ class LoopWatch:
         frame = sys._current_frames().get(self._thread_id)
         LOGGER.log(
             logging.WARNING,
-            "The event loop has been blocked for %.1f s by %s: the other members wait for this "
-            "one, and go on without it after %.2g s. Move the work into "
-            "`await asyncio.to_thread(...)` or another process",
+            "The event loop has been blocked for %.1f s by %s: the other members are waiting for "
+            "this one and will remove it after %.2g s. Move the work to `await "
+            "asyncio.to_thread(...)` or another process",
             silence,
-            "an ended thread" if frame is None else place_of(frame),
+            "a thread that has exited" if frame is None else place_of(frame),
             self._timeout_seconds,
         )
 
 
 def place_of(frame: FrameType) -> str:
-    """`reserve (shop.py:42)`: the innermost line of the program's own code, and what it called."""
+    """Format the innermost application frame and the innermost frame, as `reserve (shop.py:42)`."""
     entries = traceback.extract_stack(frame)
     own = [entry for entry in entries if not entry.filename.startswith(OTHERS_CODE)]
     places = [
@@ -113,7 +114,7 @@ _watches: Final[dict[asyncio.AbstractEventLoop, LoopWatch]] = {}
 
 
 def watch_loop(timeout_seconds: float) -> None:
-    """Watch the running loop for one more member; `unwatch_loop` follows."""
+    """Monitor the running loop on behalf of a member, until it calls `unwatch_loop`."""
     loop = asyncio.get_running_loop()
     if loop not in _watches:
         _watches[loop] = LoopWatch(loop, timeout_seconds)
@@ -121,7 +122,7 @@ def watch_loop(timeout_seconds: float) -> None:
 
 
 def unwatch_loop() -> None:
-    """One member of the running loop has ended."""
+    """Release a member's reference to the running loop's monitor."""
     loop = asyncio.get_running_loop()
     if _watches[loop].release():
         del _watches[loop]

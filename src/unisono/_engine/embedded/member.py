@@ -1,8 +1,7 @@
-"""Member: ring, services, clients and transport in the loop of a program, wired.
+"""An embedded member: ring, services, clients and transport on the application's event loop.
 
-Corosync:    corosync exec/main.c.
-Invariants:  nothing that fails here ends the program: its connections end, with the reason.
-Must not:    decides who the peers are (node), carries effects out (member.driver).
+A failure here never terminates the application. Instead, the member stops and closes its
+connections. The counterpart in Corosync is exec/main.c.
 """
 
 import asyncio
@@ -44,15 +43,16 @@ _MILLISECOND_NS: Final = 1_000_000
 
 
 def first_ring_seq() -> int:
-    """The ring sequence to begin with: later lives begin with higher ones, without a file.
+    """Return an initial ring sequence that exceeds those of earlier incarnations.
 
-    A ring takes longer to form than the milliseconds that it raises the sequence by.
+    The wall clock in milliseconds replaces a state file. This works because forming a ring takes
+    more milliseconds than it adds to the sequence.
     """
     return time.time_ns() // _MILLISECOND_NS
 
 
 class Member:
-    """One member in the running loop. `start` it, await `formed`, `connect`; `stop` it."""
+    """A ring member in the running loop. Call `start`, await `formed`, then `connect` to it."""
 
     def __init__(
         self,
@@ -69,11 +69,11 @@ class Member:
         self.clients = Clients()
         self._server = InProcessServer(self, self.clients, log_events=self._take_log)
         self.formed: asyncio.Future[None] = loop.create_future()
-        """Done when the first configuration is agreed upon."""
+        """Resolves when the first configuration is agreed."""
         self.stopped: asyncio.Future[str] = loop.create_future()
-        """Why the member has ended, once it has."""
+        """Resolves to the reason why the member stopped."""
         self._is_watched = False
-        """Whether somebody looks if the loop stands still."""
+        """Whether this member holds a reference to the loop monitor."""
         self._goodbye: asyncio.TimerHandle | None = None
         components = build_node(
             lambda: self._settings,
@@ -90,7 +90,7 @@ class Member:
         self._driver = components.driver
         self._network = components.network
         self._reading = components.reloader
-        # As the handler of clients; methods of their own would cost each message a call.
+        # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.requested
         self.submitted = self._driver.requests_end
         self._driver.register_handler(self._on_end, Left, ShutDown)
@@ -103,15 +103,15 @@ class Member:
             SettingsChanged,
         )
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open the sockets and begin; ConfigError if something is in the way."""
-        self.pause()  # until the core says otherwise
+        """Open the sockets and start the ring. Raises ConfigError on failure."""
+        self.pause()  # the core resumes the server when it is ready
         try:
             self._network.open(self._settings)
         except ConfigError:
-            self.close("it could not start")
+            self.close("start-up failed")
             raise
         forks.watch(self)
         watch_loop(self.hang_seconds_max)
@@ -119,18 +119,18 @@ class Member:
         self._driver.submit(Start())
 
     async def stop(self) -> None:
-        """Leave the ring, so that the others see no failure, and close everything."""
+        """Leave the ring cleanly and release all resources."""
         if not self.stopped.done() and self._goodbye is None:
             self._goodbye = self._loop.call_later(LEAVE_SECONDS_MAX, self._say_farewell)
             self._driver.submit(Leave())
         try:
             await asyncio.shield(self.stopped)
-        except asyncio.CancelledError:  # the loop ends, and with it the chance for a goodbye
-            self.close("it was stopped")
+        except asyncio.CancelledError:  # the loop is shutting down, so a clean leave is impossible
+            self.close("closed by the application")
             raise
 
     def close(self, reason: str) -> None:
-        """Close everything at once, without a goodbye. Twice is harmless."""
+        """Release all resources without notifying the peers. This is idempotent."""
         if self._goodbye is not None:
             self._goodbye.cancel()
         if self._is_watched:
@@ -144,53 +144,53 @@ class Member:
             self.stopped.set_result(reason)
 
     def disown(self) -> None:
-        """This process was forked from the member's: there it goes on, here it has ended."""
+        """Stop the member in a forked child, without affecting the parent."""
         self._driver.stop()
         self._network.disown()
         if not self.stopped.done():
-            self.stopped.set_result("this process was forked from the member's")
+            self.stopped.set_result("the member belongs to the parent of this forked process")
 
     def connect(self) -> ClientEnd:
-        """A new connection to this member; ConnectionLost once it has ended."""
+        """Open a connection to this member. Raises ConnectionLost if it has stopped."""
         if self.stopped.done():
-            raise ConnectionLost(f"The embedded member has ended: {self.stopped.result()}")
+            raise ConnectionLost(f"the embedded member has stopped: {self.stopped.result()}")
         return self._server.connect()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Peers have other addresses from now on."""
+        """Apply a changed list of peers and addresses."""
         self._settings = settings
         self._log.peers = {node.node_id: node.name for node in settings.nodes}
         self._network.reconfigure(settings)
 
     @property
     def hang_seconds_max(self) -> float:
-        """See running_member.RunningMember."""
+        """The time after which the other members remove this one if it is unresponsive."""
         ring = self._settings.ring
         return (ring.token_timeout_ns + ring.consensus_ns) / SECOND
 
     @property
     def ring_size(self) -> int:
-        """How many members the ring has."""
+        """The number of members in the current ring."""
         return len(self._totem.members)
 
     @property
     def awaited(self) -> list[NodeId]:
-        """For whom the ring waits while it forms."""
+        """The nodes that the forming ring is still waiting for."""
         return self._totem.awaited
 
     def give_up(self, node: NodeId) -> None:
-        """Form the ring without this one."""
+        """Stop waiting for `node` and form the ring without it."""
         self._driver.submit(NodeDown(node))
 
     @property
     def transport(self) -> LinkedTransport:
-        """The way to the others, once it is started."""
+        """The secure transport, which is available after `start`."""
         transport = self._network.transport
         assert isinstance(transport, LinkedTransport)
         return transport
 
     def _facts(self) -> "DaemonStatus":
-        """For the status, by the names that they have in a daemon's."""
+        """Return the member's section of the status report, with the same keys as a daemon's."""
         return {
             "version": VERSION,
             "pid": os.getpid(),
@@ -202,21 +202,21 @@ class Member:
             "transport": {"kind": self._settings.transport.kind, **self._network.status()},
         }
 
-    # -- clients, for the driver -------------------------------------------------------------------
+    # -- client interface for the driver -----------------------------------------------------------
 
     def pause(self) -> None:
-        """Serve no requests until `resume`."""
+        """Stop serving requests until `resume` is called."""
         self._server.pause()
 
     def answer(self) -> None:
-        """No client of this process speaks to the services that could answer."""
+        """Do nothing: in-process clients use none of the services that stay available."""
 
     def resume(self) -> None:
-        """Serve requests again."""
+        """Resume serving requests."""
         self._server.resume()
 
     def admit(self, service: Service, credentials: Credentials) -> int:
-        """The program itself may always connect."""
+        """Admit every client, since all of them are part of the application."""
         del service, credentials
         return 0
 
@@ -229,12 +229,12 @@ class Member:
             self._loop.call_soon(self.close, effect.reason)
 
     def _say_farewell(self) -> None:
-        """The ring's goodbye is said, or has taken too long: the transport's own, then the end."""
+        """Notify the peers' transports and close, after leaving the ring or timing out."""
         self._network.farewell()
-        self._loop.call_soon(self.close, "it was stopped")  # effects may follow this one
+        self._loop.call_soon(self.close, "closed by the application")  # more effects may follow
 
     def _keep_nothing(self, _effect: object) -> None:
-        """There is no file to keep it in, nor anybody who could have asked."""
+        """Ignore an effect that applies only to a daemon."""
 
     def _take_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
@@ -242,6 +242,6 @@ class Member:
         self._log.on_log(entry)
 
     def _on_failure(self, error: Exception) -> None:
-        """Something that no machine could foresee: this member ends, the others carry on."""
+        """Log an unexpected exception and stop this member."""
         self._log.failure(error)
         self.close(failure_text(error))

@@ -1,8 +1,8 @@
-"""Membership: tells a running member where the others are: names move, members come and go.
+"""Peer discovery for a running embedded member.
 
-Interface:   name look-ups and what the secure transport hears, in; settings for the member, out.
-Corosync:    corosync exec/totemconfig.c, which reads names at start and at a reload.
-Invariants:  nothing that a stranger or a name server says stops the member.
+The tracker turns name lookups and events from the secure transport into updated settings for the
+member. Nothing that an unknown peer or a name server sends can stop the member. Corosync, by
+contrast, resolves names only at start-up and on reload (exec/totemconfig.c).
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from unisono._engine.net.ust.events import PeersReceived, SessionEstablished, St
 from unisono._engine.net.ust.wire.records import PLACES_MAX, Peers
 
 SOON_SECONDS: Final = 1.0
-"""Between two looks while somebody is missing: it may be elsewhere by now."""
+"""Refresh interval while a member is missing, since it may have moved."""
 LATER_SECONDS: Final = 10.0
 PATIENCE_SECONDS: Final = 0.2
-"""For so long a ring that forms waits for members that are not heard here."""
+"""Time for which a forming ring waits for a member that has no session with this one."""
 
 
 class Membership:
-    """Follows the members of one cluster from its making until `close`."""
+    """Background tasks that keep a member's peer list up to date until `close` is called."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Membership:
         names: Names,
         settings: Settings,
     ) -> None:
-        """`member` runs already, with these `settings`."""
+        """Start tracking for `member`, which must already be running with `settings`."""
         self._member = member
         self._members = members
         self._names = names
@@ -63,16 +63,16 @@ class Membership:
         self._tasks.append(self._loop.create_task(work, name="unisono-members"))
 
     async def close(self) -> None:
-        """Follow nobody any more."""
+        """Cancel the background tasks and wait for them."""
         for task in self._tasks:
             task.cancel()
             with suppress(asyncio.CancelledError):
                 await task
 
     async def _hurry(self, members: ChangingMembers) -> None:
-        """Let no ring wait for somebody who has ended, and of whom a newcomer was still told.
+        """Keep a forming ring from waiting for departed members known only from stale gossip.
 
-        The ring's own time-out for that is meant for those who may be there.
+        The ring's own timeout is much longer, because it is meant for members that may be alive.
         """
         before: set[NodeId] = set()
         while True:
@@ -93,25 +93,25 @@ class Membership:
             self._apply(await self._names.find())
 
     def _find_present(self) -> set[NodeId]:
-        """Those that answer over any link."""
+        """Return the peers that have at least one link up."""
         peers = self._member.transport.status()["peers"]
         return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
 
     def _apply(self, addresses: Addresses | None = None) -> None:
-        """Let the member reach those who are known now, if they are others than before."""
+        """Reconfigure the member if the known peers or their addresses have changed."""
         try:
             if addresses is not None:
                 nodes = self._members.nodes(addresses)
             else:
                 assert isinstance(self._members, ChangingMembers)
                 nodes = self._members.nodes()
-        except UsageError:  # a name stands for several addresses for the moment
+        except UsageError:  # a name temporarily resolves to several addresses
             return
         if nodes != self._settings.nodes and not self._member.stopped.done():
             self._settings = replace(self._settings, nodes=nodes)
             self._member.reconfigure(self._settings)
 
-    # -- what the transport hears; it is spoken to when it has finished ---------------------------
+    # -- transport events (calls back into the transport are deferred) -----------------------------
 
     def _on_stranger(self, members: ChangingMembers, effect: StrangerGreeted) -> None:
         host, _, port = effect.source.rpartition(":")
@@ -131,7 +131,7 @@ class Membership:
             self._loop.call_soon(self._tell, words)
 
     def _tell(self, words: Mapping[NodeId, Sequence[Peer]]) -> None:
-        """Tell each of these members of places; nothing once this member has ended."""
+        """Send each member the addresses that `gossip` lists for it."""
         for node, places in words.items():
             packed = tuple((place.packed, place.port) for place in places)
             for start in range(0, len(packed), PLACES_MAX):

@@ -1,9 +1,7 @@
-"""Names: the addresses behind the names among the peers, looked up as often as they are wanted.
+"""Asynchronous resolution of the peers' host names with getaddrinfo(3).
 
-See also:    getaddrinfo(3).
-Invariants:  the loop never waits for a name server, and neither does the end of the program; a name
-             that is unknown, or not answered in time, has no address. While a question is not
-             answered, it is not asked again.
+Neither the event loop nor process exit ever waits for a name server. A name that is unknown or
+times out has no addresses, and at most one lookup per name runs at a time.
 """
 
 import asyncio
@@ -20,11 +18,11 @@ from unisono._runtime.blocking_calls import BlockingCalls
 
 PATIENCE_SECONDS: Final = 5.0
 ANYWHERE: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-"""Addresses that are nobody's, for the way to others who are not known yet."""
+"""Documentation addresses, used to find the outgoing route when no peer address is known."""
 
 
 class Names:
-    """What the hosts of some peers stand for; `close` it."""
+    """A resolver for a fixed set of peers. Call `close` when done."""
 
     __slots__ = ("_asked", "_calls", "_names", "_numbers")
 
@@ -33,15 +31,15 @@ class Names:
         self._numbers = {peer: (peer.host,) for peer in peers if not peer.is_name}
         self._calls = BlockingCalls("unisono-names", LOOK_UPS_MAX) if self._names else None
         self._asked: set[Peer] = set()
-        """Those for which no thread has come back yet."""
+        """Peers whose lookup is still running."""
 
     @property
     def are_there(self) -> bool:
-        """Whether there is any name at all."""
+        """Whether any peer is given by name."""
         return bool(self._names)
 
     async def find(self) -> Addresses:
-        """The addresses of all hosts at present."""
+        """Resolve all peers concurrently and return their current addresses."""
         found = await asyncio.gather(*map(self._look_up, self._names))
         return as_others_see_them({**self._numbers, **dict(zip(self._names, found, strict=True))})
 
@@ -53,30 +51,31 @@ class Names:
         try:
             async with asyncio.timeout(PATIENCE_SECONDS):
                 answer = await self._calls.run(self._ask, peer)
-        except (OSError, UnicodeError):  # a time-out is an OSError, too
+        except (OSError, UnicodeError):  # includes TimeoutError
             return ()
-        except RuntimeError:  # no space for one more thread
+        except RuntimeError:  # cannot create another thread
             self._asked.discard(peer)
             return ()
         return tuple(dict.fromkeys(answer))
 
     def _ask(self, peer: Peer) -> Sequence[str]:
-        """In a thread."""
+        """Resolve one peer. This runs in a worker thread."""
         try:
             return look_up(peer.host, socket.AF_UNSPEC)
         finally:
             self._asked.discard(peer)
 
     def close(self) -> None:
-        """Look nothing up any more."""
+        """Shut down the worker threads."""
         if self._calls is not None:
             self._calls.close()
 
 
 def as_others_see_them(addresses: Addresses) -> Addresses:
-    """The same without loopback addresses, unless there are no others.
+    """Replace loopback results for names with this host's external address.
 
-    On Debian, a machine's own name stands for 127.0.1.1 there, where nobody else reaches it.
+    On Debian, a host's own name resolves to 127.0.1.1, which peers cannot reach. If every peer is
+    on loopback, the addresses are returned unchanged.
     """
     if all(found and all(map(is_loopback, found)) for found in addresses.values()):
         return addresses

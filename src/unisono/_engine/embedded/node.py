@@ -1,4 +1,4 @@
-"""`embedded`: a node whose member of the ring lives in the program itself."""
+"""The implementation of `unisono.embedded`."""
 
 from __future__ import annotations
 
@@ -39,33 +39,65 @@ def embedded(
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
-    """A member of the cluster `name` within this program, to be opened by `async with`.
+    """Create a node that runs its own cluster member inside this process.
 
-    It needs no daemon, no root and no configuration file. The node is the same as that of
-    `connect`.
+    An embedded member needs no daemon, root privileges or configuration file, and the node has the
+    same interface as one from `connect`. The member starts when the `async with` block is entered
+    and leaves the cluster when the block exits. It runs on the current event loop, which the
+    application must not block. The node is not thread-safe.
 
-    * `peers`: all members, this one included, as `"ADDRESS:PORT"`, in each program the same.
-      More than half of them are a majority.
-    * `listen`: which of them this program is. It can be left out when only one of them is an
-      address of this machine.
-    * `key_file`: a file with the key of the cluster. If there is none, it is made; copy it to the
-      other machines. Members with another key are refused.
-    * `size`: for members that change: how many there are at most at a time, in each program the
-      same. Then `peers` names some of them, or is a DNS name that stands for them.
-    * `reconnect` changes nothing: a member comes back to the others by itself, and one that has
-      failed has ended.
+    Entering the block waits until the member is in a ring, which need not have a majority yet. It
+    raises UsageError if the local address cannot be determined, ConfigError if the address or key
+    file cannot be used, and UnisonoError if no ring forms within `timeout`. If entering is
+    cancelled, the member is stopped.
+
+    Args:
+        name: The cluster name, which must be the same on all members.
+        listen: This member's address, as `"HOST:PORT"`. It may be omitted if exactly one of `peers`
+            is an address of this host.
+        peers: The addresses of all members, including this one, as `"HOST:PORT"`. All members must
+            use the same list, unless `size` is given. More than half of them form a majority. If it
+            is empty, `listen` is the only peer.
+        size: The maximum number of simultaneous members, for a cluster whose members change. It
+            must be the same on all members, and more than half of it is a majority. `peers` then
+            only needs to name some members, or a DNS name that resolves to them.
+        key_file: The file that holds the cluster's shared key. It is created if it does not exist;
+            copy it to the other hosts, because members with a different key are rejected. Required
+            if the cluster has more than one member.
+        reconnect: Ignored; accepted for compatibility with `connect`. A member rejoins its peers
+            automatically, and one that has failed is not restarted.
+        timeout: Maximum time to wait for the member to start, and the default timeout of the node's
+            operations, in seconds.
+
+    Returns:
+        A node that is not yet open.
+
+    Raises:
+        UsageError: If an address or `size` is invalid, or a required argument is missing.
+
+    Example:
+        >>> async with unisono.embedded("shop", listen="127.0.0.1:17401") as member:
+        ...     counts = await member.dict("counts")
+        ...     await counts.set("apples", 3)
+        ...     print(counts.get("apples"))
+        3
     """
     del reconnect
     listed = parse_peers(peers)
     own = None if listen is None else Peer.parse(listen, "listen")
     if size is not None and not 0 < size <= NODES_MAX:
-        raise UsageError(f"size: found {size}; write a number from 1 to {NODES_MAX}")
+        raise UsageError(f"size must be between 1 and {NODES_MAX}, got {size}")
     if not listed:
         if own is None:
-            raise UsageError("write the peers of the cluster, or `listen` for a member alone")
+            raise UsageError(
+                "no address given: pass `peers`, or `listen` for a single-member cluster"
+            )
         listed = (own,)
     if key_file is None and (size or len(listed)) > 1:
-        raise UsageError(f"write key_file='{name}.key': it is made if there is none")
+        raise UsageError(
+            f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
+            "file is created if it does not exist)"
+        )
     members = FixedMembers(listed, own) if size is None else ChangingMembers(listed, own, size)
     hosts = frozenset((*listed, own) if own else listed)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
@@ -74,7 +106,7 @@ def embedded(
 
 
 class EmbeddedNode(Node):
-    """A node with its own member."""
+    """A node backed by a member in this process."""
 
     __slots__ = ("_ending", "_member", "_plan")
 
@@ -93,10 +125,16 @@ class EmbeddedNode(Node):
         await self.stop()
 
     async def open(self) -> None:
-        """Start the member; errors of `start_member`."""
+        """Start the member and wait until it has formed a ring.
+
+        Raises:
+            UsageError: If the node is already open or its own address cannot be determined.
+            ConfigError: If the address or the key file cannot be used.
+            UnisonoError: If no ring forms in time.
+        """
         if self._member is not None:
-            raise UsageError("open already")
-        if self._ending is not None:  # it has the address still
+            raise UsageError("the node is already open")
+        if self._ending is not None:  # the previous member still holds the address
             await self._ending
         start = starter.get() or start_member
         self._member = await start(self._plan, now() + self.timeout)
@@ -109,7 +147,7 @@ class EmbeddedNode(Node):
             raise
 
     async def stop(self) -> None:
-        """Leave all groups and the ring; the other members see no failure."""
+        """Leave all groups and then the ring, so that the other members see a clean departure."""
         try:
             await self.close_objects()
             for group in sorted(self.groups, key=lambda group: group.name):
@@ -121,18 +159,18 @@ class EmbeddedNode(Node):
                 await self._ending
 
     def close(self) -> None:
-        """Close each group that is still joined; the member leaves the ring while the loop runs."""
+        """Close all groups. The member then leaves the ring in a background task."""
         super().close()
         member, self._member = self._member, None
         if member is not None:
             self._ending = asyncio.ensure_future(member.stop())
 
     async def open_socket(self) -> socket.socket:
-        """A further connection to the own member, for another thread."""
+        """Open a socket through which another thread can reach the member."""
         return open_thread_socket(self._running.connect())
 
     async def open_connection(self, deadline: float) -> Connection:
-        """A further connection to the own member, greeted: one for each group."""
+        """Open a connection to the member and complete its handshake. Each group has its own."""
         connection = StreamConnection(self._running.connect())
         try:
             await greet(connection, deadline)
@@ -144,5 +182,7 @@ class EmbeddedNode(Node):
     @property
     def _running(self) -> RunningMember:
         if self._member is None:
-            raise ConnectionLost("The embedded member is not running: use `async with`")
+            raise ConnectionLost(
+                "the embedded member is not running: open the node with `async with`"
+            )
         return self._member

@@ -1,9 +1,8 @@
-"""Program log: what a member has to tell goes to the program's own `logging`.
+"""Logging for embedded members, through the standard logger `unisono`.
 
-Interface:   the logger `unisono`; Python prints warnings even where no logging is set up.
-Corosync:    corosync exec/logsys.c.
-Invariants:  a line says what to do in the program, not in the configuration of a daemon; the usual
-             course of things is no warning.
+Messages that refer to the daemon's configuration are replaced with advice for the application.
+Normal operation produces no warnings, because Python prints those even when logging is not
+configured. The counterpart in Corosync is exec/logsys.c.
 """
 
 import logging
@@ -21,46 +20,55 @@ _DEBUG, _INFO, _WARNING = logging.DEBUG, logging.INFO, logging.WARNING
 
 
 class Line(NamedTuple):
-    """`text` may use {a}, {b}, {text} of the log event, and {peer}, the peer with the number a."""
+    """A log level and a message template.
+
+    The template may use the event's {a}, {b} and {text}, as well as {members}, {majority} and
+    {peer}, which names the node whose ID is `a`.
+    """
 
     level: int
     text: str
 
 
-MAJORITY: Final = {True: "There is a majority", False: "No majority: nothing is confirmed here"}
+MAJORITY: Final = {
+    True: "Majority reached",
+    False: "No majority: operations cannot be committed on this member",
+}
 OWN_LINES: Final = {
     LogEvent.DATAGRAM_UNLISTED_SOURCE: Line(
-        _WARNING, "{text} has our key and is none of the peers: add it to the peers of every member"
+        _WARNING,
+        "{text} has the cluster key but is not a listed peer: add it to the peers of every member",
     ),
     LogEvent.SOCKET_BUFFER_REFUSED: Line(
-        _INFO, "The kernel gives sockets {a} bytes only: raise net.core.rmem_max and wmem_max"
+        _INFO, "Socket buffers are limited to {a} bytes: raise net.core.rmem_max and wmem_max"
     ),
     LogEvent.PAUSE_DETECTED: Line(
-        _WARNING, "The event loop stood still for {a} ms: the others may have gone on without us"
+        _WARNING, "The event loop was blocked for {a} ms: this member may have been removed"
     ),
     LogEvent.TOKEN_LOST: Line(_INFO, "A member has failed"),
-    LogEvent.MEMBER_SILENT: Line(_INFO, "{peer} is out of reach"),
-    LogEvent.LINK_DOWN: Line(_INFO, "{peer} does not answer"),
+    LogEvent.MEMBER_SILENT: Line(_INFO, "{peer} is unreachable"),
+    LogEvent.LINK_DOWN: Line(_INFO, "{peer} is not responding"),
     LogEvent.LINK_UP: Line(_INFO, "{peer} answers"),
     LogEvent.NO_ANSWER: Line(
-        _INFO, "No answer from {peer}: the program does not run there, or a firewall drops UDP"
+        _INFO, "No response from {peer}: it is not running, or a firewall is dropping UDP"
     ),
     LogEvent.VIEW_INSTALLED: Line(_DEBUG, "{text}"),
-    LogEvent.SYNC_FINISHED: Line(_DEBUG, "All members have agreed"),
+    LogEvent.SYNC_FINISHED: Line(_DEBUG, "All members are synchronised"),
     LogEvent.MEMBERS_AGREED: Line(_INFO, "Members: {members}"),
     LogEvent.QUORUM_CHANGED: Line(_INFO, "{majority}"),
-    LogEvent.NODE_ID_TWICE: Line(logging.ERROR, "Two programs run as {peer}"),
+    LogEvent.NODE_ID_TWICE: Line(logging.ERROR, "Two processes are running as {peer}"),
 }
-"""Where the daemon's own line would mislead."""
+"""Replacements for daemon messages that would be misleading in an application."""
 LINES: Final = {
     event: Line(_INFO if message.level == Level.NOTICE else int(message.level), message.text)
     for event, message in LOG_MESSAGES.items()
     if message.level >= _DEBUG
 } | OWN_LINES
 REASONS: Final = {
-    "key-differs": "has another key: copy the key file of one member to all others",
-    "cluster-name": "has the same key, but another name or other peers: make them equal everywhere",
-    "retired-key": "has a key that was removed here: copy the key file of this member",
+    "key-differs": "has a different key: copy one member's key file to all others",
+    "cluster-name": "has the same key but a different cluster name or peer list: use the same on all "
+    "members",
+    "retired-key": "uses a retired key: copy this member's key file to it",
     "protocol-version": "has another version of unisono: install the same one everywhere",
     "wrong-address": "is another member there than here: make the peers equal everywhere",
 }
@@ -79,7 +87,7 @@ class ProgramLog:
         self.peers: dict[int, str] = {}
 
     def on_log(self, entry: Log) -> None:
-        """The line of a log event, if it has one that anybody wants and did not come too often."""
+        """Log an event, subject to the logger's level and the rate limit."""
         line = LINES.get(entry.event)
         if line is None or not LOGGER.isEnabledFor(line.level):
             return
@@ -97,18 +105,18 @@ class ProgramLog:
         return self.peers.get(int(number), number) if number.isdecimal() else number
 
     def write(self, level: int, text: str) -> None:
-        """One line."""
+        """Log a message, prefixed with the cluster name."""
         LOGGER.log(level, "%s: %s", self._name, text)
 
     def failure(self, error: BaseException) -> None:
-        """An error that nobody expected, with where it came from."""
-        text = "%s: the embedded member has failed and ended"
+        """Log an unexpected exception with its traceback."""
+        text = "%s: the embedded member stopped because of an unexpected error"
         LOGGER.critical(text, self._name, exc_info=error)
 
 
 def _explained(text: str) -> str:
-    """Why a peer is refused, in words that fit a program."""
+    """Reword the daemon's message about a rejected peer for an application."""
     found = _DIGEST.match(text)
     if found is None or found[2] not in REASONS:
         return text
-    return f"Refused: {found[1]} {REASONS[found[2]]}"
+    return f"Rejected: {found[1]} {REASONS[found[2]]}"

@@ -1,8 +1,7 @@
-"""Running member: from what a program says to a member with its place, its key and its peers.
+"""Start-up of an embedded member: resolve its address, load its key and form a ring.
 
-Interface:   `start_member`; `starter` puts another way in its place, where members are simulated.
-Invariants:  what cannot be started is closed again; who stops leaves the ring: the others see no
-             failure.
+A member that fails to start is cleaned up completely, and a member that stops leaves the ring
+cleanly. The simulator replaces `start_member` through the `starter` context variable.
 """
 
 import asyncio
@@ -27,47 +26,50 @@ from unisono._engine.embedded.program_log import ProgramLog
 from unisono._engine.embedded.settings import make_settings
 
 NO_KEY_FILE: Final = Path("/nonexistent")
-"""A member alone makes a key for itself."""
+"""Placeholder for a single-member cluster, which uses an ephemeral key."""
 LOOK_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a program says of its member."""
+    """The validated arguments of `embedded`."""
 
     name: str
     members: FixedMembers | ChangingMembers
     hosts: frozenset[Peer]
-    """Whose names have to be known."""
+    """All hosts that must be resolved: the peers and the listen address."""
     key_file: Path = NO_KEY_FILE
 
 
 class RunningMember(Protocol):
-    """A member of the ring, as the program's node sees it."""
+    """The interface that an embedded node requires of its member."""
 
     @property
     def hang_seconds_max(self) -> float:
-        """After so many seconds without a sign of it, the others go on without this member."""
+        """The time after which the other members remove this one if it is unresponsive."""
         ...
 
     def connect(self) -> Socket:
-        """A new connection to it; ConnectionLost once it has ended."""
+        """Open a connection to the member. Raises ConnectionLost if it has stopped."""
         ...
 
     async def stop(self) -> None:
-        """Leave the ring and end."""
+        """Leave the ring and release all resources."""
         ...
 
 
 Start: TypeAlias = Callable[[Plan, float], Awaitable[RunningMember]]
-"""Takes what the program says, and the loop's time by which there must be a ring."""
+"""A function that starts a member, given a deadline in event-loop time for forming a ring."""
 starter: Final[ContextVar[Start | None]] = ContextVar("unisono_starter", default=None)
 
 
 async def start_member(plan: Plan, deadline: float) -> RunningMember:
-    """A member that is in a ring, perhaps with nobody else yet.
+    """Start a member and return it once it is in a ring, possibly on its own.
 
-    UsageError, ConfigError when its address or key cannot be used; UnisonoError without a ring.
+    Raises:
+        UsageError: If the local address cannot be determined.
+        ConfigError: If the address or the key file cannot be used.
+        UnisonoError: If the member fails or no ring forms before `deadline`.
     """
     starting = _Starting(plan, deadline)
     try:
@@ -78,7 +80,7 @@ async def start_member(plan: Plan, deadline: float) -> RunningMember:
 
 
 class _Starting:
-    """The parts of one member, as far as they are made."""
+    """The owner of a member and its helpers, which can stop them at any stage of start-up."""
 
     def __init__(self, plan: Plan, deadline: float) -> None:
         self._plan = plan
@@ -89,7 +91,7 @@ class _Starting:
         self._membership: Membership | None = None
 
     async def run(self) -> RunningMember:
-        """Start them in turn."""
+        """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._find_place())
         member = self._member = Member(settings, log=self._log)
         member.start()
@@ -99,17 +101,14 @@ class _Starting:
 
     @property
     def hang_seconds_max(self) -> float:
-        """See RunningMember."""
         assert self._member is not None
         return self._member.hang_seconds_max
 
     def connect(self) -> Socket:
-        """See RunningMember."""
         assert self._member is not None
         return self._member.connect()
 
     async def stop(self) -> None:
-        """See RunningMember."""
         try:
             if self._membership is not None:
                 await self._membership.close()
@@ -119,13 +118,13 @@ class _Starting:
                 await self._member.stop()
 
     async def _find_place(self) -> Addresses:
-        """What the hosts stand for, once this member is among them. UsageError."""
+        """Resolve all hosts, retrying until the local address is known. May raise UsageError."""
         now = asyncio.get_running_loop().time
         while True:
             addresses = await self._names.find()
             try:
                 self._plan.members.place(addresses)
-            except UsageError:  # in a new container, the own name is known a little later
+            except UsageError:  # a new container's own name may take a moment to resolve
                 if all(addresses.values()) or now() + LOOK_SECONDS > self._deadline:
                     raise
                 await asyncio.sleep(LOOK_SECONDS)
@@ -135,7 +134,7 @@ class _Starting:
     def _make_settings(self, addresses: Addresses) -> Settings:
         plan = self._plan
         if plan.key_file != NO_KEY_FILE and make_key_file(plan.key_file):
-            text = f"made a new key, {plan.key_file}: members on other machines need a copy"
+            text = f"created a new key in {plan.key_file}: copy it to the members on other hosts"
             self._log.write(logging.INFO, text)
         return make_settings(plan.name, str(plan.key_file), plan.members, addresses)
 
@@ -144,9 +143,9 @@ class _Starting:
         seconds = self._deadline - asyncio.get_running_loop().time()
         await asyncio.wait(waiting, timeout=seconds, return_when="FIRST_COMPLETED")
         if member.stopped.done():
-            raise UnisonoError(f"The embedded member has ended: {member.stopped.result()}")
+            raise UnisonoError(f"the embedded member has stopped: {member.stopped.result()}")
         if not member.formed.done():
             raise UnisonoError(
-                "There is no ring in time: other members answer, but not all hear each other. The "
-                "warnings of the logger `unisono` say more"
+                "timed out forming a ring: other members respond, but not all of them can reach "
+                "each other; see the warnings of the `unisono` logger"
             )

@@ -1,6 +1,6 @@
-"""Settings: what a daemon reads from its configuration, made from what a program says.
+"""Construction of engine settings from the arguments of `embedded`.
 
-Corosync:    corosync exec/totemconfig.c, whose defaults hold here as well.
+All other settings keep the daemon's defaults, which follow Corosync's exec/totemconfig.c.
 """
 
 from collections.abc import Sequence
@@ -30,53 +30,53 @@ quorum {
 
 
 class _OneNode:
-    """The host of that file."""
+    """A stub resolver and host for loading the default configuration."""
 
     names: Sequence[str] = ()
     addresses: Sequence[str] = ("127.0.0.1/8",)
     node_id = 1
 
     def resolve(self, name: str, ip_version: str) -> Sequence[str]:
-        """It has no names."""
+        """Fail: the default configuration contains no host names."""
         raise LookupError(name, ip_version)
 
     def user(self, name: str) -> int | None:
-        """It has no users."""
+        """Fail: the default configuration contains no users or groups."""
         raise LookupError(name)
 
     group = user
 
 
 class Members(Protocol):
-    """Who the members of the cluster are, as far as this one knows."""
+    """The cluster's members, as far as the local member knows them."""
 
     @property
     def count(self) -> int:
-        """How many there are when all are there: a majority is more than half of them."""
+        """The size of the complete cluster. More than half of it is a majority."""
         ...
 
     @property
     def node_id(self) -> NodeId:
-        """This one."""
+        """The local node ID."""
         ...
 
     @property
     def identity(self) -> str:
-        """What all programs must have in common besides the name and the key."""
+        """The part of the cluster identity that all members must share besides name and key."""
         ...
 
     @property
     def welcomes_strangers(self) -> bool:
-        """Whether others may come whom nobody has named."""
+        """Whether peers that are not in the node list may join."""
         ...
 
     def nodes(self, addresses: Addresses) -> tuple[NodeSettings, ...]:
-        """All that are known."""
+        """Return all known members."""
         ...
 
 
 def make_settings(name: str, key_file: str, members: Members, addresses: Addresses) -> Settings:
-    """The settings of this member."""
+    """Build the engine settings for an embedded member."""
     host = _OneNode()
     defaults = load(_DEFAULTS, "embedded", (), host, host).settings
     secure = defaults.transport.secure
@@ -86,7 +86,7 @@ def make_settings(name: str, key_file: str, members: Members, addresses: Address
         defaults,
         node_id=members.node_id,
         nodes=members.nodes(addresses),
-        # Keys are derived for it: who has another one is refused.
+        # Keys are derived from the cluster name, so members with another identity are rejected.
         cluster_name=f"{name}\n{members.identity}",
         transport=replace(defaults.transport, secure=secure),
         quorum=replace(defaults.quorum, expected_votes=members.count),

@@ -1,8 +1,7 @@
-"""Thread socket: a way for other threads to the member that runs in this loop.
+"""A bridge that gives other threads a real socket to an embedded member.
 
-Interface:   `open_thread_socket` gives the thread's end, a socket of the kernel.
-Invariants:  nothing is read while what came before finds no space: who does not read makes the
-             other side wait. The end of one side is the end of the other.
+Back-pressure is preserved, because nothing is read until the previous chunk has been written.
+Closing either side closes the other.
 """
 
 import socket
@@ -15,7 +14,7 @@ PIECE_BYTES: Final = 64 * 1024
 
 
 def open_thread_socket(member: Socket) -> socket.socket:
-    """A new socket that leads to this connection of the member; to be called in its loop."""
+    """Return a new socket that is bridged to the connection `member`. Call this in its loop."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     outside = WatchedSocket(ours)
 
@@ -29,7 +28,7 @@ def open_thread_socket(member: Socket) -> socket.socket:
 
 
 class _Pump:
-    """Carries bytes one way."""
+    """A one-way copier between two sockets."""
 
     __slots__ = ("_close", "_rest", "_source", "_space", "_target")
 
@@ -41,7 +40,7 @@ class _Pump:
         self._rest = b""
 
     def start(self) -> None:
-        """Carry what comes."""
+        """Start or resume copying."""
         self._source.watch_input(self._read)
 
     def _read(self) -> None:
@@ -60,7 +59,7 @@ class _Pump:
             self._target.watch_room(self._go_on)
 
     def _write(self) -> bool:
-        """Whether all has found space."""
+        """Write the pending bytes, and return False if some must wait for room."""
         try:
             count = self._target.sendmsg((self._rest,), (), socket.MSG_NOSIGNAL)
         except BlockingIOError:

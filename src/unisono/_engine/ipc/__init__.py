@@ -1,7 +1,9 @@
-"""Local clients: libqb's IPC over shared memory and over datagrams, and our own framed stream.
+"""Servers for local clients: libqb IPC over shared memory or datagrams, and a framed stream.
 
-Interface:   connection set-up, transports, flow control; passes whole messages up and down unread.
-Corosync:    libqb lib/ipc_setup.c, ipc_shm.c, ipc_socket.c, ringbuffer.c; corosync exec/ipc_glue.c.
-Invariants:  what a client does to its files, sockets or headers ends that client and nobody else.
-Must not:    what a message means (services), who may connect (the handler's admit).
+This package handles connection set-up, transports and flow control. It passes whole messages to and
+from a handler, which interprets them and decides who may connect. A client that corrupts its files,
+sockets or headers loses its own connection and affects no other client.
+
+The libqb side follows libqb's lib/ipc_setup.c, ipc_shm.c, ipc_socket.c and ringbuffer.c, and
+Corosync's exec/ipc_glue.c. See DESIGN.md for details.
 """

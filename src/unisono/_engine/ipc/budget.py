@@ -1,9 +1,8 @@
-"""The budget of local clients: the file descriptors that all servers of a daemon share.
+"""Accounting for the file descriptors that local clients consume.
 
-Interface:   uids, numbers of descriptors, and greetings, which it ends when others need the space.
-Corosync:    none.
-Invariants:  the daemon's own descriptors are never given to clients. A user may hold as many as are
-             left free for all others: however many users take what they can, the next one gets in.
+All servers of a daemon share one budget, which excludes the descriptors that the daemon needs for
+itself. A user may hold at most as many descriptors as remain free, so greedy users always leave
+room for the next one. Corosync has no equivalent.
 """
 
 import resource
@@ -14,42 +13,42 @@ from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
 from unisono._engine.limits import GREETINGS_PER_UID_MAX, GREETINGS_REFUSED_MAX
 
 REFUSED: Final = -1
-"""The holder of all peers that will be refused as soon as they speak: no user has this uid."""
+"""Pseudo-uid charged for peers that will be rejected once their handshake completes."""
 
 
 class Greeting(Protocol):
-    """A peer that has connected and not spoken yet."""
+    """A peer that has connected but not yet completed its handshake."""
 
     def end(self) -> None:
-        """Close its socket; `forget` follows."""
+        """Close the peer's socket and call `remove_handshake`."""
 
 
 class Budget:
-    """What clients may take, and who has taken it."""
+    """The file descriptors available to clients, and each user's share of them."""
 
     __slots__ = ("_greetings", "_held", "free", "limit")
 
     def __init__(self, limit: int = CLIENT_DESCRIPTORS_MAX) -> None:
         self.limit = limit
-        """Descriptors of all clients together."""
+        """Maximum number of descriptors for all clients combined."""
         self.free = limit
         self._held: Counter[int] = Counter()
         self._greetings: dict[int, dict[Greeting, None]] = {}
 
     @classmethod
     def of_process(cls) -> "Budget":
-        """What this process can open, less what it needs for itself."""
+        """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         if limit == resource.RLIM_INFINITY:
             return cls()
         return cls(min(limit - min(DESCRIPTORS_RESERVED, limit // 2), CLIENT_DESCRIPTORS_MAX))
 
     def admits(self, uid: int, descriptors: int) -> bool:
-        """Whether a user may have so many more."""
+        """Return True if `uid` may acquire this many additional descriptors."""
         return self._held[uid] + descriptors <= self.free - descriptors
 
     def take(self, uid: int, descriptors: int) -> bool:
-        """Let a user have so many more; False, and nothing is taken, when that is too much."""
+        """Charge `descriptors` to `uid`, or return False if that would exceed its share."""
         if not self.admits(uid, descriptors):
             return False
         self._held[uid] += descriptors
@@ -57,16 +56,17 @@ class Budget:
         return True
 
     def give_back(self, uid: int, descriptors: int) -> None:
-        """A user needs so many no longer."""
+        """Return descriptors charged to `uid` to the budget."""
         self.free += descriptors
         self._held[uid] -= descriptors
         if not self._held[uid]:
             del self._held[uid]
 
     def await_greeting(self, greeting: Greeting, uid: int) -> bool:
-        """Give a peer time to speak; False when its user has no descriptor left for it.
+        """Register a pending handshake, or return False if `uid` has no descriptor left for it.
 
-        The oldest silent peer of the same user makes space: silence keeps nobody out.
+        The user's oldest pending handshakes are aborted to make room, so that idle peers cannot
+        lock out new ones.
         """
         most, cost = _limits(uid)
         while (waiting := self._greetings.get(uid)) and (
@@ -79,7 +79,7 @@ class Budget:
         return True
 
     def forget(self, greeting: Greeting, uid: int) -> None:
-        """A peer has spoken, or is gone."""
+        """Unregister a handshake that has completed or been aborted."""
         waiting = self._greetings[uid]
         del waiting[greeting]
         if not waiting:
@@ -88,5 +88,5 @@ class Budget:
 
 
 def _limits(uid: int) -> tuple[int, int]:
-    """How many silent peers this holder may have, and what each of them costs of the budget."""
+    """Return the maximum number of pending handshakes for `uid` and the cost of each."""
     return (GREETINGS_REFUSED_MAX, 0) if uid == REFUSED else (GREETINGS_PER_UID_MAX, 1)

@@ -1,8 +1,8 @@
-"""Clients: every connection of a daemon's servers by number, and what the servers share.
+"""The table of connected clients, shared by all servers of a daemon.
 
-Interface:   the driver's side: `reply`, `notify` and then `flush`, `hold`, `disconnect`.
-Corosync:    libqb lib/ipcs.c (qb_ipcs_event_sendv, qb_ipcs_response_sendv).
-Invariants:  a number is never used again; what `notify` has queued leaves with the next `flush`.
+The driver uses it to send replies and events by client ID, like qb_ipcs_response_sendv and
+qb_ipcs_event_sendv in libqb's lib/ipcs.c. Client IDs are never reused. Events queued by `notify`
+are sent by the next `flush`.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from unisono._engine.ipc.processes import ClientProcesses
 
 
 class Clients:
-    """The connected clients of all servers together."""
+    """The connected clients of all servers. Calls for a disconnected client are ignored."""
 
     __slots__ = ("_last", "_to_flush", "budget", "connections", "processes")
 
@@ -24,35 +24,35 @@ class Clients:
         self.budget = budget or Budget()
         self.processes = ClientProcesses(self.budget)
         self.connections: dict[ClientId, Connection] = {}
-        """Only the servers add and remove."""
+        """Connections by client ID. Only the servers modify this table."""
         self._last = 0
         self._to_flush: dict[Connection, None] = {}
 
     @property
     def met(self) -> int:
-        """How many clients there have been."""
+        """The number of clients that have ever connected."""
         return self._last
 
     def next_number(self) -> ClientId:
-        """For a new client."""
+        """Allocate an ID for a new client."""
         self._last += 1
         return ClientId(self._last)
 
     def reply(self, client: ClientId, message: Buffer) -> None:
-        """Answer the oldest unanswered request of `client`; nothing if it is gone."""
+        """Send the reply to the oldest unanswered request of `client`."""
         connection = self.connections.get(client)
         if connection is not None:
             connection.reply(message)
 
     def notify(self, client: ClientId, pieces: Sequence[Buffer]) -> None:
-        """Queue an event for `client`; pieces are gathered and must not change afterwards."""
+        """Queue an event for `client`. The caller must not modify `pieces` afterwards."""
         connection = self.connections.get(client)
         if connection is not None:
             connection.notify(pieces)
             self._to_flush[connection] = None
 
     def flush(self) -> bool:
-        """Hand over what was queued, as far as clients take it; whether there was anything."""
+        """Send queued events without blocking, and return True if any were queued."""
         if not self._to_flush:
             return False
         waiting, self._to_flush = self._to_flush, {}
@@ -61,7 +61,7 @@ class Clients:
         return True
 
     def hold(self, client: ClientId, is_held: bool) -> None:
-        """Read no requests of this client, or read them again; nothing if it is gone."""
+        """Suspend or resume reading the requests of `client`."""
         connection = self.connections.get(client)
         if connection is not None:
             connection.hold(is_held)
@@ -69,7 +69,7 @@ class Clients:
     def disconnect(
         self, client: ClientId, reason: str, event: LogEvent = LogEvent.CLIENT_MALFORMED
     ) -> None:
-        """End a client that broke the protocol, say; first it gets what it can take."""
+        """Flush as much output as `client` accepts, then close its connection."""
         connection = self.connections.get(client)
         if connection is not None:
             connection.flush_safely()

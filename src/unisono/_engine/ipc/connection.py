@@ -1,8 +1,8 @@
-"""One client of a server: what every transport has in common.
+"""Base classes for the server side of a client connection.
 
-Interface:   requests up, replies and events down, each a whole message.
-Corosync:    libqb lib/ipcs.c, struct qb_ipcs_connection.
-Invariants:  replies in order, events in order; unread output is bounded in bytes.
+Every transport carries whole messages: requests from the client, and replies and events to it.
+Replies stay in order, as do events, and the amount of unread output is bounded. The counterpart in
+libqb is struct qb_ipcs_connection in lib/ipcs.c.
 """
 
 import asyncio
@@ -31,14 +31,17 @@ from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_
 from unisono._linux.qb.ring import Message
 
 COPIED_BYTES_MAX: Final = 16 * 1024
-"""What is longer keeps at most four times its size: a datagram has 64 kB (ours)."""
+"""Size below which a backlogged message is copied out of its datagram.
+
+A datagram has at most 64 KiB, so a larger message pins at most four times its own size.
+"""
 HELD_SECONDS: Final = 0.25
-"""How often the stream of a client that is held is looked at (ours)."""
+"""Interval at which a held client's socket is polled for a hang-up."""
 _ZERO_COPY: Final = frozenset((cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE))
 
 
 class Owner(Protocol):
-    """What a connection needs of its server."""
+    """The server interface that a connection relies on."""
 
     handler: Handler
     loop: asyncio.AbstractEventLoop
@@ -46,24 +49,24 @@ class Owner(Protocol):
     service: Service
 
     def drop(self, connection: "Connection", event: LogEvent, reason: str) -> None:
-        """End the connection; nothing of it is called afterwards."""
+        """Close the connection. None of its methods is called afterwards."""
         ...
 
     def retry(self, connection: "Connection") -> None:
-        """Call `flush` again in some milliseconds."""
+        """Schedule another `flush` of the connection in a few milliseconds."""
         ...
 
     def end_turn(self) -> None:
-        """Flush every connection that has new events, and tell the handler."""
+        """Flush all connections with new events and tell the handler that the batch is complete."""
         ...
 
     def on_log(self, event: LogEvent, connection: "Connection", reason: str) -> None:
-        """Tell the recorder about a client."""
+        """Emit a log event about a client."""
         ...
 
 
 class Connection(ABC):
-    """A connected client. `client` is its number for the rest of the daemon."""
+    """The server side of one client's connection. `client` identifies it within the daemon."""
 
     __slots__ = ("_is_ending", "alive", "client", "credentials", "is_behind", "is_held",
                  "output_bytes", "owner", "taken_bytes")  # fmt: skip
@@ -74,18 +77,18 @@ class Connection(ABC):
         self.credentials = credentials
         self.alive = True
         self.is_behind = False
-        """Whether it had no space for all that it was offered last."""
+        """Whether the last flush left output that the client had no room for."""
         self.is_held = False
-        """Whether no requests of this one are read, whatever holds for others."""
+        """Whether reading is suspended for this client, independently of the server's state."""
         self._is_ending = False
         self.output_bytes = 0
-        """What the client has not taken yet."""
+        """Bytes queued for the client and not yet sent."""
         self.taken_bytes = 0
-        """What it has taken since it connected."""
+        """Total bytes sent to the client since it connected."""
 
     @abstractmethod
     def start(self) -> None:
-        """Begin to read requests, or go on."""
+        """Start or resume reading requests."""
 
     @abstractmethod
     def stop(self) -> None:
@@ -93,22 +96,27 @@ class Connection(ABC):
 
     @abstractmethod
     def reply(self, message: Buffer) -> None:
-        """Answer the oldest request, after every event that was queued before."""
+        """Send the reply to the oldest request, after any events that are already queued."""
 
     @abstractmethod
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        """Queue an event; `flush` follows in this turn of the loop."""
+        """Queue an event. The caller flushes it within the same event-loop iteration."""
 
     @abstractmethod
     def flush(self) -> None:
-        """Hand as much output to the client as it takes now; WireError or OSError drops it."""
+        """Send as much queued output as possible without blocking.
+
+        Raises:
+            WireError: If the client has corrupted the transport.
+            OSError: If the connection is broken.
+        """
 
     @abstractmethod
     def close(self) -> None:
-        """Release everything, the client's files too."""
+        """Release all resources, including files created for the client."""
 
     def flush_safely(self) -> None:
-        """`flush`, and drop the client if it broke its side."""
+        """Flush queued output, and drop the client if that fails."""
         if not self.alive:
             return
         try:
@@ -119,44 +127,47 @@ class Connection(ABC):
             self.fail(LogEvent.CLIENT_GONE, str(reason))
 
     def fail(self, event: LogEvent, reason: str) -> None:
-        """End this connection."""
+        """Drop this connection and log the reason."""
         self.owner.drop(self, event, reason)
 
     def lasting(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
-        """The same `length` bytes, copied if they are few and may have to wait for long.
+        """Return `pieces`, or a copy if they are small and likely to stay queued.
 
-        A message is a view of the datagram in which it came, and keeps all of that.
+        A message is a view of the datagram that it arrived in and keeps the whole datagram alive.
         """
         is_copied = self.is_behind and length < COPIED_BYTES_MAX
         return (b"".join(pieces),) if is_copied else pieces
 
     def queued(self, length: int) -> None:
-        """Count `length` bytes of new output; drop the client that leaves too much unread."""
+        """Account for `length` bytes of new output, and drop the client if it exceeds its limit."""
         self.output_bytes += length
         if self.output_bytes > CLIENT_OUTPUT_BYTES_SLOW:
             self._check_output()
 
     def fall_behind(self) -> None:
-        """The client does not take all that it is offered."""
+        """Record that the client is not keeping up with its output, and notify the handler."""
         self.is_behind = True
         self.owner.handler.submit(ClientBehind(self.client))
 
     def _check_output(self) -> None:
         if self.owner.service in ANSWERING:
-            most = CLIENT_OUTPUT_BYTES_SLOW  # nobody who changes keys or votes waits for readers
+            most = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
         else:
             most = CLIENT_OUTPUT_BYTES_MAX
             self.owner.handler.submit(ClientBehind(self.client, is_slow=True))
         if self.output_bytes > most:
-            text = f"it left {self.output_bytes} bytes of messages unread"
+            text = f"client left {self.output_bytes} bytes of messages unread (limit {most})"
             self.fail(LogEvent.CLIENT_TOO_SLOW, text)
 
     def may_serve(self) -> bool:
-        """Whether requests may be passed up now; look again after each, for its effects."""
+        """Return True if a request may be submitted now.
+
+        Submitting a request can change the result, so check before each one.
+        """
         return self.alive and not self.owner.paused and not self.is_held
 
     def hold(self, is_held: bool) -> None:
-        """Read no requests of this client, or go on as far as the server reads any."""
+        """Suspend or resume reading this client's requests. A paused server stays paused."""
         if is_held is self.is_held or self._is_ending:
             return
         self.is_held = is_held
@@ -166,13 +177,13 @@ class Connection(ABC):
             self.start()
 
     def let_end(self) -> None:
-        """The client has ended: serve what is left, and do not wait for others before that."""
+        """Release any hold for good, so that a departed client's remaining requests are served."""
         self.hold(False)
         self._is_ending = True
 
 
 class SocketConnection(Connection):
-    """A client in another process."""
+    """A connection to a client in another process."""
 
     __slots__ = ("_timer", "stream")
 
@@ -184,7 +195,7 @@ class SocketConnection(Connection):
         self._timer: asyncio.TimerHandle | None = None
 
     def hold(self, is_held: bool) -> None:
-        """Also look whether it ends meanwhile: nobody reads the stream, which would tell."""
+        """Suspend or resume reading, and poll for a hang-up while the socket is not being read."""
         super().hold(is_held)
         if self.is_held and self._timer is None:
             self._timer = self.owner.loop.call_later(HELD_SECONDS, self._look_for_end)
@@ -201,7 +212,7 @@ class SocketConnection(Connection):
             self._timer = self.owner.loop.call_later(HELD_SECONDS, self._look_for_end)
 
     def wait_for_space(self, stream: socket.socket, wait: bool) -> None:
-        """Flush again when the socket takes more; or there is nothing to wait for."""
+        """Start or stop waiting for `stream` to become writable in order to flush again."""
         if wait == self.is_behind:
             return
         if wait:
@@ -213,7 +224,7 @@ class SocketConnection(Connection):
 
 
 class QbConnection(SocketConnection):
-    """A client that speaks libqb: replies and events travel apart, messages have libqb's header."""
+    """A libqb connection, which has separate channels for replies and events."""
 
     __slots__ = ("events", "message_bytes_max", "replies", "zero_copy")
 
@@ -228,12 +239,12 @@ class QbConnection(SocketConnection):
         super().__init__(owner, stream, client, credentials)
         self.message_bytes_max = message_bytes_max
         self.zero_copy: ZeroCopyBuffers | None = None
-        """Of a client of CPG."""
+        """The client's zero-copy buffers. Only CPG connections have them."""
         self.events: deque[Message] = deque()
         self.replies: deque[Message] = deque()
 
     descriptors: ClassVar[int]
-    """How many files such a connection keeps open."""
+    """Number of file descriptors that a connection of this type keeps open."""
 
     @property
     @abstractmethod
@@ -246,37 +257,42 @@ class QbConnection(SocketConnection):
         """The connection type in the connect reply."""
 
     def reply(self, message: Buffer) -> None:
-        """Answer the oldest request, after every event that was queued before."""
         length = len(message)
         self.replies.append((length, (message,)))
         self.queued(length)
         self.flush_safely()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        """Queue an event; the server flushes at the end of its turn."""
         length = sum(map(len, pieces))
         if length > self.message_bytes_max:
             self.fail(
-                LogEvent.CLIENT_MALFORMED, f"event of {length} bytes, agreed maximum is smaller"
+                LogEvent.CLIENT_MALFORMED,
+                f"event too large: {length} bytes (negotiated maximum {self.message_bytes_max})",
             )
             return
         self.events.append((length, self.lasting(pieces, length)))
         self.queued(length)
 
     def submit(self, message: memoryview) -> None:
-        """Check the header of one request and pass it up, or drop the client."""
+        """Validate a request's header and submit the request, or drop the client if it is invalid."""
         length = len(message)
         if length < qb.REQUEST_HEADER.size:
-            self.fail(LogEvent.CLIENT_MALFORMED, f"request of {length} bytes")
+            self.fail(
+                LogEvent.CLIENT_MALFORMED,
+                f"request too short: {length} bytes (minimum {qb.REQUEST_HEADER.size})",
+            )
             return
         ident, size = qb.REQUEST_HEADER.unpack_from(message)
         if size != length:
             if not qb.REQUEST_HEADER.size <= size < length:
-                self.fail(LogEvent.CLIENT_MALFORMED, f"request of {length} bytes claims {size}")
+                self.fail(
+                    LogEvent.CLIENT_MALFORMED,
+                    f"invalid size {size} in the header of a {length}-byte request",
+                )
                 return
             message = message[:size]
         if ident == qb.DISCONNECT:
-            self.fail(LogEvent.CLIENT_GONE, "asked to be disconnected")
+            self.fail(LogEvent.CLIENT_GONE, "client requested a disconnect")
             return
         if self.zero_copy is not None and ident in _ZERO_COPY:
             self._serve_zero_copy(self.zero_copy, ident, message)
@@ -295,7 +311,7 @@ class QbConnection(SocketConnection):
             self.reply(qb.encode_status(cpg.Response.MCAST, CsError.INVALID_PARAM))
 
     def sent(self, queue: deque[Message], count: int) -> None:
-        """The first `count` messages of a queue are with the client now."""
+        """Remove the first `count` messages from `queue` and account for them as sent."""
         size = sum(queue.popleft()[0] for _ in range(count))
         self.output_bytes -= size
         self.taken_bytes += size

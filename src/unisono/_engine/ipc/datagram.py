@@ -1,10 +1,11 @@
-"""The socket transport: one datagram for each message, and the stream only to see the end.
+"""The libqb socket transport, which sends each message as one datagram.
 
-Interface:   abstract datagram sockets `<base>-request`, `-response`, `-event-tx`, `-event`.
-Corosync:    libqb lib/ipc_socket.c.
-Invariants:  a request counts only if the kernel says that its sender has the user and group that
-             connected; nothing is sent before the first such request, which proves that the
-             client has bound its own names.
+It follows libqb's lib/ipc_socket.c and uses the abstract sockets `<base>-request`, `-response`,
+`-event-tx` and `-event`. The set-up stream serves only to detect a disconnect.
+
+A request is accepted only if the kernel reports the same uid and gid as for the peer that
+connected. Nothing is sent before the first such request, which proves that the client has bound its
+own socket names.
 """
 
 import os
@@ -25,13 +26,13 @@ from unisono._linux.qb.endpoint import abstract_address, datagram_socket
 from unisono._linux.qb.ring import create_file
 
 REQUEST_BYTES_PER_TURN_MAX: Final = 1024 * 1024
-"""A client may write while it is read: others, and what it is sent itself, have their turn, too."""
+"""Maximum bytes read from one client per loop iteration, so that it cannot starve others."""
 
 
 class SocketConnection(QbConnection):
-    """A client over datagrams."""
+    """A libqb connection over datagram sockets."""
 
-    descriptors = 6  # the stream, the process, the directory, two sockets, the control file
+    descriptors = 6  # stream, pidfd, directory, two sockets, control file
 
     __slots__ = (
         "_base",
@@ -51,7 +52,7 @@ class SocketConnection(QbConnection):
         credentials: Credentials,
         message_bytes_max: int,
     ) -> None:
-        """Create its sockets and its control file; OSError, with nothing left, when that fails."""
+        """Create the sockets and the control file. On OSError, nothing is left behind."""
         super().__init__(owner, stream, client, credentials, message_bytes_max)
         self._heard = False
         self._control_fd = -1
@@ -75,12 +76,11 @@ class SocketConnection(QbConnection):
 
     @property
     def kind(self) -> int:
-        """SOCKET."""
         return qb.SOCKET
 
     @property
     def paths(self) -> tuple[bytes, bytes, bytes]:
-        """Control file, base of the socket names, nothing."""
+        """The control file's path, the prefix of the socket names, and an empty field."""
         return self._control_path.encode(), self._base.encode(), b""
 
     @property
@@ -88,18 +88,18 @@ class SocketConnection(QbConnection):
         return f"{self._directory.path}/qb-control-{self.owner.service.name.lower()}"
 
     def start(self) -> None:
-        """Read requests, and watch the stream for the client's end."""
+        """Start reading requests and watching the stream for a disconnect."""
         self.owner.loop.add_reader(self._request, self._on_request)
         self.owner.loop.add_reader(self.stream, self._on_stream)
         self._set_flow(FLOW_OPEN)
 
     def stop(self) -> None:
-        """Do not read; the client library refuses multicasts meanwhile."""
+        """Stop reading and raise the flow-control level, so that libcpg rejects multicasts."""
         self.owner.loop.remove_reader(self._request)
         self._set_flow(FLOW_CRITICAL)
 
     def flush(self) -> None:
-        """Events, then replies, as far as the sockets take them."""
+        """Send queued events, then replies, until the sockets would block."""
         if not self._heard:
             return
         while self.events:
@@ -128,7 +128,7 @@ class SocketConnection(QbConnection):
         self._release()
         self.stream.close()
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _release(self) -> None:
         if self.zero_copy is not None:
@@ -151,7 +151,7 @@ class SocketConnection(QbConnection):
         except OSError:
             data = b""
         if not data:
-            self.fail(LogEvent.CLIENT_GONE, "closed its connection")
+            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
 
     def _on_request(self) -> None:
         try:
@@ -165,7 +165,7 @@ class SocketConnection(QbConnection):
             self.owner.end_turn()
 
     def _take_request(self) -> int:
-        """Take one datagram; its bytes, 0 when there is none, or no more may be taken now."""
+        """Receive and submit one request. Return its size, or 0 if none can be read now."""
         if not self.may_serve():
             return 0
         try:
@@ -186,12 +186,14 @@ class SocketConnection(QbConnection):
         return sender is not None and (sender.uid, sender.gid) == (mine.uid, mine.gid)
 
     def _connect_back(self) -> bool:
-        """Connect to the names that the client has bound: now the kernel keeps others out."""
+        """Connect to the client's sockets, after which the kernel rejects all other senders."""
         try:
             self._request.connect(abstract_address(f"{self._base}-response"))
             self._transmit.connect(abstract_address(f"{self._base}-event"))
         except OSError as reason:
-            self.fail(LogEvent.CLIENT_MALFORMED, f"its sockets: {reason}")
+            self.fail(
+                LogEvent.CLIENT_MALFORMED, f"cannot connect to the client's sockets: {reason}"
+            )
             return False
         self._heard = True
         self.flush_safely()

@@ -1,9 +1,10 @@
-"""The directory of one libqb connection in /dev/shm, and the sweeping of what dead daemons left.
+"""Per-connection directories in /dev/shm, and the clean-up of those left by dead daemons.
 
-Interface:   `qb-<server pid>-<client pid>-<fd>-unisono.<pid namespace>.<start>.<random>`.
-Corosync:    libqb lib/ipc_setup.c (handle_new_connection, remove_tempdir), lib/ipcs.c.
-Invariants:  removal goes by descriptor and by our own file names, so that a client that replaces
-             the directory (it owns it) cannot make us unlink anything else.
+A directory is named `qb-<server pid>-<client pid>-<fd>-unisono.<pid namespace>.<start>.<random>`.
+Files are removed through an open descriptor and only if they have one of our names, so a client
+that replaces its directory cannot trick the daemon into unlinking anything else.
+
+See handle_new_connection and remove_tempdir in libqb's lib/ipc_setup.c, and lib/ipcs.c.
 """
 
 import contextlib
@@ -18,7 +19,7 @@ from unisono._base.ipc_interface import Credentials
 
 SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  libqb's place for its rings
 DIRECTORY_MODE: Final = 0o700
-"""Libqb lets the client's group in as well, who could put other files in the place of its rings."""
+"""Stricter than libqb's mode, which would let the client's group replace the ring files."""
 _OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _SERVICE: Final = r"[a-z0-9]{1,32}"
 _OURS: Final = re.compile(
@@ -29,16 +30,16 @@ _FILE: Final = re.compile(
     rf"qb-(?:control-{_SERVICE}|(?:request|response|event)-{_SERVICE}-(?:header|data))"
 )
 SWEEP_MAX: Final = 65_536
-"""Entries of /dev/shm that one sweep looks at (ours)."""
+"""Maximum number of /dev/shm entries examined by one sweep."""
 
 
 class ConnectionDirectory:
-    """One connection's directory, held open from creation until `remove`."""
+    """The directory of one connection, held open from its creation until `remove`."""
 
     __slots__ = ("fd", "path")
 
     def __init__(self, peer: Credentials, setup_fd: int) -> None:
-        """Create it, still ours alone; OSError when /dev/shm is full or missing."""
+        """Create the directory, owned by the daemon. Raises OSError if /dev/shm is unusable."""
         self.path = (
             f"{SHARED_MEMORY}/qb-{os.getpid()}-{peer.pid}-{setup_fd}"
             f"-unisono.{_identity(os.getpid())}.{os.urandom(4).hex()}"
@@ -51,13 +52,13 @@ class ConnectionDirectory:
             raise
 
     def hand_over(self, owner: tuple[int, int] | None) -> None:
-        """Give the finished directory to the client: `owner` is (uid, gid), None keeps ours."""
+        """Transfer the directory to `owner`, a (uid, gid) pair. None leaves the owner unchanged."""
         if owner is not None:
             os.fchown(self.fd, *owner)
         os.fchmod(self.fd, DIRECTORY_MODE)
 
     def remove(self) -> None:
-        """Remove our files and the directory; whatever fails is left behind. Call once."""
+        """Remove the connection's files and the directory, ignoring errors. Call this only once."""
         _empty(self.fd)
         os.close(self.fd)
         with contextlib.suppress(OSError):
@@ -65,17 +66,17 @@ class ConnectionDirectory:
 
 
 def owner_of(peer: Credentials) -> tuple[int, int] | None:
-    """To whom a connection's files go: None when the client is what we are."""
+    """Return the (uid, gid) for a connection's files, or None if it equals the daemon's."""
     if (peer.uid, peer.gid) == (os.geteuid(), os.getegid()):
         return None
     return peer.uid, peer.gid
 
 
 def sweep(shared_memory: str = SHARED_MEMORY) -> list[str]:
-    """Remove the directories of our dead predecessors; the names of those removed.
+    """Remove the directories left by dead daemons and return their names.
 
-    Only names of our own form count, made in our pid namespace by a process that is gone (its
-    pid is free, or the process that has it now started at another time).
+    A directory is removed only if its name has our format, it was created in this pid namespace,
+    and its creator has exited. The start time in the name guards against pid reuse.
     """
     removed: list[str] = []
     with contextlib.suppress(OSError), os.scandir(shared_memory) as entries:
@@ -108,9 +109,10 @@ def _remove_stale(path: str) -> bool:
 
 
 def _empty(fd: int) -> None:
-    """Unlink the files of a connection (regular files of our naming) in an open directory.
+    """Unlink a connection's regular files from the open directory `fd`.
 
-    It is ours again first: without CAP_DAC_OVERRIDE, root may not write into a client's.
+    Ownership is reclaimed first, because root cannot write to a client's directory without
+    CAP_DAC_OVERRIDE.
     """
     with contextlib.suppress(OSError):
         os.fchown(fd, os.geteuid(), os.getegid())
@@ -126,7 +128,7 @@ def _empty(fd: int) -> None:
 
 @cache
 def _identity(pid: int) -> str:
-    """What tells this process from all others, as it stands in our names."""
+    """Return the part of a directory name that identifies this process despite pid reuse."""
     return f"{_pid_namespace():x}.{_start_time(pid):x}"
 
 
@@ -135,7 +137,10 @@ def _pid_namespace() -> int:
 
 
 def _start_time(pid: int) -> int:
-    """Start of a process in clock ticks since boot (proc(5), stat, field 22); -1 if it is dead."""
+    """Return a process's start time in clock ticks since boot, or -1 if it has exited.
+
+    This is field 22 of /proc/PID/stat; see proc(5).
+    """
     try:
         status = Path(f"/proc/{pid}/stat").read_text()
     except OSError:

@@ -1,7 +1,7 @@
-"""What a server of local clients needs from its owner, and the log events that it makes.
+"""The interface between the IPC servers and their owner.
 
-Corosync:    libqb struct qb_ipcs_service_handlers.
-Invariants:  a client that was announced (`ClientConnected`) is taken back (`ClientGone`) once.
+It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected` is matched by one
+`ClientGone`.
 """
 
 from typing import Protocol
@@ -18,20 +18,20 @@ from unisono._base.ring_interface import Log
 
 
 class Handler(Protocol):
-    """The owner of the servers: decides who may connect, takes what clients say."""
+    """The owner of the servers, which admits clients and processes their requests."""
 
     def admit(self, service: Service, credentials: Credentials) -> int:
-        """0, or the positive errno with which the client is refused (EAGAIN, EACCES, ENOSYS)."""
+        """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
         ...
 
     def submit(self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind) -> None:
-        """Take one request; may call back into the server for any client, this one too."""
+        """Process one request. This may call back into the server for any client."""
         ...
 
     def submitted(self) -> None:
-        """All requests of one reading were submitted."""
+        """Signal that all requests from one read have been submitted."""
         ...
 
 
 def ignore_log(_on_log: Log) -> None:
-    """A sink for log events nobody wants."""
+    """Discard a log event."""

@@ -1,11 +1,9 @@
-"""Clients in the member's own process: frames of the stream protocol, without a socket between.
+"""The stream protocol without a socket, for clients in the member's own process.
 
-Interface:   `InProcessServer.connect` gives the client's end (`unisono._client.aio.watched_socket.Socket`).
-Corosync:    none.
-Invariants:  a frame that finds the member ready is served before `sendmsg` returns, and what comes
-             of it is read at once; a client that does not read, or that must not be read, makes the
-             other side wait exactly as a full socket does. The handler hears of a client when it
-             may be read for the first time.
+`InProcessServer.connect` returns an object that implements the client's `Socket` protocol. If the
+member is ready, a frame is served before `sendmsg` returns and any response is delivered
+immediately. Back-pressure works in both directions as it does on a socket. The handler learns of a
+client the first time that its requests may be read.
 """
 
 from __future__ import annotations
@@ -35,11 +33,11 @@ from unisono._engine.limits import IN_PROCESS_BYTES_MAX
 
 Watcher: TypeAlias = Callable[[], object] | None
 _ROOM_BYTES: Final = IN_PROCESS_BYTES_MAX // 4
-"""Who waits for space is told when no more than this is unread."""
+"""Unread input at or below which a blocked writer is woken."""
 
 
 class ClientEnd:
-    """What the client has of its connection: the calls of a socket that never blocks."""
+    """The client's end of an in-process connection, which behaves like a non-blocking socket."""
 
     __slots__ = ("_connection",)
 
@@ -47,31 +45,36 @@ class ClientEnd:
         self._connection = connection
 
     def recv_into(self, buffer: memoryview, /) -> int:
-        """Read what is there; 0 at the end; BlockingIOError."""
+        """Read available bytes and return their count, or 0 at EOF. May raise BlockingIOError."""
         return self._connection.read_into(buffer)
 
     def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
-        """Send all, or nothing while too much is unread; BlockingIOError, BrokenPipeError."""
+        """Send all of `pieces` and return their total length.
+
+        Raises:
+            BlockingIOError: If the member has too much unread input. Nothing is sent.
+            BrokenPipeError: If the member has closed the connection.
+        """
         return self._connection.take(b"".join(pieces))
 
     def watch_input(self, call: Watcher) -> None:
-        """Call it whenever there is something to read, until told otherwise."""
+        """Set the callback to run whenever the connection is readable. None removes it."""
         self._connection.watch_input(call)
 
     def watch_room(self, call: Watcher) -> None:
-        """Call it whenever there is space to write, until told otherwise."""
+        """Set the callback to run whenever the connection is writable. None removes it."""
         self._connection.watch_room(call)
 
     def close(self) -> None:
-        """End the connection; what was sent is still served."""
+        """Close the connection. Requests that were already sent are still served."""
         self._connection.hang_up()
 
     def disown(self) -> None:
-        """This process was forked: the member that it was connected to is its parent's."""
+        """Do nothing: after a fork, the member belongs to the parent and no descriptor is open."""
 
 
 class InProcessConnection(Connection):
-    """The member's side of one client."""
+    """The member's end of an in-process connection."""
 
     __slots__ = (
         "_decoder", "_has_hung_up", "_is_known", "_on_input", "_on_room", "_output",
@@ -83,19 +86,19 @@ class InProcessConnection(Connection):
         self._decoder = FrameDecoder()
         self._output: deque[Buffer] = deque()
         self._unread_bytes = 0
-        """What the client has sent and the member has not taken."""
+        """Bytes sent by the client that the member has not yet consumed."""
         self._has_hung_up = False
         self._is_known = False
-        """Whether the handler has heard of this client."""
+        """Whether `ClientConnected` has been submitted for this client."""
         self._on_input: Watcher = None
         self._on_room: Watcher = None
 
-    # -- for the client ----------------------------------------------------------------------------
+    # -- client side -------------------------------------------------------------------------------
 
     def take(self, data: bytes) -> int:
-        """Frames, whole or in part."""
+        """Accept bytes from the client, serve any complete frames, and return the length."""
         if not self.alive:
-            raise BrokenPipeError("the member has ended this connection")
+            raise BrokenPipeError("the embedded member has closed this connection")
         if self._unread_bytes >= IN_PROCESS_BYTES_MAX:
             raise BlockingIOError
         frame = self._decoder.whole(data) if self._is_known and self.may_serve() else None
@@ -109,7 +112,7 @@ class InProcessConnection(Connection):
         return len(data)
 
     def read_into(self, buffer: memoryview) -> int:
-        """As many of the bytes that wait as there is space for."""
+        """Copy as much queued output into `buffer` as fits, and return the byte count."""
         output, at, space = self._output, 0, len(buffer)
         while output and at < space:
             piece = output[0]
@@ -129,49 +132,47 @@ class InProcessConnection(Connection):
         return at
 
     def watch_input(self, call: Watcher) -> None:
-        """Tell of what is there in a later turn, as a loop does; of what comes, at once."""
+        """Set the read callback. Output that is already queued is signalled in a later iteration."""
         self._on_input = call
         if call is not None and (self._output or not self.alive):
             self.owner.loop.call_soon(self.flush_safely if self.alive else self._hand_over)
 
     def watch_room(self, call: Watcher) -> None:
-        """Tell of space, never before the present call to the client's end has returned."""
+        """Set the write callback. It never runs before this call has returned."""
         self._on_room = call
         if call is not None:
             self.owner.loop.call_soon(self._tell_room)
 
     def hang_up(self) -> None:
-        """The client does not want it any more."""
-        if self.owner.loop.is_closed():  # the member has ended with it
+        """Close the client's end and serve the remaining requests."""
+        if self.owner.loop.is_closed():  # the member stopped together with the loop
             return
         self._on_input = self._on_room = None
         self._has_hung_up = True
         self.let_end()
         self._serve()
 
-    # -- for the member ----------------------------------------------------------------------------
+    # -- member side -------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Serve requests, first those that wait."""
+        """Resume serving requests, starting with those already buffered."""
         self.owner.loop.call_soon(self._serve)
 
     def stop(self) -> None:
-        """`may_serve` says so: what comes waits."""
+        """Do nothing: input is buffered for as long as `may_serve` returns False."""
 
     def reply(self, message: Buffer) -> None:
-        """A frame, after all that was queued before."""
         self._output.append(message)
         self.queued(len(message))
         self.flush_safely()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        """Queue a frame, given as pieces."""
         length = sum(map(len, pieces))
         self._output.extend(self.lasting(pieces, length))
         self.queued(length)
 
     def flush(self) -> None:
-        """Let the client read, as long as it does."""
+        """Deliver output for as long as the client keeps reading, then update `is_behind`."""
         self._hand_over()
         if bool(self._output) is self.is_behind:
             return
@@ -181,14 +182,14 @@ class InProcessConnection(Connection):
             self.fall_behind()
 
     def close(self) -> None:
-        """The client reads what waits, then the end."""
+        """Let the client read the remaining output, followed by EOF."""
         self.owner.loop.call_soon(self._hand_over)
         self.owner.loop.call_soon(self._tell_room)
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _hand_over(self) -> None:
-        """Call the client while it watches and reads what is there; then of the end, if it is."""
+        """Run the read callback while it makes progress, and once more to signal EOF if closed."""
         left = -1
         while self._on_input is not None and self._output and self.output_bytes != left:
             left = self.output_bytes
@@ -197,7 +198,7 @@ class InProcessConnection(Connection):
             self._on_input()
 
     def _serve(self) -> None:
-        """Pass frames up until none is whole, or we are stopped, or the client is gone."""
+        """Submit buffered frames until none is complete or the client may no longer be served."""
         submit, served = self.owner.handler.submit, False
         if not self._is_known and self.may_serve():
             self._is_known = True
@@ -214,7 +215,7 @@ class InProcessConnection(Connection):
             if self._on_room is not None:
                 self.owner.loop.call_soon(self._tell_room)
         if self._has_hung_up and (self.may_serve() or not self._unread_bytes):
-            self.fail(LogEvent.CLIENT_GONE, "closed its connection")
+            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
 
     def _tell_room(self) -> None:
         if self._on_room is not None and (self._unread_bytes <= _ROOM_BYTES or not self.alive):
@@ -222,14 +223,13 @@ class InProcessConnection(Connection):
 
 
 class InProcessServer:
-    """The server; as many clients as the program likes."""
+    """A server for any number of clients in the same process. It requires a running loop."""
 
     service = Service.STREAM
 
     def __init__(
         self, handler: Handler, clients: Clients, *, log_events: Callable[[Log], None]
     ) -> None:
-        """To be made inside the running loop."""
         self.handler = handler
         self.clients = clients
         self.loop = asyncio.get_running_loop()
@@ -239,11 +239,11 @@ class InProcessServer:
 
     @property
     def connections(self) -> Collection[Connection]:
-        """Its connected clients."""
+        """The open connections of this server."""
         return self._connections.keys()
 
     def connect(self) -> ClientEnd:
-        """A new client."""
+        """Open a connection and return the client's end."""
         credentials = Credentials(Pid(os.getpid()), os.geteuid(), os.getegid())
         connection = InProcessConnection(self, self.clients.next_number(), credentials)
         self._connections[connection] = None
@@ -251,41 +251,41 @@ class InProcessServer:
         return ClientEnd(connection)
 
     def pause(self) -> None:
-        """Serve no more requests until `resume`."""
+        """Stop serving requests until `resume` is called."""
         self.paused = True
 
     def resume(self) -> None:
-        """Serve them again."""
+        """Resume serving requests."""
         if self.paused:
             self.paused = False
             for connection in self._connections:
                 connection.start()
 
     def close(self) -> None:
-        """End every client."""
+        """Close all connections."""
         for connection in list(self._connections):
             self._end(connection)
 
-    # -- what connections call ---------------------------------------------------------------------
+    # -- called by connections ---------------------------------------------------------------------
 
     def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
-        """End a connection and tell the handler in a later turn of the loop."""
+        """Close a connection and submit `ClientGone` in a later loop iteration."""
         if connection.alive:
             self._end(connection)
             self.on_log(event, connection, reason)
             self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
 
     def retry(self, connection: Connection) -> None:
-        """No client of this kind asks for it."""
+        """Fail: in-process connections never need a retry."""
         raise AssertionError(connection)
 
     def end_turn(self) -> None:
-        """The requests of one call have been passed up."""
+        """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
         self.handler.submitted()
 
     def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
-        """Tell the recorder about a client."""
+        """Emit a log event about a client."""
         self._log_events(Log(event, connection.client, self.service, reason))
 
     def _end(self, connection: Connection) -> None:

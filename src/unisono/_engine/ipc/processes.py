@@ -1,10 +1,10 @@
-"""The processes of local clients: when one ends its connections end, whoever else holds them.
+"""Detection of client processes that exit while a forked child still holds their sockets.
 
-Interface:   pidfd_open(2), Linux 5.3; without it, or without a descriptor left in the budget, only
-             the end of the stream tells that a client is gone.
-Corosync:    none: a libqb client lives as long as any process that was forked from it.
-Invariants:  one descriptor for each process, however many connections it has; what a process sent
-             before its end is still served.
+When a process exits, its connections are closed once its remaining requests have been served. In
+Corosync, by contrast, a libqb client lives as long as any process forked from it.
+
+Each process costs one pidfd, regardless of its number of connections. Without pidfd_open(2) (Linux
+5.3), or when the budget is exhausted, only EOF on the stream reveals that a client is gone.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from unisono._linux.syscalls import pidfd_open
 
 
 class ClientProcesses:
-    """The processes of one daemon's clients; all its servers share it."""
+    """A monitor for the processes of a daemon's clients, shared by all its servers."""
 
     __slots__ = ("_budget", "_connections", "_descriptors")
 
@@ -27,15 +27,15 @@ class ClientProcesses:
         self._budget = budget
         self._connections: dict[Pid, dict[Connection, socket.socket]] = {}
         self._descriptors: dict[Pid, tuple[int, int]] = {}
-        """Each with the uid for which it is counted."""
+        """Each process's pidfd and the uid that it is charged to."""
 
     @property
     def descriptors(self) -> int:
-        """How many descriptors this takes: one for each process that is connected."""
+        """The number of open pidfds, which is one per monitored process."""
         return len(self._descriptors)
 
     def watch(self, connection: SocketConnection) -> None:
-        """End the connection with the process that opened it."""
+        """Arrange for the connection to close when the process that opened it exits."""
         pid, loop = connection.credentials.pid, connection.owner.loop
         self._connections.setdefault(pid, {})[connection] = connection.stream
         uid = connection.credentials.uid
@@ -43,7 +43,7 @@ class ClientProcesses:
             return
         try:
             descriptor = pidfd_open(pid)
-        except OSError as reason:  # an older kernel, a sandbox, another pid namespace
+        except OSError as reason:  # old kernel, sandbox or other pid namespace
             self._budget.give_back(uid, 1)
             if isinstance(reason, ProcessLookupError):
                 _end(connection.stream)
@@ -52,7 +52,7 @@ class ClientProcesses:
             loop.add_reader(descriptor, self._on_end, pid, loop)
 
     def forget(self, connection: Connection) -> None:
-        """The connection has ended."""
+        """Stop monitoring a closed connection."""
         pid = connection.credentials.pid
         connections = self._connections[pid]
         connections.pop(connection, None)
@@ -74,6 +74,6 @@ class ClientProcesses:
 
 
 def _end(stream: socket.socket) -> None:
-    """What is in the socket is still read; then comes the end, as if the client had closed it."""
+    """Make `stream` report EOF once its buffered data has been read."""
     with suppress(OSError):
         stream.shutdown(socket.SHUT_RD)

@@ -1,9 +1,9 @@
-"""The libqb server of one service: shakes hands and gives each client its transport.
+"""The libqb server, which performs the handshake and creates each client's transport.
 
-Interface:   connect request (24 bytes) and connect reply (12328 bytes).
-Corosync:    libqb lib/ipc_setup.c.
-Invariants:  who a client is comes from the kernel, with the very bytes of its request; a message
-             size beyond the product's bounds is clamped; the reply names no address of ours.
+The handshake consists of a 24-byte connect request and a 12328-byte reply, as in libqb's
+lib/ipc_setup.c. The client's credentials come from the kernel together with the bytes of its
+request. The requested message size is clamped to our limits, and the reply discloses no memory
+address.
 """
 
 import os
@@ -31,7 +31,7 @@ SOCKET: Final = "socket"
 
 
 class QbGreeting(Greeting):
-    """A peer of which the connect request is not complete yet."""
+    """A libqb peer whose connect request has not yet arrived in full."""
 
     __slots__ = ("_data", "credentials", "wish")
 
@@ -42,11 +42,15 @@ class QbGreeting(Greeting):
         self._data = b""
 
     def read(self) -> bool:
-        """Take a part of the request; WireError for a peer that ended, or is two."""
+        """Read more of the connect request and return True once it is complete.
+
+        Raises:
+            WireError: If the peer disconnects or its credentials change.
+        """
         space = qb.CONNECT_REQUEST.size - len(self._data)
         data, peer = receive_with_credentials(self.stream, space)
         if not data or peer is None or peer != (self.credentials or peer):
-            raise WireError("the peer ended, or changed its credentials")
+            raise WireError("peer disconnected or changed its credentials during the handshake")
         self.credentials = peer
         self._data += data
         if len(self._data) < qb.CONNECT_REQUEST.size:
@@ -56,7 +60,7 @@ class QbGreeting(Greeting):
 
 
 class QbServer(Server[QbGreeting]):
-    """A libqb server: `kind` is "shm" or "socket"."""
+    """A libqb server for one service. `kind` selects the transport: "shm" or "socket"."""
 
     _credentials = True
 
@@ -83,7 +87,8 @@ class QbServer(Server[QbGreeting]):
         self._client_descriptors = self._transport.descriptors
 
     def _greet(self, stream: socket.socket) -> QbGreeting:
-        # Inherited from the listener: set here it would miss what came before accept() returned.
+        # SO_PASSCRED is inherited from the listener. Setting it here would miss data that arrived
+        # before accept() returned.
         return QbGreeting(stream)
 
     def _welcome(self, greeting: QbGreeting) -> None:
@@ -98,7 +103,7 @@ class QbServer(Server[QbGreeting]):
             stream.close()
 
     def _connect(self, stream: socket.socket, peer: Credentials, wish: int) -> int:
-        """Make the connection; 0, or the errno of why it cannot be made."""
+        """Create the connection and send the connect reply. Return 0, or an errno on failure."""
         size = min(max(wish, IPC_MESSAGE_BYTES_MIN), IPC_MESSAGE_BYTES_MAX)
         try:
             connection = self._transport(self, stream, self.clients.next_number(), peer, size)
@@ -117,7 +122,7 @@ class QbServer(Server[QbGreeting]):
 
 
 def _send_whole(stream: socket.socket, message: bytes) -> bool:
-    """Send a connect reply in one piece, as libqb's clients read it."""
+    """Send a connect reply in a single write, as libqb clients expect. Return True on success."""
     try:
         return stream.send(message, socket.MSG_NOSIGNAL) == len(message)
     except OSError:

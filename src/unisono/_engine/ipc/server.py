@@ -1,9 +1,10 @@
-"""A listening server and its clients, whatever they speak: accepting, limits, pausing, ending.
+"""The protocol-independent part of an IPC server: handshakes, limits, pausing and shutdown.
 
-Corosync:    libqb lib/ipcs.c; corosync exec/ipc_glue.c.
-Invariants:  a peer that stops at any byte of its greeting costs one socket for five seconds;
-             limits by user and in all; ClientGone comes once for each ClientConnected, in a later
-             turn of the loop.
+A peer that stalls during its handshake occupies one socket for at most five seconds. Connections
+are limited per user and in total. When a client is dropped, its `ClientGone` is submitted exactly
+once, in a later event-loop iteration.
+
+See libqb's lib/ipcs.c and Corosync's exec/ipc_glue.c.
 """
 
 import asyncio
@@ -28,17 +29,20 @@ from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint
 
 RETRY_SECONDS: Final = (0.001, 0.002, *(0.005,) * 200, 0.05)
-"""Pauses between attempts to hand over what a client has no space for. One that has taken nothing
-for a second is probably stopped, and costs a tenth from then on."""
+"""Successive delays between attempts to flush to a client that has no room.
+
+A client that has read nothing for a second is probably stopped, so it is then retried ten times
+less often.
+"""
 _REFUSALS: Final = {
-    EACCES: "not root and not listed in uidgid",
-    EAGAIN: "the membership is changing, it may try again",
-    EMFILE: "this user has too many connections",
+    EACCES: "user is not root and is not listed in uidgid",
+    EAGAIN: "membership change in progress; try again",
+    EMFILE: "user has too many connections",
 }
 
 
 class Greeting(ABC):
-    """A peer that has connected and not yet said who it is, or what it wants."""
+    """A peer that has connected but not yet sent its complete first message."""
 
     __slots__ = ("holder", "owner", "refusal", "stream", "timer")
 
@@ -48,29 +52,32 @@ class Greeting(ABC):
         self.stream = stream
         self.timer: asyncio.TimerHandle | None = None
         self.refusal = 0
-        """The errno with which the peer will be refused when it speaks."""
+        """The errno to reject the peer with once its handshake completes, or 0."""
         self.holder = REFUSED
-        """Who it is counted for."""
+        """The uid that this handshake is charged to."""
 
     def end(self) -> None:
-        """Close the stream and forget this peer."""
+        """Close the socket and unregister the handshake."""
         self.owner.end_greeting(self)
 
     @abstractmethod
     def read(self) -> bool:
-        """Take what came; True once it is complete. WireError or OSError ends the peer."""
+        """Read available data and return True once the handshake is complete.
+
+        Raising WireError or OSError aborts the handshake.
+        """
 
 
 _Greeting = TypeVar("_Greeting", bound=Greeting)
 
 
 class Server(ABC, Generic[_Greeting]):
-    """A server. Call `start` inside a running asyncio loop; `close` when done."""
+    """Base class of the socket servers. Call `start` in a running event loop, and later `close`."""
 
     _credentials: ClassVar[bool]
-    """Whether accepted streams tell the sender of each message (SO_PASSCRED)."""
+    """Whether accepted sockets report the sender of each message (SO_PASSCRED)."""
     _client_descriptors: int
-    """What one client costs."""
+    """Number of descriptors charged for each connection."""
 
     def __init__(
         self,
@@ -82,7 +89,7 @@ class Server(ABC, Generic[_Greeting]):
         log_events: Callable[[Log], None] = ignore_log,
         handshake_seconds_max: float = HANDSHAKE_SECONDS_MAX,
     ) -> None:
-        """`clients` is shared by all servers of a daemon."""
+        """Create the server. All servers of a daemon share one `clients` table."""
         self.service = service
         self.endpoint = endpoint
         self.handler = handler
@@ -100,27 +107,27 @@ class Server(ABC, Generic[_Greeting]):
         self._retry_timer: asyncio.TimerHandle | None = None
         self._retry_step = 0
 
-    # -- what a kind of server adds --------------------------------------------------------------
+    # -- implemented by subclasses -----------------------------------------------------------------
 
     @abstractmethod
     def _greet(self, stream: socket.socket) -> _Greeting:
-        """Prepare an accepted, non-blocking stream; OSError ends it."""
+        """Create the handshake state for an accepted socket. Raising OSError closes the socket."""
 
     @abstractmethod
     def _welcome(self, greeting: _Greeting) -> None:
-        """The greeting is complete: `_adopt` a connection, or refuse and close the stream."""
+        """Finish a handshake: pass a connection to `_adopt`, or reject the peer and close it."""
 
-    # -- what the owner calls --------------------------------------------------------------------
+    # -- called by the owner -----------------------------------------------------------------------
 
     def start(self) -> None:
-        """Listen; OSError when the address cannot be had."""
+        """Start listening. Raises OSError if the address cannot be bound."""
         self.loop = asyncio.get_running_loop()
         self._listener = self.endpoint.listen(credentials=self._credentials)
         self._acceptor = Acceptor(self._listener, self._on_accept)
         self._acceptor.start()
 
     def pause(self) -> None:
-        """Read no more requests until `resume`; libcpg refuses multicasts with TRY_AGAIN."""
+        """Stop reading requests until `resume`. Meanwhile libcpg fails multicasts with TRY_AGAIN."""
         if not self.paused:
             self.paused = True
             for connection in list(self._connections):
@@ -128,7 +135,7 @@ class Server(ABC, Generic[_Greeting]):
                     connection.stop()
 
     def resume(self) -> None:
-        """Read requests again."""
+        """Resume reading requests from all clients that are not held."""
         if self.paused:
             self.paused = False
             for connection in list(self._connections):
@@ -137,11 +144,11 @@ class Server(ABC, Generic[_Greeting]):
 
     @property
     def connections(self) -> Collection[Connection]:
-        """Its own connected clients."""
+        """The open connections of this server."""
         return self._connections.keys()
 
     def close(self) -> None:
-        """Stop listening and end every client, without ClientGone. Twice is harmless."""
+        """Stop listening and close all connections, without `ClientGone`. This is idempotent."""
         if self._listener is not None:
             self._acceptor.stop()
             self._listener.close()
@@ -156,10 +163,10 @@ class Server(ABC, Generic[_Greeting]):
             connection.alive = False
             self._release(connection)
 
-    # -- what connections call -------------------------------------------------------------------
+    # -- called by connections ---------------------------------------------------------------------
 
     def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
-        """End a connection and tell the handler in a later turn of the loop."""
+        """Close a connection and submit `ClientGone` in a later loop iteration."""
         if not connection.alive:
             return
         connection.alive = False
@@ -169,12 +176,12 @@ class Server(ABC, Generic[_Greeting]):
         self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
 
     def end_turn(self) -> None:
-        """The requests of one reading have been passed up."""
+        """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
         self.handler.submitted()
 
     def retry(self, connection: Connection) -> None:
-        """Flush this connection again soon: its ring was full."""
+        """Schedule another flush for a connection whose ring or socket was full."""
         self._stuck[connection] = None
         if self._retry_timer is None:
             pause = RETRY_SECONDS[self._retry_step]
@@ -182,20 +189,20 @@ class Server(ABC, Generic[_Greeting]):
             self._retry_timer = self.loop.call_later(pause, self._on_retry)
 
     def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
-        """Tell the recorder about a client."""
+        """Emit a log event about a client."""
         self._log_events(Log(event, connection.client, self.service, reason))
 
     def end_greeting(self, greeting: _Greeting) -> None:
-        """Close the stream of a peer that has not spoken."""
+        """Close the socket of a peer that has not completed its handshake."""
         self._forget_greeting(greeting)
         greeting.stream.close()
 
-    # -- what a kind of server uses --------------------------------------------------------------
+    # -- helpers for subclasses --------------------------------------------------------------------
 
     def _refusal(self, greeting: _Greeting, peer: Credentials) -> int:
-        """0, or the errno with which to refuse this peer now that it has spoken."""
+        """Return 0 to admit a peer that has completed its handshake, or an errno to reject it."""
         if greeting.refusal:
-            return greeting.refusal  # logged when it connected
+            return greeting.refusal  # already logged when the peer connected
         code = self.handler.admit(self.service, peer)
         if not code and not self._budget.admits(peer.uid, self._client_descriptors):
             code = EMFILE
@@ -208,12 +215,12 @@ class Server(ABC, Generic[_Greeting]):
         self._log_events(Log(LogEvent.CLIENT_REFUSED, code, self.service, f"uid {peer.uid}: {why}"))
 
     def _adopt(self, connection: SocketConnection) -> None:
-        """Announce a connection and begin to read it."""
+        """Register a connection, announce it to the handler and start reading from it."""
         peer = connection.credentials
         self._connections[connection] = None
         self.clients.connections[connection.client] = connection
         is_paid = self._budget.take(peer.uid, self._client_descriptors)
-        assert is_paid, "there was space when the peer was not refused"
+        assert is_paid, "the descriptor budget was checked when the peer was admitted"
         self.clients.processes.watch(connection)
         self.on_log(LogEvent.CLIENT_CONNECTED, connection, f"pid {peer.pid} uid {peer.uid}")
         self.handler.submit(ClientConnected(connection.client, self.service, peer))
@@ -223,7 +230,7 @@ class Server(ABC, Generic[_Greeting]):
             else:
                 connection.start()
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _on_retry(self) -> None:
         self._retry_timer = None
@@ -241,10 +248,10 @@ class Server(ABC, Generic[_Greeting]):
             stream.close()
 
     def _await_greeting(self, greeting: _Greeting, peer: Credentials) -> None:
-        """Count the peer for its user, or among those who will be refused, and listen to it."""
+        """Charge a new peer to its user, or to `REFUSED`, and wait for its first message."""
         greeting.owner = self
         code = self.handler.admit(self.service, peer)
-        if code in (0, EAGAIN):  # by the time that it speaks, it may be welcome
+        if code in (0, EAGAIN):  # EAGAIN may no longer apply when the handshake completes
             greeting.holder = peer.uid
             code = 0 if self._budget.await_greeting(greeting, peer.uid) else EMFILE
         if code:

@@ -1,8 +1,8 @@
-"""The shared-memory transport: three rings, and one byte on the stream for each chunk.
+"""The libqb shared-memory transport, with one ring each for requests, replies and events.
 
-Interface:   requests in the request ring, replies in the response ring, events in the event ring.
-Corosync:    libqb lib/ipc_shm.c, lib/ipcs.c.
-Invariants:  one wake-up takes many requests, one `send` of n bytes announces n events.
+Each request or event is announced by one byte on the set-up stream. One wake-up can therefore
+consume many requests, and one `send` of n bytes announces n events. See libqb's lib/ipc_shm.c and
+lib/ipcs.c.
 """
 
 import socket
@@ -21,14 +21,14 @@ from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken, create_ring
 
 REQUESTS_PER_TURN_MAX: Final = 128
-"""Requests taken from one client before others have their turn (ours)."""
+"""Maximum number of requests read from one client per event-loop iteration."""
 _WAKE_BYTES: Final = memoryview(bytes(4_096))
 
 
 class ShmConnection(QbConnection):
-    """A client over shared memory."""
+    """A libqb connection over shared-memory rings."""
 
-    descriptors = 9  # the stream, the process, the directory, two files for each ring
+    descriptors = 9  # stream, pidfd, directory, two files per ring
 
     __slots__ = (
         "_debt",
@@ -50,7 +50,7 @@ class ShmConnection(QbConnection):
         credentials: Credentials,
         message_bytes_max: int,
     ) -> None:
-        """Create its directory and files; OSError, with nothing left behind, when that fails."""
+        """Create the directory and the ring files. On OSError, nothing is left behind."""
         super().__init__(owner, stream, client, credentials, message_bytes_max)
         files_owner = owner_of(credentials)
         self._directory = ConnectionDirectory(credentials, stream.fileno())
@@ -75,12 +75,11 @@ class ShmConnection(QbConnection):
 
     @property
     def kind(self) -> int:
-        """SHM."""
         return qb.SHM
 
     @property
     def paths(self) -> tuple[bytes, bytes, bytes]:
-        """Base names of the request, response and event ring."""
+        """The base names of the request, response and event rings."""
         base, name = self._directory.path, self.owner.service.name.lower()
         request, response, event = (
             f"{base}/qb-{channel}-{name}".encode() for channel in ("request", "response", "event")
@@ -88,19 +87,19 @@ class ShmConnection(QbConnection):
         return request, response, event
 
     def start(self) -> None:
-        """Read requests; first those whose bytes came before we were stopped."""
+        """Resume reading, starting with requests that were announced before `stop`."""
         self.owner.loop.add_reader(self.stream, self._on_stream)
         self._set_flow(FLOW_OPEN)
         if self._owed or self._taken:
             self.owner.loop.call_soon(self._serve)
 
     def stop(self) -> None:
-        """Do not read; the client library refuses multicasts meanwhile."""
+        """Stop reading and raise the flow-control level, so that libcpg rejects multicasts."""
         self.owner.loop.remove_reader(self.stream)
         self._set_flow(FLOW_CRITICAL)
 
     def flush(self) -> None:
-        """Events, then replies, as far as their rings have space."""
+        """Write queued events, then replies, until their rings are full."""
         if self.events:
             count = self._events.put(self.events)
             self.sent(self.events, count)
@@ -117,7 +116,7 @@ class ShmConnection(QbConnection):
             self.is_behind = False
 
     def close(self) -> None:
-        """Stop reading, tell the client by the reference counts, remove the files."""
+        """Stop reading, clear the rings' reference counts to notify the client, and remove them."""
         self.owner.loop.remove_reader(self.stream)
         self.owner.loop.remove_writer(self.stream)
         for ring in self._rings:
@@ -126,7 +125,7 @@ class ShmConnection(QbConnection):
         self._release()
         self.stream.close()
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _release(self) -> None:
         if self.zero_copy is not None:
@@ -149,13 +148,13 @@ class ShmConnection(QbConnection):
         except OSError:
             count = 0
         if not count:
-            self.fail(LogEvent.CLIENT_GONE, "closed its connection")
+            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
             return
         self._owed += count
         self._serve()
 
     def _serve(self) -> None:
-        """Pass up the requests for which bytes came, until done, stopped or gone."""
+        """Submit announced requests until none is left or the client may no longer be served."""
         owner, taken = self.owner, self._taken
         try:
             while self.may_serve():
@@ -173,14 +172,14 @@ class ShmConnection(QbConnection):
             owner.end_turn()
 
     def _check_owed(self) -> None:
-        """Go by the requests that are there: a client that announced more may go on."""
+        """Cap the announced count at the number of requests in the ring, logging any excess."""
         found = self._requests.committed
         if found < self._owed:
             self.owner.on_log(LogEvent.CLIENT_MISCOUNTED, self, f"{self._owed} instead of {found}")
             self._owed = found
 
     def _pay(self) -> None:
-        """Send one byte for each event that was committed; the rest when the stream has space."""
+        """Send one wake-up byte per committed event, deferring any that the stream cannot take."""
         with suppress(BlockingIOError):
             self._debt -= self.stream.send(_WAKE_BYTES[: self._debt], socket.MSG_NOSIGNAL)
         if self._debt and not self._in_debt:

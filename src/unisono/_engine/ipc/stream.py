@@ -1,8 +1,8 @@
-"""The server of stream clients: frames, gathered on the way out, cut on the way in, never read.
+"""The server for Unisono's framed stream protocol.
 
-Interface:   frames with a header of 8 bytes: u32 length of the whole, u8 kind, u8 flags, u16 zero.
-Invariants:  a frame goes up whole or not at all; a length out of bounds ends that client; a full
-             socket is the only back-pressure that a client needs.
+Each frame has an 8-byte header: u32 total length, u8 kind, u8 flags and u16 zero. Frames are passed
+to the handler whole and uninterpreted, and an invalid length closes the connection. A full socket
+is the only back-pressure applied to a client.
 """
 
 import os
@@ -28,14 +28,14 @@ from unisono._engine.limits import BUSY_READ_BYTES
 from unisono._linux.credentials import peer_credentials
 
 FRAME: Final = Struct("<IBBH")
-"""Length of the whole frame, kind, flags, zero."""
+"""Frame header: total length, kind, flags and a zero field."""
 assert FRAME.size == 8
 _LENGTH: Final = Struct("<I")
 _NOTHING: Final = memoryview(b"")
 RECEIVE_BYTES: Final = 256 * 1024
-"""Most that is read from one client before others have their turn (ours)."""
+"""Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
-"""Pieces of one gathering write (ours; IOV_MAX is 1024)."""
+"""Maximum number of buffers passed to one `sendmsg` call. IOV_MAX is 1024."""
 _REFUSALS: Final = {
     EAGAIN: CsError.TRY_AGAIN,
     EACCES: CsError.ACCESS,
@@ -45,7 +45,7 @@ _REFUSALS: Final = {
 
 
 class FrameDecoder:
-    """Bytes in, whole frames out; each frame is a view of bytes that nobody overwrites."""
+    """An incremental frame decoder. The frames that it returns are views of immutable bytes."""
 
     __slots__ = ("_at", "_have", "_need", "_parts", "_view")
 
@@ -57,19 +57,22 @@ class FrameDecoder:
         self._at = 0
 
     def whole(self, data: bytes) -> memoryview | None:
-        """The frame, if what was received is just one and nothing came before; else `feed` it."""
+        """Return `data` as a frame if it is exactly one and nothing is buffered.
+
+        Otherwise return None; the caller must then pass `data` to `feed`.
+        """
         length = len(data)
         if self._have or length < FRAME.size or _LENGTH.unpack_from(data)[0] != length:
             return None
         return memoryview(data)
 
     def feed(self, data: bytes) -> None:
-        """Append what was received."""
+        """Append received bytes to the buffer."""
         self._parts.append(data)
         self._have += len(data)
 
     def next(self) -> memoryview | None:
-        """The next whole frame, or None; WireError for a length out of bounds."""
+        """Return the next complete frame, or None. Raises WireError if its length is invalid."""
         if self._have < self._need:
             if not self._have:
                 self._view = _NOTHING
@@ -81,7 +84,10 @@ class FrameDecoder:
         if self._have >= FRAME.size:
             length = _LENGTH.unpack_from(view, at)[0]
             if not FRAME.size <= length <= STREAM_FRAME_BYTES_MAX:
-                raise WireError(f"frame of {length} bytes")
+                raise WireError(
+                    f"invalid frame length {length}: expected {FRAME.size} to "
+                    f"{STREAM_FRAME_BYTES_MAX} bytes"
+                )
             if length <= self._have:
                 self._at = at + length
                 self._have -= length
@@ -92,7 +98,7 @@ class FrameDecoder:
         return None
 
     def _unite(self) -> None:
-        """Make one view of what is left and what came since."""
+        """Join the unconsumed bytes and the newly received ones into a single view."""
         rest = self._view[self._at :]
         whole = self._parts[0] if not rest and len(self._parts) == 1 else None
         self._view = memoryview(whole if whole is not None else b"".join([rest, *self._parts]))
@@ -100,13 +106,13 @@ class FrameDecoder:
         self._at = 0
 
     def _keep(self) -> None:
-        """Copy the beginning of an unfinished frame, so that it does not pin what came before."""
+        """Copy an incomplete frame, so that it does not keep the preceding data alive."""
         self._view = memoryview(bytes(self._view[self._at :]))
         self._at = 0
 
 
 class StreamGreeting(Greeting):
-    """A peer of which the first frame is not complete yet."""
+    """A stream peer whose first frame has not yet arrived in full."""
 
     __slots__ = ("credentials", "decoder", "first")
 
@@ -117,17 +123,17 @@ class StreamGreeting(Greeting):
         self.first: memoryview | None = None
 
     def read(self) -> bool:
-        """Take what came; True with the first whole frame."""
+        """Read available data and return True once the first frame is complete."""
         data = self.stream.recv(RECEIVE_BYTES)
         if not data:
-            raise WireError("the peer ended")
+            raise WireError("peer disconnected during the handshake")
         self.decoder.feed(data)
         self.first = self.decoder.next()
         return self.first is not None
 
 
 class StreamConnection(SocketConnection):
-    """A stream client: frames up, frames down, in order."""
+    """A connection that exchanges frames over a Unix stream socket."""
 
     __slots__ = ("_decoder", "_first", "_is_busy", "_output")
 
@@ -141,28 +147,26 @@ class StreamConnection(SocketConnection):
         self._is_busy = False
 
     def start(self) -> None:
-        """Read frames; first those that came before we were stopped."""
+        """Resume reading, starting with frames that were buffered before `stop`."""
         self.owner.loop.add_reader(self.stream, self._on_readable)
         self.owner.loop.call_soon(self._serve)
 
     def stop(self) -> None:
-        """Do not read: the client's socket fills, and its sends wait."""
+        """Stop reading, so that the client blocks once its socket is full."""
         self.owner.loop.remove_reader(self.stream)
 
     def reply(self, message: Buffer) -> None:
-        """Send a frame after all that was queued before."""
         self._output.append(message)
         self.queued(len(message))
         self.flush_safely()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
-        """Queue a frame, given as pieces; the server flushes at the end of its turn."""
         length = sum(map(len, pieces))
         self._output.extend(self.lasting(pieces, length))
         self.queued(length)
 
     def flush(self) -> None:
-        """Send until the socket is full."""
+        """Send queued output until the socket would block."""
         output = self._output
         while output:
             is_all = len(output) <= GATHER_PIECES_MAX
@@ -185,7 +189,6 @@ class StreamConnection(SocketConnection):
             self.wait_for_space(self.stream, False)
 
     def close(self) -> None:
-        """Close the socket."""
         self.owner.loop.remove_reader(self.stream)
         self.owner.loop.remove_writer(self.stream)
         self.stream.close()
@@ -200,7 +203,7 @@ class StreamConnection(SocketConnection):
         except OSError:
             data = b""
         if not data:
-            self.fail(LogEvent.CLIENT_GONE, "closed its connection")
+            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
             return
         self._is_busy = len(data) >= BUSY_READ_BYTES
         frame = self._decoder.whole(data) if self._first is None and self.may_serve() else None
@@ -212,7 +215,7 @@ class StreamConnection(SocketConnection):
             self.owner.end_turn()
 
     def _serve(self) -> None:
-        """Pass frames up until none is whole, or we are stopped, or the client is gone."""
+        """Submit buffered frames until none is complete or the client may no longer be served."""
         submit = self.owner.handler.submit
         try:
             while self.may_serve():
@@ -228,10 +231,10 @@ class StreamConnection(SocketConnection):
 
 
 class StreamServer(Server[StreamGreeting]):
-    """The server of stream clients: `StreamServer(Service.STREAM, endpoint, handler)`."""
+    """The server for clients that use the stream protocol."""
 
     _credentials = False
-    _client_descriptors = 2  # the stream, the process
+    _client_descriptors = 2  # stream, pidfd
 
     def _greet(self, stream: socket.socket) -> StreamGreeting:
         return StreamGreeting(stream)

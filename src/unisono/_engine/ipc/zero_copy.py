@@ -1,10 +1,11 @@
-"""Zero-copy buffers of libcpg: messages that wait in a file of the client until it sends them.
+"""Support for libcpg's zero-copy buffers, which hold a message in a file until it is sent.
 
-Interface:   CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; the last one becomes the message itself.
-Corosync:    corosync exec/cpg.c (zcb_alloc), lib/cpg.c (cpg_zcb_alloc); gone after 3.1.10.
-Invariants:  only a file that libcpg made for this very user, directly in /dev/shm, is opened, and
-             it is gone from there at once, whatever comes of the request. It is read like a file,
-             never mapped: a client that shortens it gets an error. Tokens are those of one client.
+This implements the CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; see zcb_alloc in Corosync's
+exec/cpg.c and cpg_zcb_alloc in lib/cpg.c. Corosync removed the feature after 3.1.10.
+
+Only a file directly in /dev/shm that has libcpg's name format and belongs to the client's user is
+accepted. It is unlinked immediately, even if the request then fails. It is read rather than mapped,
+so a client that truncates it merely gets an error. Buffer tokens are valid for one client only.
 """
 
 import os
@@ -23,12 +24,12 @@ from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
 
 _FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
 _REPLY: Final = 0
-"""Id of the replies to ZC_ALLOC and ZC_FREE, which libcpg does not look at."""
+"""Message ID of the replies to ZC_ALLOC and ZC_FREE. libcpg ignores it."""
 _OPEN: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 
 
 class ZeroCopyBuffers:
-    """The buffers of one client."""
+    """The zero-copy buffers of one client."""
 
     __slots__ = ("_budget", "_files", "_uid")
 
@@ -36,10 +37,10 @@ class ZeroCopyBuffers:
         self._uid = uid
         self._budget = budget
         self._files: dict[int, int] = {}
-        """Descriptors by token."""
+        """Open file descriptors by buffer token."""
 
     def allocate(self, message: memoryview) -> bytes:
-        """Take over a file; the reply. WireError."""
+        """Handle ZC_ALLOC and return the reply. Raises WireError if the request is malformed."""
         map_bytes, path = cpg.decode_zc_alloc(message)
         error = CsError.INVALID_PARAM
         name = path.decode("ascii", "replace")
@@ -70,28 +71,31 @@ class ZeroCopyBuffers:
                 os.close(descriptor)
 
     def free(self, message: memoryview) -> bytes:
-        """Give a buffer back; the reply. WireError."""
+        """Handle ZC_FREE and return the reply. Raises WireError if the request is malformed."""
         is_known = self._close(cpg.decode_zc_free(message))
         return encode_status(_REPLY, CsError.OK if is_known else CsError.NOT_EXIST)
 
     def read(self, message: memoryview) -> bytes:
-        """A ZC_EXECUTE as the service takes it: with the message that is in the buffer now.
+        """Convert a ZC_EXECUTE request into one that contains the buffer's current message.
 
-        WireError when there is no such buffer, or no whole message in it.
+        Raises:
+            WireError: If the buffer is unknown or its message is incomplete.
         """
         descriptor = self._files.get(cpg.decode_zc_execute(message))
         if descriptor is None:
-            raise WireError("unknown zero-copy buffer")
+            raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
         head = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_AT)
         guarantee, payload_bytes = cpg.decode_zc_header(head)
         at = cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
         payload = os.pread(descriptor, payload_bytes, at)
         if len(payload) != payload_bytes:
-            raise WireError(f"a zero-copy buffer has {len(payload)} of {payload_bytes} bytes")
+            raise WireError(
+                f"truncated zero-copy buffer: got {len(payload)} bytes, expected {payload_bytes}"
+            )
         return cpg.encode_zc_send(payload, guarantee)
 
     def close(self) -> None:
-        """The client has gone."""
+        """Release all buffers."""
         for token in list(self._files):
             self._close(token)
 
