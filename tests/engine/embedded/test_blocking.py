@@ -177,9 +177,9 @@ def test_lock_when_its_member_is_cut_off_then_told_at_the_next_check(tmp_path: P
         lock.__enter__()
         lock.check()
         two.close()
-        with pytest.raises(LockLost, match="cut off"):
+        with pytest.raises(LockLost, match="partitioned"):
             lock.check()
-        with pytest.raises(LockLost, match="cut off"):
+        with pytest.raises(LockLost, match="partitioned"):
             lock.__exit__(None, None, None)
 
 

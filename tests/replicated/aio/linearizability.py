@@ -1,10 +1,8 @@
-"""Linearizability: whether all calls could have happened one after the other, each between its
-beginning and its end.
+"""A linearizability checker for recorded call histories.
 
-Interface:   `History` records calls; `is_linearizable(calls, step, initial)` judges one key's.
-See also:    Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with the memory of
-             Lowe, "Testing for Linearizability" (2017).
-Invariants:  whoever never heard what became of its call counts as if the call might still happen.
+The algorithm is that of Wing and Gong, "Testing and Verifying Concurrent Objects" (1993), with the
+memoisation from Lowe, "Testing for Linearizability" (2017). A call that never returned may take
+effect at any later time.
 """
 
 from collections.abc import Callable, Hashable
@@ -17,7 +15,7 @@ NEVER = 1 << 60
 
 @dataclass(slots=True)
 class Call:
-    """`begin` and `end` are places in the course of all events."""
+    """One recorded call. `begin` and `end` are logical timestamps."""
 
     key: Hashable
     name: str
@@ -25,16 +23,16 @@ class Call:
     begin: int
     end: int = NEVER
     result: Any = None
-    is_known: bool = False
+    has_result: bool = False
 
 
 class History:
-    """All calls of a run."""
+    """The calls of one run."""
 
     def __init__(self) -> None:
         self.calls: list[Call] = []
-        self.is_over = False
-        """Whether to begin no more calls."""
+        self.stopped = False
+        """Whether clients should stop making calls."""
         self._clock = count(1)
 
     def begin(self, key: Hashable, name: str, *arguments: Any) -> Call:
@@ -43,10 +41,10 @@ class History:
         return call
 
     def end(self, call: Call, result: Any) -> None:
-        call.end, call.result, call.is_known = next(self._clock), result, True
+        call.end, call.result, call.has_result = next(self._clock), result, True
 
-    def forget(self, call: Call) -> None:
-        """It certainly did not happen."""
+    def discard_call(self, call: Call) -> None:
+        """Remove a call that is known not to have taken effect."""
         self.calls.remove(call)
 
     def by_key(self) -> dict[Hashable, list[Call]]:
@@ -57,11 +55,11 @@ class History:
 
 
 Step = Callable[[Any, Call], tuple[Any, Any]]
-"""State and call in; the next state, which is hashable, and the result out."""
+"""A sequential model: maps a state and a call to the next (hashable) state and the result."""
 
 
 class _Event:
-    """The beginning or the end of a call, in a list from which it can be taken and put back."""
+    """A call's invocation or response, in a linked list that supports undoing removals."""
 
     __slots__ = ("after", "before", "call", "end", "number")
 
@@ -70,14 +68,14 @@ class _Event:
         self.before: _Event = self
         self.after: _Event | None = None
 
-    def lift(self) -> None:
+    def unlink(self) -> None:
         for event in (self, self.end):
             assert event is not None
             event.before.after = event.after
             if event.after is not None:
                 event.after.before = event.before
 
-    def put_back(self) -> None:
+    def relink(self) -> None:
         for event in (self.end, self):
             assert event is not None
             event.before.after = event
@@ -86,7 +84,7 @@ class _Event:
 
 
 def _order(calls: list[Call]) -> _Event:
-    """What stands before the first event."""
+    """Link all events in time order and return the list's sentinel head."""
     events = []
     for number, call in enumerate(calls):
         end = _Event(call, number, None)
@@ -99,7 +97,7 @@ def _order(calls: list[Call]) -> _Event:
 
 
 def is_linearizable(calls: list[Call], step: Step, initial: Hashable) -> bool:
-    """Whether one order explains all results."""
+    """Return True if some sequential order of `calls` produces their observed results."""
     head = _order(calls)
     state, done = initial, 0
     seen: set[tuple[int, Hashable]] = set()
@@ -111,18 +109,18 @@ def is_linearizable(calls: list[Call], step: Step, initial: Hashable) -> bool:
             call = event.call
             next_state, result = step(state, call)
             mark = done | 1 << event.number, next_state
-            if (not call.is_known or result == call.result) and mark not in seen:
+            if (not call.has_result or result == call.result) and mark not in seen:
                 seen.add(mark)
                 taken.append((event, state))
                 done, state = mark
-                event.lift()
+                event.unlink()
                 event = head.after
             else:
                 event = event.after
         elif taken:
             event, state = taken.pop()
             done &= ~(1 << event.number)
-            event.put_back()
+            event.relink()
             event = event.after
         else:
             return False

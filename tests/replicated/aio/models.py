@@ -1,4 +1,4 @@
-"""Models: what the ready types do when everything happens one after the other."""
+"""Sequential models of the built-in types."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ from tests.replicated.aio.linearizability import Call
 
 
 def step_register(value: Any, call: Call) -> tuple[Any, Any]:
-    """A key of a Dict; None where it has no value."""
+    """Model one `Dict` key, whose value is None when it is missing."""
     match call.name, call.arguments:
         case "get", ():
             return value, value
@@ -20,7 +20,7 @@ def step_register(value: Any, call: Call) -> tuple[Any, Any]:
 
 
 def step_counter(value: int, call: Call) -> tuple[int, int]:
-    """A Counter."""
+    """Model a `Counter`."""
     match call.name, call.arguments:
         case "value", ():
             return value, value
@@ -30,7 +30,7 @@ def step_counter(value: int, call: Call) -> tuple[int, int]:
 
 
 def step_lock(state: tuple[int, int], call: Call) -> tuple[tuple[int, int], Any]:
-    """A lock for which nobody waits: token of its holder, or 0, and the last token."""
+    """Model a try-lock. The state is the holder's token (0 if free) and the last token issued."""
     holder, last = state
     match call.name, call.arguments:
         case "enter", ():

@@ -1,4 +1,4 @@
-"""What the page about replicated objects says, done as it says it."""
+"""Run the code samples from the how-to on replicated objects."""
 
 import asyncio
 import re
@@ -21,7 +21,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.
 
 
 def code_with(word: str) -> str:
-    """The only block of code that has this word."""
+    """Return the only code block that contains `word`."""
     (code,) = (
         code
         for code in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
@@ -30,15 +30,15 @@ def code_with(word: str) -> str:
     return str(code)
 
 
-def take_steps(code: str, names: dict[str, Any]) -> Any:
-    """A coroutine that runs code with `await` in it."""
+def run_async_code(code: str, names: dict[str, Any]) -> Any:
+    """Return a coroutine that runs `code`, which may use `await`, and returns its locals."""
     lines = "".join(f"    {line}\n" for line in code.splitlines())
-    exec(f"async def steps():\n{lines}    return locals()\n", names)  # noqa: S102  # our own page
+    exec(f"async def steps():\n{lines}    return locals()\n", names)  # noqa: S102  # trusted input
     return names["steps"]()
 
 
 @pytest.mark.long
-def test_first_program_when_run_three_times_then_all_see_all_carts(tmp_path: Path) -> None:
+def test_carts_sample_shares_state_between_three_processes(tmp_path: Path) -> None:
     script = tmp_path / "carts.py"
     code = code_with("all three:").replace("127.0.0.1", f"{free_network(1)}1")
     script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
@@ -49,19 +49,19 @@ def test_first_program_when_run_three_times_then_all_see_all_carts(tmp_path: Pat
 
 
 @pytest.mark.long
-def test_program_without_asyncio_when_run_three_times_then_one_count(tmp_path: Path) -> None:
+def test_blocking_sample_shares_one_counter(tmp_path: Path) -> None:
     script, network = tmp_path / "visits.py", free_network(1)
     code = code_with("make_server").replace("127.0.0.1", f"{network}1")
     script.write_text(code.replace("web.key", str(tmp_path / "web.key")))
     with ExitStack() as stack:
         for each in (1, 2, 3):
             stack.enter_context(Program(str(script), str(each)))
-        answers = [ask(f"http://{network}1:{8000 + each}/") for each in (1, 2, 3, 1)]
+        answers = [fetch(f"http://{network}1:{8000 + each}/") for each in (1, 2, 3, 1)]
     assert answers == [f"You are visitor {number}\n" for number in (1, 2, 3, 4)]
 
 
-def ask(address: str) -> str:
-    """What the page says, as soon as there is one."""
+def fetch(address: str) -> str:
+    """Fetch `address`, retrying until the server is up."""
     end = time.monotonic() + SECONDS_MAX
     while True:
         try:
@@ -75,19 +75,19 @@ def ask(address: str) -> str:
 
 @pytest.fixture
 def names() -> dict[str, Any]:
-    """The class of the page."""
+    """Return a namespace that holds the how-to's `Stock` class."""
     names: dict[str, Any] = {"Change": Change, "__name__": "page"}
-    exec(code_with("class Stock"), names)  # noqa: S102  # our own page
+    exec(code_with("class Stock"), names)  # noqa: S102  # trusted input
     return names
 
 
-def test_own_class_when_used_as_shown_then_does_what_is_said(names: dict[str, Any]) -> None:
-    c = Cluster(1)
+def test_custom_class_sample_works(names: dict[str, Any]) -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with cluster.connect(1) as node:
             names["node"] = node
-            found = await take_steps(code_with("left ="), names)
+            found = await run_async_code(code_with("left ="), names)
             assert found["left"] == 1
             stock = found["stock"]
             await stock.order("bob", "coffee")
@@ -96,18 +96,18 @@ def test_own_class_when_used_as_shown_then_does_what_is_said(names: dict[str, An
             assert [name for name, _, _ in stock.orders] == ["ann", "bob"]
             assert (await stock.latest()).count("coffee") == 0
 
-    c.run(main())
+    cluster.run(main())
 
 
-def test_locks_leaders_and_changes_when_used_as_shown_then_work(
+def test_lock_leader_and_changes_samples_work(
     names: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    c = Cluster(1)
+    cluster = Cluster(1)
     for word in ("def report", "def follow", "def watch"):
-        exec(code_with(word), names)  # noqa: S102  # our own page
+        exec(code_with(word), names)  # noqa: S102  # trusted input
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with cluster.connect(1) as node:
             await names["report"](node)
             carts = await node.replicated("carts", Dict)
             await run_for_a_second(names["follow"](node), names["watch"](carts), carts)
@@ -122,9 +122,9 @@ def test_locks_leaders_and_changes_when_used_as_shown_then_work(
             task.cancel()
         await asyncio.wait(tasks)
 
-    c.run(main())
-    said = capsys.readouterr().out
-    assert "only here, with token" in said
-    assert "I lead, with token" in said
-    assert "42 is now book" in said
+    cluster.run(main())
+    output = capsys.readouterr().out
+    assert "only here, with token" in output
+    assert "I lead, with token" in output
+    assert "42 is now book" in output
     assert unisono.replicated.Dict is Dict

@@ -1,4 +1,4 @@
-"""Objects that are kept in files: other programs, later versions, full disks."""
+"""Tests of object persistence: restarts, upgrades, file locking and full disks."""
 
 import asyncio
 import shutil
@@ -22,7 +22,7 @@ from unisono.testing import Cluster, Process
 
 
 class Stock(Replicated):
-    """As it was."""
+    """The old version of the class."""
 
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
@@ -33,7 +33,7 @@ class Stock(Replicated):
 
 
 class NewStock(Replicated):
-    """As it is now."""
+    """The new version of the class."""
 
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
@@ -48,93 +48,95 @@ class NewStock(Replicated):
 NewStock.__name__ = "Stock"
 
 
-async def add_apples(instance: Process, file: Path, ends: bool) -> None:
+async def add_apples(instance: Process, file: Path, events: bool) -> None:
     async with unisono.connect(instance) as node:
         stock = await node.replicated("stock", Stock, file=file)
         for _ in range(3):
             await stock.add("apple")
-        if not ends:
+        if not events:
             await asyncio.sleep(1_000)
 
 
-def test_object_when_its_program_has_ended_then_a_later_version_reads_it(tmp_path: Path) -> None:
-    c = Cluster(1)
+def test_new_code_reads_file_after_clean_shutdown(tmp_path: Path) -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        await c.spawn(1, add_apples, tmp_path / "stock", True).wait()
-        async with c.connect(1) as node:
+        await cluster.spawn(1, add_apples, tmp_path / "stock", True).wait()
+        async with cluster.connect(1) as node:
             stock = await node.replicated("stock", NewStock, file=tmp_path / "stock")
             await stock.add("apple")
             assert (stock.items, stock.total) == ({"apple": 5}, 7)
 
-    c.run(main())
+    cluster.run(main())
 
 
-def test_object_when_its_program_was_killed_then_only_the_same_version_reads_it(
+def test_only_same_code_reads_file_after_crash(
     tmp_path: Path,
 ) -> None:
-    c = Cluster(1)
+    cluster = Cluster(1)
 
     async def main() -> None:
-        program = c.spawn(1, add_apples, tmp_path / "stock", False)
+        program = cluster.spawn(1, add_apples, tmp_path / "stock", False)
         await asyncio.sleep(1)
         program.kill()
         await asyncio.sleep(1)
-        async with c.connect(1) as node:
-            with pytest.raises(unisono.UsageError, match="let it end by itself"):
+        async with cluster.connect(1) as node:
+            with pytest.raises(unisono.UsageError, match="shut it down cleanly"):
                 await node.replicated("stock", NewStock, file=tmp_path / "stock")
             stock = await node.replicated("stock", Stock, file=tmp_path / "stock")
             assert stock.items == {"apple": 3}
 
-    c.run(main())
+    cluster.run(main())
 
 
-def test_file_when_it_has_another_object_then_refused_with_both_names(tmp_path: Path) -> None:
-    c = Cluster(1)
+def test_file_of_another_object_or_class_is_rejected(tmp_path: Path) -> None:
+    cluster = Cluster(1)
     file = tmp_path / "stock"
 
     async def main() -> None:
-        await c.spawn(1, add_apples, file, True).wait()
-        async with c.connect(1) as node:
-            with pytest.raises(unisono.UsageError, match="of the class Stock, not Dict: open it"):
+        await cluster.spawn(1, add_apples, file, True).wait()
+        async with cluster.connect(1) as node:
+            with pytest.raises(unisono.UsageError, match="class 'Stock', expected 'Dict'"):
                 await node.replicated("stock", Dict, file=file)
-            with pytest.raises(unisono.UsageError, match="called stock, not shop: open it as"):
+            with pytest.raises(unisono.UsageError, match="object 'stock', expected 'shop'"):
                 await node.replicated("shop", Stock, file=file)
             stock = await node.replicated("stock", Stock, file=file)
             assert stock.items == {"apple": 3}
 
-    c.run(main())
+    cluster.run(main())
 
 
-def test_file_when_another_program_uses_it_then_says_so(tmp_path: Path) -> None:
-    c = Cluster(2)
+def test_locked_or_unreachable_file_is_reported(tmp_path: Path) -> None:
+    cluster = Cluster(2)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two:
+        async with cluster.connect(1) as one, cluster.connect(2) as two:
             opening = asyncio.ensure_future(open_dict(one, tmp_path / "carts"))
             await asyncio.sleep(0.1)
-            with pytest.raises(unisono.UsageError, match="does another program use it"):
+            with pytest.raises(unisono.UsageError, match="is another process using it"):
                 await open_dict(two, tmp_path / "carts")
             with pytest.raises(unisono.UsageError, match="unable to open"):
                 await open_dict(two, tmp_path / "missing" / "carts")
             await open_dict(two, tmp_path / "other carts")
             await opening
 
-    c.run(main())
+    cluster.run(main())
 
 
 async def open_dict(node: unisono.Node, file: Path | None) -> Any:
     return await node.replicated("carts", Dict, file=file)
 
 
-def test_disk_when_full_then_this_copy_ends_and_the_others_go_on(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    c = Cluster(3)
+def test_full_disk_stops_only_that_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(3)
     tables = object_file._TABLES
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two, c.connect(3) as three:
+        async with (
+            cluster.connect(1) as one,
+            cluster.connect(2) as two,
+            cluster.connect(3) as three,
+        ):
             monkeypatch.setattr(object_file, "_TABLES", f"{tables} PRAGMA max_page_count = 30;")
             full = asyncio.ensure_future(open_dict(one, tmp_path / "1"))
             await asyncio.sleep(0.1)
@@ -145,31 +147,35 @@ def test_disk_when_full_then_this_copy_ends_and_the_others_go_on(
             carts = await full
             for number in range(50):
                 await others[0].set(number, "x" * 10_000)
-            with pytest.raises(unisono.UsageError, match="full: this copy of the object has ended"):
+            with pytest.raises(unisono.UsageError, match=r"replica stopped.*disk is full"):
                 await carts.set("a", 1)
             await others[1].set("a", 1)
             assert len(await others[0].latest()) == 51
 
-    c.run(main())
+    cluster.run(main())
 
 
-def test_command_when_the_others_have_no_files_then_the_log_says_for_what_it_waits(
+def test_missing_files_on_other_nodes_are_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    c = Cluster(3)
+    cluster = Cluster(3)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two, c.connect(3) as three:
+        async with (
+            cluster.connect(1) as one,
+            cluster.connect(2) as two,
+            cluster.connect(3) as three,
+        ):
             files = {one: tmp_path / "carts", two: None, three: None}
             carts, *_ = await asyncio.gather(*(open_dict(*each) for each in files.items()))
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(20):
                     await carts.set("a", 1)
 
-    c.run(main())
+    cluster.run(main())
     texts = [record.getMessage() for record in caplog.records]
     assert len(texts) == 1
-    assert "Waiting for carts: too few nodes have it on disk" in texts[0]
+    assert "Waiting for carts: too few nodes have stored it on disk" in texts[0]
 
 
 FORKING = """
@@ -198,10 +204,10 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-def test_file_when_its_program_forked_and_was_killed_then_has_what_was_confirmed_after_the_fork(
+def test_forked_child_does_not_destroy_the_log(
     tmp_path: Path,
 ) -> None:
-    """SQLite deletes the log of a database that is closed, also when a copy of the process does."""
+    """SQLite deletes its WAL when a database is closed, even by a forked child."""
     program = [sys.executable, "-c", FORKING, *places(1), str(tmp_path / "carts")]
     killed, again = (
         subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
@@ -214,8 +220,8 @@ def test_file_when_its_program_forked_and_was_killed_then_has_what_was_confirmed
 NAME = b"writer 1"
 
 
-async def open_keeper(path: Path) -> tuple[LogWriter, ReplicaCore, ObjectFile]:
-    """What writes a new object, which is in its file already."""
+async def open_log_writer(path: Path) -> tuple[LogWriter, ReplicaCore, ObjectFile]:
+    """Return a log writer whose initial snapshot has been written."""
     file = ObjectFile(path, b"stock")
     machine = CommandMachine(Stock, encode_writer(NAME, 1, 1))
     core = ReplicaCore((1, 1), NAME, machine, live=machine, keeps_log=True)
@@ -225,19 +231,19 @@ async def open_keeper(path: Path) -> tuple[LogWriter, ReplicaCore, ObjectFile]:
     return log_writer, core, file
 
 
-async def test_file_when_the_object_is_replaced_meanwhile_then_the_old_one_does_not_count(
+async def test_state_replaced_during_sync_is_not_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log_writer, core, file = await open_keeper(tmp_path / "stock")
+    log_writer, core, file = await open_log_writer(tmp_path / "stock")
     monkeypatch.setattr(file, "sync", lambda: setattr(core, "is_replaced", True))
     assert not await log_writer._step()
     log_writer.close()
 
 
-async def test_file_when_its_program_ends_while_the_disk_is_busy_then_needs_no_commands(
+async def test_shutdown_during_sync_leaves_a_snapshot(
     tmp_path: Path,
 ) -> None:
-    log_writer, core, _ = await open_keeper(tmp_path / "stock")
+    log_writer, core, _ = await open_log_writer(tmp_path / "stock")
     assert core.log is not None
     core.log.append(Recorded(1, NAME, 1, (1, 1), b""))
     core._history.count = 1
@@ -255,11 +261,11 @@ async def test_file_when_its_program_ends_while_the_disk_is_busy_then_needs_no_c
     assert (found.saved.position, found.log) == (1, [])
 
 
-async def test_file_when_its_log_is_used_again_then_short_and_nothing_is_lost_without_power(
+async def test_reused_wal_stays_small_and_survives_power_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_file, "CHECKPOINT_BYTES", 100_000)
-    log_writer, core, file = await open_keeper(tmp_path / "stock")
+    log_writer, core, file = await open_log_writer(tmp_path / "stock")
     assert core.log is not None
     for position in range(1, 61):
         core.log.append(Recorded(position, NAME, position, (1, 1), b"%03d" % position * 3_000))

@@ -1,4 +1,4 @@
-"""Ready types are linearizable, whatever the network and the daemons do."""
+"""Check that the built-in types are linearizable under network and daemon faults."""
 
 import asyncio
 from pathlib import Path
@@ -8,96 +8,102 @@ import pytest
 import unisono
 from tests.replicated.aio.linearizability import Call, History, is_linearizable
 from tests.replicated.aio.models import step_counter, step_lock, step_register
-from tests.replicated.aio.workload import call_counter, call_lock, call_register, run, set_worth
+from tests.replicated.aio.workload import (
+    call_counter,
+    call_lock,
+    call_register,
+    run,
+    set_transitional_delivery,
+)
 from unisono.replicated import Counter, Dict
 from unisono.replicated._core.coordination import Coordination
 from unisono.testing import Cluster, Process
 
-pytestmark = pytest.mark.usefixtures("copies_in_pieces")
+pytestmark = pytest.mark.usefixtures("small_chunks")
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))]
 
 
 def check_dict(seed: int) -> int:
-    history, copies = run(seed, Dict, call_register)
+    history, replicas = run(seed, Dict, call_register)
     for key, calls in history.by_key().items():
         assert is_linearizable(calls, step_register, None), (seed, key, calls)
-    assert all([*copy.items()] == [*copies[0].items()] for copy in copies)
+    assert all([*copy.items()] == [*replicas[0].items()] for copy in replicas)
     return len(history.calls)
 
 
 def check_counter(seed: int, directory: Path | None = None) -> int:
-    history, copies = run(seed, Counter, call_counter, directory)
+    history, replicas = run(seed, Counter, call_counter, directory)
     assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
-    assert len({copy.value for copy in copies}) == 1
+    assert len({copy.value for copy in replicas}) == 1
     return len(history.calls)
 
 
 def check_lock(seed: int) -> int:
-    history, copies = run(seed, Coordination, call_lock)
+    history, replicas = run(seed, Coordination, call_lock)
     assert is_linearizable(history.calls, step_lock, (0, 0)), (seed, history.calls)
-    assert len({str(copy._locks) for copy in copies}) == 1
+    assert len({str(copy._locks) for copy in replicas}) == 1
     return len(history.calls)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_dict_when_everything_breaks_then_is_linearizable(seed: int) -> None:
+def test_dict_is_linearizable_under_faults(seed: int) -> None:
     assert check_dict(seed) > 50
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_counter_when_everything_breaks_then_is_linearizable(seed: int) -> None:
+def test_counter_is_linearizable_under_faults(seed: int) -> None:
     assert check_counter(seed) > 50
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
-def test_dict_when_daemons_do_not_tell_of_the_ring_then_is_linearizable(
+def test_dict_is_linearizable_without_transitional_delivery(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    set_worth(monkeypatch, has_worth=False)
+    set_transitional_delivery(monkeypatch, has_worth=False)
     assert check_dict(seed) > 50
 
 
 @pytest.mark.long
-def test_counter_when_it_is_in_files_then_is_linearizable(tmp_path: Path) -> None:
+def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
     assert check_counter(0, tmp_path) > 50
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_lock_when_everything_breaks_then_is_linearizable(seed: int) -> None:
+def test_lock_is_linearizable_under_faults(seed: int) -> None:
     assert check_lock(seed) > 50
 
 
-def test_read_when_it_is_only_local_then_the_checker_notices() -> None:
-    """A stale read that is planted: who is cut off sees what was."""
-    c, history, copies = Cluster(3), History(), dict[int, Dict]()
+def test_checker_detects_local_read_in_partition() -> None:
+    """A partitioned replica serves a stale value unless the client awaits `latest`."""
+    cluster, history, replicas = Cluster(3), History(), dict[int, Dict]()
 
     async def serve(instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
-            copies[instance.node] = await node.replicated("carts", Dict)
+            replicas[instance.node] = await node.replicated("carts", Dict)
             await asyncio.sleep(1_000)
 
     async def write(value: int) -> None:
         call = history.begin("a", "set", value)
-        history.end(call, await copies[2].set("a", value))
+        history.end(call, await replicas[2].set("a", value))
 
     async def main() -> None:
-        for node in c.nodes:
-            c.spawn(node, serve)
+        for node in cluster.nodes:
+            cluster.spawn(node, serve)
         await asyncio.sleep(1)
         await write(1)
-        c.partition([1], [2, 3])
+        cluster.partition([1], [2, 3])
         await write(2)
         call = history.begin("a", "get")
-        history.end(call, copies[1].get("a"))
+        history.end(call, replicas[1].get("a"))
         assert not is_linearizable(history.calls, step_register, None)
-        history.forget(call)
-        c.heal()
+        history.discard_call(call)
+        cluster.heal()
         call = history.begin("a", "get")
-        history.end(call, (await copies[1].latest()).get("a"))
+        history.end(call, (await replicas[1].latest()).get("a"))
         assert is_linearizable(history.calls, step_register, None)
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
 def make_calls(*calls: tuple[str, tuple[int, ...], int, int, int | None]) -> list[Call]:
@@ -107,19 +113,19 @@ def make_calls(*calls: tuple[str, tuple[int, ...], int, int, int | None]) -> lis
     ]
 
 
-def test_checker_when_a_read_is_stale_then_finds_it() -> None:
+def test_checker_detects_stale_read() -> None:
     fresh = [("set", (1,), 1, 2, None), ("set", (2,), 3, 6, None), ("get", (), 4, 5, 1)]
     assert is_linearizable(make_calls(*fresh), step_register, None)
     assert is_linearizable(make_calls(*fresh, ("get", (), 7, 8, 2)), step_register, None)
     assert not is_linearizable(make_calls(*fresh, ("get", (), 7, 8, 1)), step_register, None)
 
 
-def test_checker_when_two_reads_go_back_then_finds_it() -> None:
+def test_checker_detects_non_monotonic_reads() -> None:
     calls = [("set", (1,), 1, 2, None), ("set", (2,), 3, 10, None), ("get", (), 4, 5, 2)]
     assert not is_linearizable(make_calls(*calls, ("get", (), 6, 7, 1)), step_register, None)
 
 
-def test_checker_when_nobody_heard_of_a_call_then_it_may_have_happened() -> None:
+def test_checker_allows_unanswered_call_to_take_effect() -> None:
     history = History()
     history.begin("a", "set", 5)
     read = history.begin("a", "get")

@@ -1,4 +1,4 @@
-"""Locks, leaders and barriers on a simulated cluster."""
+"""Tests of locks, leader election and barriers on a simulated cluster."""
 
 import asyncio
 import time
@@ -8,7 +8,7 @@ import pytest
 
 import unisono
 from tests.engine.embedded.cluster import places
-from tests.replicated.aio.workload import set_worth
+from tests.replicated.aio.workload import set_transitional_delivery
 from unisono._base.values import BatchEvent
 from unisono._client.aio.group import Group
 from unisono.replicated import Dict, Leadership, Lock, LockLost
@@ -17,28 +17,28 @@ from unisono.replicated._core import coordination
 from unisono.testing import Cluster, Process
 
 
-async def keep_place(instance: Process) -> None:
-    """A program that only takes part."""
+async def join_lock_table(instance: Process) -> None:
+    """Keep a replica of the lock table open by holding a private lock."""
     async with unisono.connect(instance, reconnect=True) as node:
         async with node.lock(f"own {instance}"):
             await asyncio.sleep(1_000)
 
 
-async def sleep_with(lock: Lock, ends: list[str]) -> None:
+async def hold_forever(lock: Lock, events: list[str]) -> None:
     async with lock:
-        ends.append("held")
+        events.append("held")
         await asyncio.sleep(1_000)
 
 
-async def lose_report(node: unisono.Node, ends: list[str]) -> None:
-    """Hold a lock until this program is cut off."""
-    with pytest.raises(LockLost, match="cut off"):
-        await sleep_with(node.lock("report"), ends)
-    ends.append("lost")
+async def lose_report(node: unisono.Node, events: list[str]) -> None:
+    """Hold the "report" lock until this process is partitioned."""
+    with pytest.raises(LockLost, match="partitioned"):
+        await hold_forever(node.lock("report"), events)
+    events.append("lost")
 
 
-def test_lock_when_several_want_it_then_each_has_it_alone_and_in_turn() -> None:
-    c = Cluster(3)
+def test_lock_is_exclusive_and_tokens_increase() -> None:
+    cluster = Cluster(3)
     inside: list[int] = []
     tokens: list[int] = []
 
@@ -53,34 +53,34 @@ def test_lock_when_several_want_it_then_each_has_it_alone_and_in_turn() -> None:
                     inside.remove(instance.node)
 
     async def main() -> None:
-        for program in [c.spawn(node, work) for node in c.nodes for _ in range(2)]:
+        for program in [cluster.spawn(node, work) for node in cluster.nodes for _ in range(2)]:
             await program.wait()
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
     assert len(tokens) == 30
     assert tokens == sorted({*tokens})
 
 
-def test_lock_when_all_programs_had_ended_then_its_tokens_go_on() -> None:
-    c = Cluster(1)
+def test_tokens_increase_after_all_clients_restart() -> None:
+    cluster = Cluster(1)
     tokens: list[int] = []
 
     async def main() -> None:
         for _ in range(2):
-            async with c.connect(1) as node, node.lock("report") as lock:
+            async with cluster.connect(1) as node, node.lock("report") as lock:
                 tokens.append(lock.token)
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
     assert tokens[0] < tokens[1]
 
 
-def test_lock_when_its_holder_dies_then_the_next_one_gets_it() -> None:
-    c = Cluster(3)
+def test_waiter_gets_lock_when_holder_dies() -> None:
+    cluster = Cluster(3)
 
     async def main() -> None:
-        holder = c.spawn(1, keep_place)
-        c.spawn(2, keep_place)
-        async with c.connect(3) as node:
+        holder = cluster.spawn(1, join_lock_table)
+        cluster.spawn(2, join_lock_table)
+        async with cluster.connect(3) as node:
             async with node.lock("own"):
                 pass
             lock = node.lock(f"own {holder}")
@@ -92,63 +92,63 @@ def test_lock_when_its_holder_dies_then_the_next_one_gets_it() -> None:
             assert await waiting
             lock.release()
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_lock_when_its_process_is_cut_off_then_its_block_ends() -> None:
-    c = Cluster(3)
-    ends: list[str] = []
+def test_partition_cancels_the_holders_block() -> None:
+    cluster = Cluster(3)
+    events: list[str] = []
 
     async def hold(instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
-            await lose_report(node, ends)
+            await lose_report(node, events)
             async with node.lock("report"):
-                ends.append("held again")
+                events.append("held again")
 
     async def main() -> None:
-        program = c.spawn(1, hold)
-        c.spawn(2, keep_place)
-        async with c.connect(3) as node:
+        program = cluster.spawn(1, hold)
+        cluster.spawn(2, join_lock_table)
+        async with cluster.connect(3) as node:
             async with node.lock("own"):
-                c.partition([1], [2, 3])
+                cluster.partition([1], [2, 3])
             async with node.lock("report"):
                 await asyncio.sleep(5)
-                assert ends == ["held", "lost"]
-                c.heal()
+                assert events == ["held", "lost"]
+                cluster.heal()
                 await asyncio.sleep(5)
-                assert ends == ["held", "lost"]
+                assert events == ["held", "lost"]
             await program.wait()
 
-    c.run(main(), hours=0.05)
-    assert ends == ["held", "lost", "held again"]
+    cluster.run(main(), hours=0.05)
+    assert events == ["held", "lost", "held again"]
 
 
-def test_lock_when_its_daemon_is_lost_then_its_block_ends_before_there_is_another() -> None:
-    c = Cluster(3)
-    ends: list[str] = []
+def test_daemon_crash_cancels_block_before_next_grant() -> None:
+    cluster = Cluster(3)
+    events: list[str] = []
 
     async def hold(instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
-            await lose_report(node, ends)
+            await lose_report(node, events)
 
     async def main() -> None:
-        c.spawn(1, hold)
-        c.spawn(2, keep_place)
-        async with c.connect(3) as node:
+        cluster.spawn(1, hold)
+        cluster.spawn(2, join_lock_table)
+        async with cluster.connect(3) as node:
             async with node.lock("own"):
                 await asyncio.sleep(1)
-            c.crash(1)
+            cluster.crash(1)
             async with node.lock("report"):
-                assert ends == ["held", "lost"]
+                assert events == ["held", "lost"]
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_lock_when_daemons_do_not_tell_of_quorum_then_who_is_cut_off_loses_it_nevertheless(
+def test_partition_is_detected_without_quorum_information(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As Corosync's do not; `nodes` says how many copies there are."""
-    set_worth(monkeypatch, has_worth=False)
+    """Corosync's views carry no quorum flag, so the replicas count nodes themselves."""
+    set_transitional_delivery(monkeypatch, has_worth=False)
     batches = Group.batches
 
     async def without_quorum(group: Group) -> AsyncGenerator[BatchEvent, None]:
@@ -160,47 +160,51 @@ def test_lock_when_daemons_do_not_tell_of_quorum_then_who_is_cut_off_loses_it_ne
                     yield event
 
     monkeypatch.setattr(Group, "batches", without_quorum)
-    c = Cluster(3)
+    cluster = Cluster(3)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two, c.connect(3) as three:
+        async with (
+            cluster.connect(1) as one,
+            cluster.connect(2) as two,
+            cluster.connect(3) as three,
+        ):
             nodes = one, two, three
             carts = await asyncio.gather(*(each.replicated("carts", Dict) for each in nodes))
             lock = one.lock("report")
             assert await lock.acquire()
-            c.partition([1], [2, 3])
-            assert "cut off" in await lock.lost()
+            cluster.partition([1], [2, 3])
+            assert "partitioned" in await lock.lost()
             alone = asyncio.ensure_future(carts[0].set("a", 1))
             await carts[1].set("a", 2)
             async with two.lock("report"):
                 assert not alone.done()
-                c.heal()
+                cluster.heal()
                 await alone
             assert [(await each.latest())["a"] for each in carts] == [1, 1, 1]
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_lock_when_it_is_held_beyond_its_ttl_then_the_next_one_gets_it() -> None:
-    c = Cluster(1)
+def test_expired_ttl_passes_lock_to_waiter() -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        async with c.connect(1) as node:
-            begin, ends = c.now, list[str]()
-            holder = asyncio.create_task(sleep_with(node.lock("report", ttl=5), ends))
-            while not ends:
+        async with cluster.connect(1) as node:
+            begin, events = cluster.now, list[str]()
+            holder = asyncio.create_task(hold_forever(node.lock("report", ttl=5), events))
+            while not events:
                 await asyncio.sleep(0.01)
             waiting = asyncio.create_task(node.lock("report").acquire())
             with pytest.raises(LockLost, match="ttl of 5 seconds"):
                 await holder
-            assert c.now - begin < 5.1
+            assert cluster.now - begin < 5.1
             assert await waiting
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_lock_when_its_holder_hangs_and_others_only_try_then_one_gets_it_after_its_ttl() -> None:
-    c = Cluster(2)
+def test_try_lock_revokes_hung_holder_after_ttl() -> None:
+    cluster = Cluster(2)
 
     async def hang(instance: Process) -> None:
         async with unisono.connect(instance) as node:
@@ -208,49 +212,49 @@ def test_lock_when_its_holder_hangs_and_others_only_try_then_one_gets_it_after_i
             await asyncio.sleep(1_000)
 
     async def main() -> None:
-        c.spawn(1, hang)
-        async with c.connect(2) as node:
+        cluster.spawn(1, hang)
+        async with cluster.connect(2) as node:
             async with node.lock("own"):
                 await asyncio.sleep(1)
-            begin = c.now
+            begin = cluster.now
             while not await node.lock("report").acquire(wait=False):
                 await asyncio.sleep(1)
-            assert 5 < c.now - begin < 8
+            assert 5 < cluster.now - begin < 8
 
-    c.run(main(), hours=0.01)
+    cluster.run(main(), hours=0.01)
 
 
-def test_lock_when_it_is_checked_then_told_whether_it_is_held() -> None:
-    c = Cluster(3)
+def test_check_raises_once_lock_is_lost() -> None:
+    cluster = Cluster(3)
 
     async def main() -> None:
-        c.spawn(1, keep_place)
-        c.spawn(2, keep_place)
-        async with c.connect(3) as node:
+        cluster.spawn(1, join_lock_table)
+        cluster.spawn(2, join_lock_table)
+        async with cluster.connect(3) as node:
             lock = node.lock("report")
             with pytest.raises(unisono.UsageError, match="not held"):
                 await lock.check()
             assert await lock.acquire()
             await lock.check()
-            c.partition([1, 2], [3])
-            with pytest.raises(LockLost, match="'report': this process is cut off"):
+            cluster.partition([1, 2], [3])
+            with pytest.raises(LockLost, match="'report': this process is partitioned"):
                 await lock.check()
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
 @pytest.mark.parametrize(
     ("ttl", "hang_seconds_max", "reason"),
-    [(0.05, None, "longer than its ttl"), (None, 0.05, "hung, and the others went on")],
+    [(0.05, None, "longer than its ttl"), (None, 0.05, "stalled for long enough")],
 )
-def test_lock_when_its_process_hangs_for_too_long_then_takes_no_step_more(
+def test_stalled_holder_is_cancelled_before_next_step(
     ttl: float | None, hang_seconds_max: float | None, reason: str
 ) -> None:
     steps: list[str] = []
 
     async def work(lock: Lock) -> None:
         async with lock:
-            asyncio.get_running_loop().call_soon(time.sleep, 0.1)  # all hangs
+            asyncio.get_running_loop().call_soon(time.sleep, 0.1)  # stall the loop
             await asyncio.sleep(0.01)
             steps.append("one that another holder may take, too")
 
@@ -264,11 +268,11 @@ def test_lock_when_its_process_hangs_for_too_long_then_takes_no_step_more(
     assert not steps
 
 
-def test_lock_when_an_own_error_ends_its_block_then_that_error_comes_out() -> None:
-    c = Cluster(1)
+def test_exception_in_block_propagates_and_releases() -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with cluster.connect(1) as node:
             with pytest.raises(KeyError):
                 async with node.lock("report"):
                     raise KeyError
@@ -277,14 +281,14 @@ def test_lock_when_an_own_error_ends_its_block_then_that_error_comes_out() -> No
             with pytest.raises(unisono.UsageError):
                 node.lock("report", ttl=0)
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_leader_when_it_is_cut_off_then_knows_and_another_one_leads() -> None:
-    c = Cluster(3)
-    seen: dict[int, list[Leadership]] = {node: [] for node in c.nodes}
+def test_partitioned_leader_steps_down_and_is_replaced() -> None:
+    cluster = Cluster(3)
+    seen: dict[int, list[Leadership]] = {node: [] for node in cluster.nodes}
 
-    async def stand(instance: Process) -> None:
+    async def campaign(instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
             async for leader in node.leader("scheduler"):
                 seen[instance.node].append(leader)
@@ -294,26 +298,26 @@ def test_leader_when_it_is_cut_off_then_knows_and_another_one_leads() -> None:
             await asyncio.sleep(0.1)
 
     async def main() -> None:
-        for node in c.nodes:
-            c.spawn(node, stand)
+        for node in cluster.nodes:
+            cluster.spawn(node, campaign)
         await wait_for(lambda: all(seen.values()))
         first = seen[1][-1].member
         assert first is not None
-        assert [seen[node][-1].is_me for node in c.nodes].count(True) == 1
-        others = [node for node in c.nodes if node != first.node_id]
-        c.partition([first.node_id], others)
+        assert [seen[node][-1].is_me for node in cluster.nodes].count(True) == 1
+        others = [node for node in cluster.nodes if node != first.node_id]
+        cluster.partition([first.node_id], others)
         await wait_for(lambda: seen[first.node_id][-1].member is None)
         await wait_for(lambda: seen[others[0]][-1].member not in (None, first))
         second = seen[others[0]][-1]
         assert second.token > seen[first.node_id][0].token
-        c.heal()
+        cluster.heal()
         await wait_for(lambda: seen[first.node_id][-1].member == second.member)
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_barrier_when_all_have_come_then_all_go_on() -> None:
-    c = Cluster(3)
+def test_barrier_releases_all_parties_together() -> None:
+    cluster = Cluster(3)
     passed: list[int] = []
 
     async def work(instance: Process) -> None:
@@ -326,18 +330,18 @@ def test_barrier_when_all_have_come_then_all_go_on() -> None:
                 await node.barrier("passed", 3).wait()
 
     async def main() -> None:
-        for program in [c.spawn(node, work) for node in c.nodes]:
+        for program in [cluster.spawn(node, work) for node in cluster.nodes]:
             await program.wait()
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
     assert len(passed) == 9
 
 
-def test_barrier_when_somebody_gives_up_then_does_not_count() -> None:
-    c = Cluster(1)
+def test_cancelled_waiter_does_not_count_at_barrier() -> None:
+    cluster = Cluster(1)
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with cluster.connect(1) as node:
             barrier = node.barrier("loaded", 2)
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(1):
@@ -347,17 +351,17 @@ def test_barrier_when_somebody_gives_up_then_does_not_count() -> None:
                     await barrier.wait()
             await asyncio.gather(barrier.wait(), barrier.wait())
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_barriers_when_there_were_too_many_then_those_where_nobody_waits_are_forgotten(
+def test_idle_barriers_are_discarded_beyond_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(coordination, "BARRIERS_REMEMBERED_MAX", 3)
-    c = Cluster(1)
+    cluster = Cluster(1)
 
     async def main() -> None:
-        async with c.connect(1) as node:
+        async with cluster.connect(1) as node:
             waiting = asyncio.ensure_future(node.barrier("awaited", 2).wait())
             for number in range(10):
                 await node.barrier(f"job {number}", 1).wait()
@@ -365,49 +369,49 @@ def test_barriers_when_there_were_too_many_then_those_where_nobody_waits_are_for
             assert [*table._barriers] == ["awaited", "job 8", "job 9"]
             await asyncio.gather(waiting, node.barrier("awaited", 2).wait())
 
-    c.run(main(), hours=0.01)
+    cluster.run(main(), hours=0.01)
 
 
-def test_barrier_when_one_who_waits_was_cut_off_then_still_counts() -> None:
-    c = Cluster(3)
+def test_barrier_waiter_rejoins_after_partition() -> None:
+    cluster = Cluster(3)
 
-    async def come(instance: Process) -> None:
+    async def arrive(instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:
             await node.barrier("loaded", 3).wait()
 
     async def main() -> None:
-        programs = [c.spawn(1, come), c.spawn(2, come)]
-        async with c.connect(3) as node:
+        programs = [cluster.spawn(1, arrive), cluster.spawn(2, arrive)]
+        async with cluster.connect(3) as node:
             async with node.lock("own"):
                 await asyncio.sleep(1)
-            c.partition([1], [2, 3])
+            cluster.partition([1], [2, 3])
             await asyncio.sleep(10)
-            c.heal()
+            cluster.heal()
             await node.barrier("loaded", 3).wait()
             for program in programs:
                 await program.wait()
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_lock_when_there_was_no_majority_for_long_then_is_held_for_all_of_its_ttl() -> None:
-    c = Cluster(3)
+def test_ttl_starts_at_grant_not_at_request() -> None:
+    cluster = Cluster(3)
 
     async def main() -> None:
-        c.spawn(1, keep_place)
-        c.spawn(2, keep_place)
-        async with c.connect(3) as node:
+        cluster.spawn(1, join_lock_table)
+        cluster.spawn(2, join_lock_table)
+        async with cluster.connect(3) as node:
             async with node.lock("own"):
-                c.partition([1, 2], [3])
+                cluster.partition([1, 2], [3])
                 await asyncio.sleep(3)
             lock = node.lock("report", ttl=5)
             getting = asyncio.ensure_future(lock.acquire())
             await asyncio.sleep(10)
             assert not getting.done()
-            c.heal()
+            cluster.heal()
             assert await getting
-            begin = c.now
+            begin = cluster.now
             assert "ttl of 5" in await lock.lost()
-            assert c.now - begin > 4
+            assert cluster.now - begin > 4
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)

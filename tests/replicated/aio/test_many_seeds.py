@@ -1,4 +1,4 @@
-"""The long forms of the tests of replicated objects."""
+"""Acceptance runs of the replicated object tests with many seeds."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,22 +10,22 @@ from tests.replicated.aio.test_survival import kill_all, kill_minorities
 from tests.support.seeds import five_thousand_seeds
 from unisono.replicated._aio import object_file
 
-pytestmark = pytest.mark.usefixtures("copies_in_pieces")
+pytestmark = pytest.mark.usefixtures("small_chunks")
 CHECKS = (check_dict, check_counter, check_lock)
 
 
 @five_thousand_seeds
-def test_objects_when_thousands_of_seeds_are_run_then_each_is_linearizable(
+def test_objects_are_linearizable_over_thousands_of_seeds(
     seeds: range, record_property: Callable[[str, object], None]
 ) -> None:
-    """The types by turns."""
+    """Rotate through the types from seed to seed."""
     record_property("seeds", len(seeds))
     record_property("calls", sum(CHECKS[seed % len(CHECKS)](seed) for seed in seeds))
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(3_600)
-def test_writes_when_minorities_are_killed_200_times_then_all_that_was_confirmed_stays(
+def test_committed_writes_survive_200_minority_crashes(
     record_property: Callable[[str, object], None],
 ) -> None:
     writes = sum(kill_minorities(seed, rounds=10) for seed in range(100, 120))
@@ -35,7 +35,7 @@ def test_writes_when_minorities_are_killed_200_times_then_all_that_was_confirmed
 
 @pytest.mark.slow
 @pytest.mark.timeout(3_600)
-def test_writes_when_all_lose_power_50_times_then_their_files_have_all_that_was_confirmed(
+def test_committed_writes_survive_50_power_failures(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     record_property: Callable[[str, object], None],

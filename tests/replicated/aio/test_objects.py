@@ -1,4 +1,4 @@
-"""Objects of users' own classes on a simulated cluster: commands, errors, copies, versions."""
+"""Tests of replicated objects on a simulated cluster: commands, errors, replicas and versions."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -10,7 +10,7 @@ import pytest
 
 import unisono
 from tests.engine.embedded.cluster import places
-from tests.replicated.aio.workload import set_worth
+from tests.replicated.aio.workload import set_transitional_delivery
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
 from unisono.replicated import Change, Counter, Dict, Diverged, Queue, Replicated, Set, command
@@ -24,24 +24,24 @@ Work = Callable[[unisono.Node, int], Awaitable[Any]]
 
 
 def run_everywhere(work: Work, nodes: int = 3, seed: int = 1) -> list[Any]:
-    """What `work(node, number)` gives in a program on each node; all wait for the last."""
-    c = Cluster(nodes, seed=seed)
+    """Run `work(node, node_id)` in one process per node and return the results."""
+    cluster = Cluster(nodes, seed=seed)
 
-    async def work_there(instance: Process) -> Any:
+    async def work_on_node(instance: Process) -> Any:
         async with unisono.connect(instance, reconnect=True) as node:
             found = await work(node, instance.node)
             await node.barrier("done", nodes).wait()
             return found
 
     async def main() -> list[Any]:
-        programs = [c.spawn(node, work_there) for node in c.nodes]
+        programs = [cluster.spawn(node, work_on_node) for node in cluster.nodes]
         return [await program.wait() for program in programs]
 
-    return c.run(main(), hours=0.1)
+    return cluster.run(main(), hours=0.1)
 
 
 class Stock(Replicated):
-    """What there is, and what was ordered."""
+    """An inventory with a list of orders."""
 
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
@@ -54,7 +54,7 @@ class Stock(Replicated):
 
 
 class Shop(Stock):
-    """It also sells."""
+    """An inventory with commands that can fail or misbehave."""
 
     @command
     def sell(self, name: str, number: int) -> list[Any]:
@@ -80,7 +80,7 @@ class Shop(Stock):
 
     @command
     def keep(self, _value: Any = None) -> None:
-        self.items["what"] = {1, 2}  # type: ignore[assignment]  # a set cannot be replicated
+        self.items["what"] = {1, 2}  # type: ignore[assignment]  # not a plain value
 
     @command
     def leak(self) -> object:
@@ -89,10 +89,10 @@ class Shop(Stock):
 
     @command
     def nest(self) -> None:
-        self.add("apple")  # a command within a command
+        self.add("apple")  # nested command
 
 
-def test_command_when_it_raises_then_only_its_caller_hears_and_nothing_has_changed() -> None:
+def test_failed_command_rolls_back_and_raises_in_caller() -> None:
     async def work(node: unisono.Node, number: int) -> Any:
         shop = await node.replicated("shop", Shop)
         if number == 1:
@@ -104,12 +104,12 @@ def test_command_when_it_raises_then_only_its_caller_hears_and_nothing_has_chang
             with pytest.raises(KeyError):
                 await shop.sell("pear", 1)
             with pytest.raises(TypeError):
-                await shop.add(1, 2, 3)  # type: ignore[call-arg, arg-type]  # that is the point
+                await shop.add(1, 2, 3)  # type: ignore[call-arg, arg-type]  # deliberate misuse
             with pytest.raises(unisono.UsageError, match="set cannot be replicated"):
                 await shop.keep()
             with pytest.raises(unisono.UsageError, match="object cannot be replicated"):
                 await shop.leak()
-            with pytest.raises(unisono.UsageError, match="cannot wait for another one"):
+            with pytest.raises(unisono.UsageError, match="from another command"):
                 await shop.nest()
             assert await shop.add("pear") == 1
         await shop.until(lambda: "pear" in shop.items)
@@ -118,12 +118,16 @@ def test_command_when_it_raises_then_only_its_caller_hears_and_nothing_has_chang
     assert run_everywhere(work) == [({"apple": 1, "pear": 1}, [["apple", 2]])] * 3
 
 
-def test_copy_when_programs_do_strange_things_then_newcomers_get_it_nevertheless() -> None:
-    """A copy that cannot be copied would end, and so would the others, one after the other."""
-    c = Cluster(2)
+def test_state_transfer_survives_misbehaving_callers() -> None:
+    """A state that could not be serialised would stop each donor in turn."""
+    cluster = Cluster(2)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two, c.connect(1) as three:
+        async with (
+            cluster.connect(1) as one,
+            cluster.connect(2) as two,
+            cluster.connect(1) as three,
+        ):
             shops = await asyncio.gather(*(each.replicated("shop", Shop) for each in (one, two)))
             for shop in shops:
                 changes = shop.changes()
@@ -144,10 +148,10 @@ def test_copy_when_programs_do_strange_things_then_newcomers_get_it_nevertheless
             assert newcomer.items == shops[1].items == {"apple": 10**6_000}
             assert len(newcomer.orders) == 4
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_command_when_it_cannot_be_sent_then_its_caller_hears_at_once(
+def test_unsendable_command_fails_immediately(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(objects, "COMMANDS_WAITING_MAX", 5)
@@ -169,22 +173,22 @@ def test_command_when_it_cannot_be_sent_then_its_caller_hears_at_once(
         reading = asyncio.ensure_future(shop.latest())
         done = shop.add("apple")
         with pytest.raises(unisono.ClusterError, match="large"):
-            await shop.keep("a" * MIB)  # it travels with the read
+            await shop.keep("a" * MIB)  # batched with the read barrier
         assert await reading is shop
         assert await done == 7
         assert shop.items["pear"] == 1
         assert repr(shop) == "Shop(items={'apple': 7, 'pear': 1}, orders=[])"
-        with pytest.raises(unisono.UsageError, match="only by its commands"):
+        with pytest.raises(unisono.UsageError, match="outside a command"):
             shop.items["apple"] = 1
-        with pytest.raises(unisono.UsageError, match="only by its commands"):
-            shop.total = 1  # type: ignore[attr-defined]  # that is the point
-        with pytest.raises(unisono.UsageError, match="only in a command"):
+        with pytest.raises(unisono.UsageError, match="outside a command"):
+            shop.total = 1  # type: ignore[attr-defined]  # deliberate misuse
+        with pytest.raises(unisono.UsageError, match="only inside a command"):
             assert shop.now
 
     run_everywhere(work, nodes=1)
 
 
-def test_command_when_it_needs_time_or_luck_then_all_copies_have_the_same() -> None:
+def test_time_and_randomness_are_equal_in_all_replicas() -> None:
     async def work(node: unisono.Node, number: int) -> Any:
         shop = await node.replicated("shop", Shop)
         await asyncio.gather(shop.note(), shop.note())
@@ -197,8 +201,8 @@ def test_command_when_it_needs_time_or_luck_then_all_copies_have_the_same() -> N
     assert len({number for _, number, _ in one[::2]}) == 6
 
 
-class Dated(Replicated):
-    """It begins with something else in each process."""
+class ProcessSpecific(Replicated):
+    """An object whose initial state differs in each process."""
 
     def __init__(self) -> None:
         self.begin = next(BEGINS)
@@ -213,9 +217,9 @@ class Dated(Replicated):
 BEGINS = count()
 
 
-def test_object_when_it_begins_differently_everywhere_then_all_have_what_one_has() -> None:
+def test_replicas_agree_on_one_initial_state() -> None:
     async def work(node: unisono.Node, _: int) -> Any:
-        dated = await node.replicated("dated", Dated)
+        dated = await node.replicated("dated", ProcessSpecific)
         found = await dated.write()
         await dated.until(lambda: dated.writes == 3)
         return found, dated.begin
@@ -225,24 +229,24 @@ def test_object_when_it_begins_differently_everywhere_then_all_have_what_one_has
     assert one[0] == one[1]
 
 
-def test_class_when_it_cannot_work_then_is_refused_where_it_is_written() -> None:
-    with pytest.raises(unisono.UsageError, match="write `def`"):
+def test_invalid_class_definitions_are_rejected() -> None:
+    with pytest.raises(unisono.UsageError, match="use `def`"):
 
         @command
         async def wait(_: Stock) -> None: ...
 
-    with pytest.raises(unisono.UsageError, match="keywords only"):
+    with pytest.raises(unisono.UsageError, match="keyword-only"):
 
         @command
         def order(_: Stock, **names: int) -> None: ...
 
     with pytest.raises(unisono.UsageError, match="choose another name"):
-        Stock().now = 1  # type: ignore[misc]  # that is the point
-    with pytest.raises(unisono.UsageError, match="open it first"):
+        Stock().now = 1  # type: ignore[misc]  # deliberate misuse
+    with pytest.raises(unisono.UsageError, match="object is not open"):
         Stock().add("apple")
 
 
-def test_object_when_others_run_another_version_then_the_newcomer_is_refused() -> None:
+def test_replica_with_different_code_is_rejected() -> None:
     class OtherShop(Shop):
         @command
         def add(self, name: str, number: int = 1) -> int:
@@ -251,7 +255,7 @@ def test_object_when_others_run_another_version_then_the_newcomer_is_refused() -
 
     OtherShop.__name__ = "Shop"
 
-    c = Cluster(3)
+    cluster = Cluster(3)
     results: list[Any] = []
 
     async def serve(instance: Process) -> None:
@@ -262,15 +266,15 @@ def test_object_when_others_run_another_version_then_the_newcomer_is_refused() -
             results.append(await shop.add("pear"))
 
     async def main() -> None:
-        programs = [c.spawn(node, serve) for node in c.nodes]
+        programs = [cluster.spawn(node, serve) for node in cluster.nodes]
         await asyncio.sleep(2)
-        async with c.connect(1) as node:
-            with pytest.raises(unisono.UsageError, match="made of other classes"):
+        async with cluster.connect(1) as node:
+            with pytest.raises(unisono.UsageError, match="different base classes"):
                 await node.replicated("shop", OtherShop)
         for program in programs:
             await program.wait()
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
     assert sorted(results) == [1, 2, 3]
 
 
@@ -278,7 +282,7 @@ DEVIATION: ContextVar[int] = ContextVar("deviation", default=0)
 
 
 def make_release(number: int) -> type[Replicated]:
-    """The class `Tickets` of two programs that may work together."""
+    """Return release `number` of a class whose releases are compatible."""
 
     class Tickets(Replicated, version=1):
         def __init__(self) -> None:
@@ -301,8 +305,8 @@ def make_release(number: int) -> type[Replicated]:
     return Tickets
 
 
-def test_class_when_exchanged_one_by_one_then_keeps_its_state_and_new_commands_come_last() -> None:
-    c = Cluster(3)
+def test_rolling_upgrade_enables_new_commands_last() -> None:
+    cluster = Cluster(3)
 
     async def sell(instance: Process, release: int) -> Any:
         async with unisono.connect(instance) as node:
@@ -311,26 +315,26 @@ def test_class_when_exchanged_one_by_one_then_keeps_its_state_and_new_commands_c
             await asyncio.sleep(3600)
 
     async def main() -> None:
-        programs = [c.spawn(node, sell, 1) for node in c.nodes]
+        programs = [cluster.spawn(node, sell, 1) for node in cluster.nodes]
         for node, program in enumerate(programs, 1):
             await asyncio.sleep(1)
             program.kill()
-            c.spawn(node, sell, 2)
+            cluster.spawn(node, sell, 2)
             await asyncio.sleep(1)
-            async with c.connect(1) as here:
+            async with cluster.connect(1) as here:
                 tickets = cast("Any", await here.replicated("tickets", make_release(2)))
                 if node < 3:
-                    with pytest.raises(UsageError, match="give_back: not all programs have this"):
+                    with pytest.raises(UsageError, match="give_back is not available in all"):
                         await tickets.give_back(7)
                 else:
                     assert await tickets.give_back(7) == [7]
                 assert tickets.sold == 3 + node
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
-class Careless(Replicated):
-    """It depends on the process."""
+class Nondeterministic(Replicated):
+    """An object with a non-deterministic command."""
 
     def __init__(self) -> None:
         self.total = 0
@@ -341,33 +345,33 @@ class Careless(Replicated):
         return self.total
 
 
-def test_copy_when_it_comes_to_something_else_then_ends_and_names_the_command() -> None:
-    c = Cluster(3)
-    ends: dict[int, Any] = {}
+def test_diverged_replica_stops_and_names_the_command() -> None:
+    cluster = Cluster(3)
+    events: dict[int, Any] = {}
 
     async def serve(instance: Process) -> None:
         DEVIATION.set(instance.node == 2)
         async with unisono.connect(instance, reconnect=True) as node:
-            careless = await node.replicated("careless", Careless)
+            tally = await node.replicated("careless", Nondeterministic)
             try:
                 for number in range(10):
-                    await careless.add(number)
+                    await tally.add(number)
                     await asyncio.sleep(0.1)
-                ends[instance.node] = (await careless.latest()).total
+                events[instance.node] = (await tally.latest()).total
             except Diverged as error:
-                ends[instance.node] = str(error)
+                events[instance.node] = str(error)
 
     async def main() -> None:
-        for program in [c.spawn(node, serve) for node in c.nodes]:
+        for program in [cluster.spawn(node, serve) for node in cluster.nodes]:
             await program.wait()
 
-    c.run(main(), hours=0.1)
-    assert "this copy of Careless differs from the others' since the command add(7)" in ends[2]
-    assert ends[1] == ends[3] >= 2 * sum(range(10))
+    cluster.run(main(), hours=0.1)
+    assert "this replica of Nondeterministic diverged at the command add(7)" in events[2]
+    assert events[1] == events[3] >= 2 * sum(range(10))
 
 
-def test_partitions_when_writes_are_always_possible_then_their_changes_are_merged() -> None:
-    c = Cluster(3)
+def test_partitions_merge_with_writes_always() -> None:
+    cluster = Cluster(3)
     copies: dict[int, tuple[Dict, Counter, Set]] = {}
 
     async def serve(instance: Process) -> None:
@@ -386,14 +390,14 @@ def test_partitions_when_writes_are_always_possible_then_their_changes_are_merge
         await tags.add(node)
 
     async def main() -> None:
-        for node in c.nodes:
-            c.spawn(node, serve)
+        for node in cluster.nodes:
+            cluster.spawn(node, serve)
         await asyncio.sleep(1)
         await write(1)
-        c.partition([1], [2, 3])
+        cluster.partition([1], [2, 3])
         await asyncio.sleep(5)
-        await asyncio.gather(*map(write, c.nodes))
-        c.heal()
+        await asyncio.gather(*map(write, cluster.nodes))
+        cluster.heal()
         await asyncio.sleep(5)
         for carts, visits, tags in copies.values():
             assert {*(await carts.latest())} == {"by 1", "by 2", "by 3", "common"}
@@ -401,55 +405,55 @@ def test_partitions_when_writes_are_always_possible_then_their_changes_are_merge
             assert {*tags} == {1, 2, 3}
         assert len({carts["common"] for carts, _, _ in copies.values()}) == 1
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
-def test_writes_when_always_possible_but_not_to_be_merged_then_the_class_is_refused() -> None:
+def test_writes_always_requires_merge_method() -> None:
     async def work(node: unisono.Node, _: int) -> None:
-        with pytest.raises(unisono.UsageError, match="Stock needs a method merge"):
+        with pytest.raises(unisono.UsageError, match="requires Stock to define merge"):
             await node.replicated("stock", Stock, writes="always")
 
     run_everywhere(work, nodes=1)
 
 
-def test_writes_when_the_others_treat_them_otherwise_then_the_newcomer_is_refused() -> None:
+def test_replica_with_different_writes_mode_is_rejected() -> None:
     async def work(node: unisono.Node, number: int) -> None:
         opening = node.replicated("visits", Counter, writes="always")
         await (await opening).add()
         if number == 2:
             await opening.close()
-            with pytest.raises(unisono.UsageError, match="the others open it with writes='always'"):
+            with pytest.raises(unisono.UsageError, match="the object with writes='always'"):
                 await node.replicated("visits", Counter)
 
     run_everywhere(work, nodes=2)
 
 
-def test_object_when_opened_in_a_wrong_way_then_the_error_says_what_to_write() -> None:
+def test_api_misuse_raises_helpful_errors() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         opening = node.replicated("carts", Dict)
-        with pytest.raises(AttributeError, match="write `await node"):
-            opening.set("a", 1)  # type: ignore[attr-defined]  # that is the point
+        with pytest.raises(AttributeError, match="use `await node"):
+            opening.set("a", 1)  # type: ignore[attr-defined]  # deliberate misuse
         carts = await opening
-        with pytest.raises(unisono.UsageError, match="carts is open already"):
+        with pytest.raises(unisono.UsageError, match="'carts' is already open"):
             await node.replicated("carts", Dict)
-        with pytest.raises(unisono.UsageError, match="write a class"):
-            node.replicated("tags", "Set")  # type: ignore[arg-type]  # that is the point
-        with pytest.raises(unisono.UsageError, match="nodes=0: write a number from 1"):
+        with pytest.raises(unisono.UsageError, match="expected a subclass"):
+            node.replicated("tags", "Set")  # type: ignore[arg-type]  # deliberate misuse
+        with pytest.raises(unisono.UsageError, match="nodes must be between 1"):
             node.replicated("tags", Set, nodes=0)
-        with pytest.raises(unisono.UsageError, match="a tuple in an object holds no list"):
+        with pytest.raises(unisono.UsageError, match="tuple cannot contain a list"):
             await carts.set("a", ("tea", ["cake"]))
-        with pytest.raises(unisono.UsageError, match=r"write `set\(key, value\)`"):
-            carts["a"] = "tea"  # type: ignore[index]  # that is the point
-        with pytest.raises(unisono.UsageError, match=r"write `delete\(key\)`"):
-            del carts["a"]  # type: ignore[attr-defined]  # that is the point
+        with pytest.raises(unisono.UsageError, match=r"use `set\(key, value\)`"):
+            carts["a"] = "tea"  # type: ignore[index]  # deliberate misuse
+        with pytest.raises(unisono.UsageError, match=r"use `delete\(key\)`"):
+            del carts["a"]  # type: ignore[attr-defined]  # deliberate misuse
         await carts.set("a", {"seen": 1})
-        with pytest.raises(unisono.UsageError, match="such as `set` of a Dict"):
+        with pytest.raises(unisono.UsageError, match=r"such as `Dict\.set`"):
             carts["a"]["seen"] = 2
 
     run_everywhere(work, nodes=1)
 
 
-def test_changes_when_some_were_not_read_in_time_then_the_reader_hears_of_the_gap(
+def test_slow_change_reader_gets_overflow_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(objects, "CHANGES_UNREAD_MAX", 2)
@@ -468,7 +472,7 @@ def test_changes_when_some_were_not_read_in_time_then_the_reader_hears_of_the_ga
     run_everywhere(work, nodes=1)
 
 
-def test_changes_when_read_then_are_the_commands_that_ran() -> None:
+def test_changes_yields_applied_commands() -> None:
     async def work(node: unisono.Node, number: int) -> Any:
         carts = await node.replicated("carts", Dict)
         changes = carts.changes()
@@ -488,7 +492,7 @@ def test_changes_when_read_then_are_the_commands_that_ran() -> None:
     assert run_everywhere(work) == [expected] * 3
 
 
-def test_queue_when_several_take_then_each_item_comes_once() -> None:
+def test_queue_delivers_each_item_once() -> None:
     async def work(node: unisono.Node, number: int) -> list[Any]:
         queue = await node.replicated("queue", Queue)
         if number == 1:
@@ -508,11 +512,11 @@ def test_queue_when_several_take_then_each_item_comes_once() -> None:
     assert two == sorted(two)
 
 
-def test_queue_when_a_get_ends_before_it_has_its_item_then_the_next_one_gets_it() -> None:
-    c = Cluster(2)
+def test_interrupted_get_requeues_its_item() -> None:
+    cluster = Cluster(2)
 
-    async def take_late(instance: Process) -> None:
-        """It dies when its item is on the way."""
+    async def take_stalled(instance: Process) -> None:
+        """Reserve an item and never finish it."""
         async with unisono.connect(instance) as node:
             queue = await node.replicated("queue", Queue)
             await queue.until(lambda: len(queue) == 3)
@@ -520,8 +524,8 @@ def test_queue_when_a_get_ends_before_it_has_its_item_then_the_next_one_gets_it(
             await asyncio.sleep(1_000)
 
     async def main() -> None:
-        program = c.spawn(2, take_late)
-        async with c.connect(1) as node:
+        program = cluster.spawn(2, take_stalled)
+        async with cluster.connect(1) as node:
             queue = await node.replicated("queue", Queue)
             await asyncio.gather(*map(queue.put, "abc"))
             await queue.until(lambda: len(queue) < 3)
@@ -534,14 +538,18 @@ def test_queue_when_a_get_ends_before_it_has_its_item_then_the_next_one_gets_it(
             assert {await queue.get() for _ in range(3)} == {*"abc"}
             assert not len(await queue.latest())
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
-def test_queue_when_somebody_is_cut_off_before_the_work_is_done_then_another_one_does_it() -> None:
-    c = Cluster(3)
+def test_partitioned_consumers_item_is_requeued() -> None:
+    cluster = Cluster(3)
 
     async def main() -> None:
-        async with c.connect(1, reconnect=True) as one, c.connect(2) as two, c.connect(3) as three:
+        async with (
+            cluster.connect(1, reconnect=True) as one,
+            cluster.connect(2) as two,
+            cluster.connect(3) as three,
+        ):
             queues = await asyncio.gather(
                 *(node.replicated("queue", Queue) for node in (one, two, three))
             )
@@ -549,18 +557,18 @@ def test_queue_when_somebody_is_cut_off_before_the_work_is_done_then_another_one
             tickets = [await queues[0].reserve() for _ in range(2)]
             assert [item for _, item in tickets] == ["a", "b"]
             assert await queues[0].finish(tickets[0][0])
-            c.partition([1], [2, 3])
+            cluster.partition([1], [2, 3])
             ticket, item = await queues[1].reserve()
             assert item == "b"
-            c.heal()
+            cluster.heal()
             assert not await queues[0].finish(tickets[1][0])
             await queues[1].release(ticket)
             assert [*await queues[2].latest()] == ["b"]
 
-    c.run(main(), hours=0.05)
+    cluster.run(main(), hours=0.05)
 
 
-def test_queue_when_a_get_is_cancelled_as_the_object_ends_then_is_still_cancelled() -> None:
+def test_cancelled_get_stays_cancelled_when_object_closes() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         async with node.replicated("queue", Queue) as queue:
             getting = asyncio.ensure_future(queue.get())
@@ -574,13 +582,13 @@ def test_queue_when_a_get_is_cancelled_as_the_object_ends_then_is_still_cancelle
 
 
 @pytest.mark.long
-def test_newcomer_when_the_object_is_large_then_others_write_meanwhile(
+def test_writes_continue_during_large_state_transfer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(snapshot, "SNAPSHOT_PIECE_BYTES", 20_000)
-    c = Cluster(3)
+    cluster = Cluster(3)
     copies: dict[str, Dict] = {}
-    heard: list[Any] = []
+    events_seen: list[Any] = []
     written = count()
 
     async def serve(instance: Process, watch: Any = None) -> None:
@@ -592,26 +600,26 @@ def test_newcomer_when_the_object_is_large_then_others_write_meanwhile(
                 await asyncio.gather(*(carts.set(f"{number} {each}", "x" * 20) for each in "abcd"))
 
     async def main() -> None:
-        programs = [c.spawn(node, serve) for node in c.nodes]
+        programs = [cluster.spawn(node, serve) for node in cluster.nodes]
         await asyncio.sleep(0.4)
         programs[0].kill()
         await asyncio.sleep(0.1)
         before = next(written)
-        c.spawn(1, serve, heard.append)
+        cluster.spawn(1, serve, events_seen.append)
         while "1:1002" not in copies:
             await asyncio.sleep(0.001)
         during = next(written) - before
-        synced = next(event for event in heard if isinstance(event, unisono.Synced))
+        synced = next(event for event in events_seen if isinstance(event, unisono.Synced))
         assert synced.received_bytes > 20_000
         assert during > 10
         for program in programs[1:]:
             program.kill()
         assert len(copies["1:1002"]) > 500
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
-def test_object_when_closed_then_says_so() -> None:
+def test_closed_object_raises_usage_error() -> None:
     async def work(node: unisono.Node, _: int) -> None:
         async with node.replicated("carts", Dict) as carts:
             changes = carts.changes()
@@ -630,22 +638,24 @@ def test_object_when_closed_then_says_so() -> None:
     run_everywhere(work, nodes=1)
 
 
-def test_object_when_others_are_missing_then_the_log_says_for_what_it_waits(
+def test_waiting_for_missing_nodes_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    c = Cluster(3)
+    cluster = Cluster(3)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two:
+        async with cluster.connect(1) as one, cluster.connect(2) as two:
             opening = [asyncio.ensure_future(open_dict(each)) for each in (one, two)]
             await asyncio.sleep(6)
-            async with c.connect(3) as three:
+            async with cluster.connect(3) as three:
                 await open_dict(three)
                 await asyncio.gather(*opening)
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
     texts = {record.getMessage() for record in caplog.records}
-    assert "Waiting for carts: a new object begins when it is open on 1 more nodes" in texts
+    assert (
+        "Waiting for carts: a new object must be opened on 1 more nodes before it starts" in texts
+    )
 
 
 async def open_dict(node: unisono.Node) -> Dict:
@@ -653,37 +663,41 @@ async def open_dict(node: unisono.Node) -> Dict:
 
 
 @pytest.mark.parametrize("has_worth", [True, False])
-def test_program_when_it_hangs_then_the_others_go_on_and_it_comes_back(
+def test_hung_replica_is_evicted_and_rejoins(
     monkeypatch: pytest.MonkeyPatch, has_worth: bool
 ) -> None:
-    set_worth(monkeypatch, has_worth=has_worth)
-    c = Cluster(3)
+    set_transitional_delivery(monkeypatch, has_worth=has_worth)
+    cluster = Cluster(3)
     hangs: set[int] = set()
     take, take_operations = ReplicaCore.take, ReplicaCore.take_operations
 
-    def take_late(core: ReplicaCore, *, gives: bool = True) -> bytes | None:
+    def take_stalled(core: ReplicaCore, *, gives: bool = True) -> bytes | None:
         return None if core._me[0] in hangs else take(core, gives=gives)
 
-    def take_operations_late(core: ReplicaCore) -> tuple[list[bytes], int]:
+    def take_operations_stalled(core: ReplicaCore) -> tuple[list[bytes], int]:
         return ([], 0) if core._me[0] in hangs else take_operations(core)
 
-    monkeypatch.setattr(ReplicaCore, "take", take_late)
-    monkeypatch.setattr(ReplicaCore, "take_operations", take_operations_late)
+    monkeypatch.setattr(ReplicaCore, "take", take_stalled)
+    monkeypatch.setattr(ReplicaCore, "take_operations", take_operations_stalled)
 
     async def main() -> None:
-        async with c.connect(1) as one, c.connect(2) as two, c.connect(3) as three:
+        async with (
+            cluster.connect(1) as one,
+            cluster.connect(2) as two,
+            cluster.connect(3) as three,
+        ):
             carts = await asyncio.gather(*map(open_dict, (one, two, three)))
             hangs.add(3)
-            begin = c.now
+            begin = cluster.now
             await carts[0].set("a", 1)
-            assert (c.now - begin < 1) if has_worth else (5 < c.now - begin < 30)
+            assert (cluster.now - begin < 1) if has_worth else (5 < cluster.now - begin < 30)
             await asyncio.gather(*(carts[1].set(number, 1) for number in range(100)))
-            assert c.now - begin < 31
-            async with c.connect(1) as four:
+            assert cluster.now - begin < 31
+            async with cluster.connect(1) as four:
                 assert len(await open_dict(four)) == 101
-                assert c.now - begin < 60
+                assert cluster.now - begin < 60
             await carts[1].set("d", 1)
-            hangs.add(2)  # without it, too few are left
+            hangs.add(2)  # no majority remains
             waiting = asyncio.ensure_future(carts[0].set("b", 1))
             await asyncio.sleep(60)
             assert waiting.done() == has_worth
@@ -692,10 +706,10 @@ def test_program_when_it_hangs_then_the_others_go_on_and_it_comes_back(
             await asyncio.gather(*(each.set("c", 1) for each in carts))
             assert [len(await each.latest()) for each in carts] == [104] * 3
 
-    c.run(main(), hours=0.1)
+    cluster.run(main(), hours=0.1)
 
 
-async def test_object_when_used_from_another_thread_then_says_so_and_goes_on() -> None:
+async def test_use_from_another_event_loop_is_rejected() -> None:
     async with unisono.embedded("shop", listen=places(1)[0]) as node:
         carts = await node.replicated("carts", Dict)
 

@@ -1,4 +1,4 @@
-"""What was confirmed is there afterwards, whoever was killed."""
+"""Check that committed writes survive crashes and power failures."""
 
 import asyncio
 from pathlib import Path
@@ -11,26 +11,26 @@ from unisono.replicated import Dict
 from unisono.replicated._aio import object_file
 from unisono.testing import Cluster, Process
 
-pytestmark = pytest.mark.usefixtures("copies_in_pieces")
+pytestmark = pytest.mark.usefixtures("small_chunks")
 SHORT = 2
 LONG = pytest.param(1, 10, marks=pytest.mark.long)
 PAUSE_SECONDS = 0.05
 
 
 class Writers:
-    """A program on each machine that writes all the time; what was confirmed is in `done`."""
+    """One continuous writer per node. `done` holds the committed keys."""
 
-    def __init__(self, c: Cluster, directory: Path | None) -> None:
-        self.c = c
+    def __init__(self, cluster: Cluster, directory: Path | None) -> None:
+        self.cluster = cluster
         self.directory = directory
         self.done: set[str] = set()
-        self.copies: dict[int, Dict] = {}
+        self.replicas: dict[int, Dict] = {}
 
     async def run(self, instance: Process) -> None:
         file = None if self.directory is None else self.directory / f"{instance.node}.db"
         async with unisono.connect(instance, reconnect=True) as node:
             copy = await node.replicated("carts", Dict, file=file)
-            self.copies[instance.node] = copy
+            self.replicas[instance.node] = copy
             number = 0
             while True:
                 number += 1
@@ -41,75 +41,73 @@ class Writers:
 
     def start(self, *nodes: int) -> None:
         for node in nodes:
-            self.copies.pop(node, None)
-            self.c.start(node)
-            self.c.spawn(node, self.run)
+            self.replicas.pop(node, None)
+            self.cluster.start(node)
+            self.cluster.spawn(node, self.run)
 
     async def check(self) -> int:
-        """Wait until all copies are there; whether each has all that was confirmed before."""
-        while len(self.copies) < len(self.c.nodes):
+        """Assert that every replica has all committed keys, and return their number."""
+        while len(self.replicas) < len(self.cluster.nodes):
             await asyncio.sleep(0.01)
         done = self.done.copy()
-        for copy in self.copies.values():
+        for copy in self.replicas.values():
             assert done <= (await copy.latest()).keys()
         return len(done)
 
 
 def kill_minorities(seed: int, rounds: int) -> int:
-    """How many writes there were."""
+    """Repeatedly power off a minority, and return the number of committed writes."""
     random = Random(f"{seed}/survival")
-    c = Cluster(random.choice((3, 3, 5)), seed=seed)
-    writers = Writers(c, None)
+    cluster = Cluster(random.choice((3, 3, 5)), seed=seed)
+    writers = Writers(cluster, None)
 
     async def main() -> int:
-        writers.start(*c.nodes)
+        writers.start(*cluster.nodes)
         await writers.check()
         for _ in range(rounds):
             await asyncio.sleep(random.random() * 0.3)
-            minority = random.sample(c.nodes, (len(c.nodes) - 1) // 2)
+            minority = random.sample(cluster.nodes, (len(cluster.nodes) - 1) // 2)
             for node in minority:
-                c.power_off(node)
+                cluster.power_off(node)
             await asyncio.sleep(random.choice((0, 0.01, 3)))
             writers.start(*minority)
             await writers.check()
         return await writers.check()
 
-    return c.run(main(), hours=0.05)
+    return cluster.run(main(), hours=0.05)
 
 
 def kill_all(seed: int, rounds: int, directory: Path) -> int:
-    """How many writes there were."""
+    """Repeatedly power off all nodes, and return the number of committed writes."""
     random = Random(f"{seed}/survival")
-    c = Cluster(3, seed=seed)
-    writers = Writers(c, directory)
+    cluster = Cluster(3, seed=seed)
+    writers = Writers(cluster, directory)
 
     async def main() -> int:
-        writers.start(*c.nodes)
+        writers.start(*cluster.nodes)
         await writers.check()
         for _ in range(rounds):
             await asyncio.sleep(random.random() * 0.3)
-            for node in random.sample(c.nodes, len(c.nodes)):
-                c.power_off(node)
+            for node in random.sample(cluster.nodes, len(cluster.nodes)):
+                cluster.power_off(node)
                 await asyncio.sleep(random.choice((0, 0, 0.001, 0.01)))
-            first, second, third = random.sample(c.nodes, len(c.nodes))
+            first, second, third = random.sample(cluster.nodes, len(cluster.nodes))
             writers.start(first, second)
-            await asyncio.sleep(random.choice((0, 0.1, 0.5)))  # two can go on without the third
+            await asyncio.sleep(random.choice((0, 0.1, 0.5)))  # two are a majority
             writers.start(third)
             await writers.check()
         return await writers.check()
 
-    return c.run(main(), hours=0.05)
+    return cluster.run(main(), hours=0.05)
 
 
 @pytest.mark.parametrize(("seed", "rounds"), [(0, SHORT), LONG])
-def test_writes_when_minorities_are_killed_then_all_that_was_confirmed_stays(
-    seed: int, rounds: int
-) -> None:
+def test_committed_writes_survive_minority_crashes(seed: int, rounds: int) -> None:
     assert kill_minorities(seed, rounds) > 10 * rounds
 
 
 @pytest.mark.parametrize(("seed", "rounds"), [(0, SHORT), LONG])
-def test_writes_when_all_lose_power_then_their_files_have_all_that_was_confirmed(
+def test_committed_writes_survive_total_power_failure(
     seed: int, rounds: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(object_file, "LOG_BYTES_MIN", 10_000)

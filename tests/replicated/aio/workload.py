@@ -1,4 +1,4 @@
-"""Workload: clients on every node of a simulated cluster, and the faults of a fault profile."""
+"""A workload of concurrent clients on a simulated cluster with injected faults."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -14,7 +14,7 @@ from tests.replicated.aio.linearizability import History
 from unisono._base.ids import SECOND, NodeId
 from unisono.replicated import Counter, Dict, Replicated
 from unisono.replicated._aio import objects
-from unisono.replicated._aio.objects import ObjectDriver, Opening
+from unisono.replicated._aio.objects import ObjectDriver, ReplicatedContextManager
 from unisono.replicated._core.coordination import Coordination
 from unisono.replicated._core.replica import ReplicaCore
 from unisono.testing import Cluster, Process
@@ -27,52 +27,52 @@ NODES = 3
 CLIENTS_PER_NODE = 2
 KEYS = "ab"
 WINDOW_NS = 15 * SECOND
-"""The majority goes on seven seconds after a partition."""
+"""Duration of the faults. A majority needs seven seconds to resume after a partition."""
 LAST_SECONDS = 1
-"""Calls that are made when all is well again."""
+"""How long clients continue after the faults have ended."""
 PROFILES = [
     profile
     for profile in load_fault_profiles()
     if not profile.stack and profile.name not in ("byzantine", "assault", "large")
 ]
-"""Those under which members tell the truth; a cluster of many nodes shows nothing more here."""
+"""The non-Byzantine profiles, without large clusters, which add no coverage here."""
 
 
-ENDS = {"kill", "kill_within", "kill_in_send", "kill_in_state", "leave"}
-"""What a daemon does not survive, and with it what it has not yet handed over."""
+FATAL_FAULTS = {"kill", "kill_within", "kill_in_send", "kill_in_state", "leave"}
+"""Faults that terminate a daemon and lose its undelivered messages."""
 
 
-def set_worth(monkeypatch: pytest.MonkeyPatch, *, has_worth: bool) -> None:
-    """Our daemon tells which messages all have; with Corosync's, the programs must."""
+def set_transitional_delivery(monkeypatch: pytest.MonkeyPatch, *, has_worth: bool) -> None:
+    """Select whether the daemon reports safe delivery (unisonod) or replicas must (Corosync)."""
 
-    def make_core(*arguments: Any, **named: Any) -> ReplicaCore:
-        return ReplicaCore(*arguments, **(named | {"has_worth": has_worth}))
+    def make_core(*arguments: Any, **kwargs: Any) -> ReplicaCore:
+        return ReplicaCore(*arguments, **(kwargs | {"has_worth": has_worth}))
 
     monkeypatch.setattr(objects, "ReplicaCore", make_core)
 
 
-def draw_faults(c: Cluster, profile: FaultProfile, random: Random) -> list[Fault]:
-    """Faults of this profile, without lies; only a minority of the daemons ever dies.
+def sample_faults(cluster: Cluster, profile: FaultProfile, random: Random) -> list[Fault]:
+    """Sample non-Byzantine faults from `profile`, killing at most a minority of the daemons.
 
-    Who would lose most of the daemons at the same moment has no majority that remembers.
+    If a majority died at once, no surviving majority would remember the state.
     """
-    nodes = [NodeId(node) for node in c.nodes]
-    settings = c._world.settings
+    nodes = [NodeId(node) for node in cluster.nodes]
+    settings = cluster._world.settings
     window = FaultWindow(nodes, WINDOW_NS, settings.token_timeout_ns, settings.consensus_ns, QUIET)
-    mortal = random.sample(nodes, (len(nodes) - 1) // 2)
+    killable = random.sample(nodes, (len(nodes) - 1) // 2)
     faults = []
     for fault in plan_faults(random, window, profile):
-        if fault.verb == "configure":  # the nodes of a cluster are the same everywhere
+        if fault.verb == "configure":  # keep the node list identical everywhere
             fault = replace(fault, arguments=(*fault.arguments[:2], ()))
-        is_end = fault.verb in ENDS and fault.arguments[0] not in mortal
-        if fault.time < WINDOW_NS and not is_end and not is_byzantine([fault]):
+        is_fatal = fault.verb in FATAL_FAULTS and fault.arguments[0] not in killable
+        if fault.time < WINDOW_NS and not is_fatal and not is_byzantine([fault]):
             faults.append(fault)
     return faults
 
 
-async def disturb(c: Cluster, faults: list[Fault]) -> None:
-    """Let them happen, and end them all."""
-    world = c._world
+async def inject_faults(cluster: Cluster, faults: list[Fault]) -> None:
+    """Inject the faults on schedule, then clear them all."""
+    world = cluster._world
     begin = world.now
     for fault in faults:
         await asyncio.sleep(max(0, begin + fault.time - world.now) / SECOND)
@@ -82,7 +82,7 @@ async def disturb(c: Cluster, faults: list[Fault]) -> None:
 
 
 async def call_register(carts: Dict, history: History, random: Random, value: int) -> None:
-    """One call on a key."""
+    """Make one random call on a random key."""
     key = random.choice(KEYS)
     name = random.choice(("get", "get", "set", "set", "replace", "pop"))
     if name == "get":
@@ -102,7 +102,7 @@ async def call_register(carts: Dict, history: History, random: Random, value: in
 
 
 async def call_counter(counter: Counter, history: History, random: Random, _value: int) -> None:
-    """One call on the counter."""
+    """Make one random call on the counter."""
     if random.random() < 0.5:
         call = history.begin("", "value")
         found = (await counter.latest()).value
@@ -114,48 +114,48 @@ async def call_counter(counter: Counter, history: History, random: Random, _valu
 
 
 async def call_lock(table: Coordination, history: History, random: Random, ticket: int) -> None:
-    """Try to get a lock, hold it for a while if it is free, and give it back."""
+    """Try to acquire the lock and, on success, hold it briefly and release it."""
     call = history.begin("", "enter")
     token = await table.enter("lock", ticket, None, False)
     history.end(call, token)
     if not token:
         return
     expulsion = history.begin("", "expel", token)
-    expulsion.begin = call.begin  # who is cut off can lose it before hearing that it had it
+    expulsion.begin = call.begin  # a partition can revoke it before the grant arrives
     await asyncio.sleep(random.random() * 0.3)
     writer = cast(ObjectDriver[Coordination], table._link.driver).writer_name
     call = history.begin("", "has", token)
     has_it = (await table.latest()).find_token("lock", ticket, writer) == token
     history.end(call, has_it)
     if has_it:
-        history.forget(expulsion)
+        history.discard_call(expulsion)
         call = history.begin("", "leave", token)
         history.end(call, await table.leave("lock", ticket))
 
 
-CallSomething = Callable[[Any, History, Random, int], Awaitable[None]]
+ClientCall = Callable[[Any, History, Random, int], Awaitable[None]]
 
 
 async def run_clients(
     instance: Process,
-    kind: type[Replicated],
-    call: CallSomething,
+    cls: type[Replicated],
+    call: ClientCall,
     history: History,
-    copies: dict[int, Any],
+    replicas: dict[int, Any],
     random: Random,
     directory: Path | None,
 ) -> None:
-    """A program with a copy of the object and several clients."""
+    """Open a replica and run several concurrent clients on it."""
     async with unisono.connect(instance, reconnect=True) as node:
         file = None if directory is None else directory / str(instance.node)
-        opening = Opening(
-            node, "object", kind, writes="majority", nodes=None, file=file, watch=None
+        opening = ReplicatedContextManager(
+            node, "object", cls, writes="majority", nodes=None, file=file, watch=None
         )
-        copy = copies[instance.node] = await opening  # without the locks, which cost as much again
+        copy = replicas[instance.node] = await opening  # skips the costly lock table
 
         async def work(client: int) -> None:
             number = 0
-            while not history.is_over:
+            while not history.stopped:
                 number += 1
                 value = instance.pid * 1_000_000 + client * 100_000 + number
                 await call(copy, history, random, value)
@@ -163,34 +163,34 @@ async def run_clients(
 
         await asyncio.gather(*(work(client) for client in range(CLIENTS_PER_NODE)))
         await copy.latest()
-        await asyncio.sleep(1)  # others may not have finished
+        await asyncio.sleep(1)  # let the others finish
 
 
 def run(
-    seed: int, kind: type[Replicated], call: CallSomething, directory: Path | None = None
+    seed: int, cls: type[Replicated], call: ClientCall, directory: Path | None = None
 ) -> tuple[History, list[Any]]:
-    """All calls of a run, and the copies at its end: every client has got its answers."""
+    """Run the workload until every call has returned; return the history and the replicas."""
     random = Random(f"{seed}/objects")
-    c = Cluster(NODES, seed=seed)
-    faults = draw_faults(c, random.choice(PROFILES), random)
+    cluster = Cluster(NODES, seed=seed)
+    faults = sample_faults(cluster, random.choice(PROFILES), random)
     history = History()
-    copies: dict[int, Any] = {}
+    replicas: dict[int, Any] = {}
 
     async def main() -> None:
         programs = [
-            c.spawn(
-                node, run_clients, kind, call, history, copies, Random(f"{seed}/{node}"), directory
+            cluster.spawn(
+                node, run_clients, cls, call, history, replicas, Random(f"{seed}/{node}"), directory
             )
-            for node in c.nodes
+            for node in cluster.nodes
         ]
         await asyncio.sleep(1)
-        await disturb(c, faults)
-        await asyncio.gather(*(copy.latest() for copy in copies.values()))
+        await inject_faults(cluster, faults)
+        await asyncio.gather(*(copy.latest() for copy in replicas.values()))
         await asyncio.sleep(LAST_SECONDS)
-        history.is_over = True
+        history.stopped = True
         for program in programs:
             await program.wait()
 
-    c.run(main())
-    assert len(copies) == NODES
-    return history, [*copies.values()]
+    cluster.run(main())
+    assert len(replicas) == NODES
+    return history, [*replicas.values()]

@@ -92,7 +92,7 @@ def test_results_when_the_writer_has_them_then_are_forgotten() -> None:
         assert writer.take_results(number) == [number]
     copy(other, writer)
     assert writer.take_results(3) == [3]
-    with pytest.raises(CommitUnknown, match="was carried out"):
+    with pytest.raises(CommitUnknown, match="was applied"):
         writer.take_results(2)
 
 
@@ -240,7 +240,7 @@ def test_copy_when_the_first_command_already_differs_then_is_found() -> None:
     operation = batch(one, 1, ("sell", "pen"), ("sell", "ink"))
     one.apply(operation)
     two.apply(operation.replace(b"ink", b"cup"))
-    with pytest.raises(Diverged, match=r"since the command sell\('cup'\), written by 1:1"):
+    with pytest.raises(Diverged, match=r"diverged at the command sell\('cup'\), written by 1:1"):
         copy(one, two)
 
 
@@ -249,7 +249,7 @@ def test_copy_when_one_of_many_calls_differs_then_the_first_of_them_is_named() -
     operation = batch(one, 1, ("pop", "x"), ("set", "a", 1), ("set", "b", 2), ("pop", "b"))
     one.apply(operation)
     two.apply(operation.replace(b'"b",2', b'"b",3'))
-    with pytest.raises(Diverged, match=r"since the command set\('a', 1\), written by 1:1"):
+    with pytest.raises(Diverged, match=r"diverged at the command set\('a', 1\), written by 1:1"):
         copy(one, two)
 
 

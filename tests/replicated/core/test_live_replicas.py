@@ -204,7 +204,7 @@ def test_newcomer_when_much_was_written_while_it_got_its_copy_then_needs_no_fast
     assert third.state.words == first.state.words == [bytes(900), *[b"meanwhile"] * written]
     third.is_disk_busy = True
     first.core.write(*[b"too fast"] * 20)
-    with pytest.raises(UsageError, match="the disk is slower than the cluster"):
+    with pytest.raises(UsageError, match="waiting to be written to disk"):
         group.settle()
 
 

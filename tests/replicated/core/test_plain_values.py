@@ -63,12 +63,12 @@ for _ in range(PLAIN_DEPTH_MAX):
 @in_one_test(
     ("value", "text"),
     [
-        ({1, 2}, "set cannot be replicated: its order differs between processes"),
-        (object(), "object cannot be replicated; possible are None, bool, int"),
+        ({1, 2}, "set cannot be replicated because its order differs between processes"),
+        (object(), "object cannot be replicated; supported types are None, bool, int"),
         (Colour.RED, "Colour cannot be replicated"),
         (OrderedDict(a=1), "OrderedDict cannot be replicated"),
         ([bytearray(b"a")], "bytearray cannot be replicated"),
-        (NESTED, f"more than {PLAIN_DEPTH_MAX} containers within each other"),
+        (NESTED, f"maximum depth {PLAIN_DEPTH_MAX}"),
     ],
 )
 def test_value_when_it_cannot_travel_then_the_error_says_why(value: Any, text: str) -> None:

@@ -46,7 +46,7 @@ def describe(source: str = SOURCE, version: str = "") -> bytes:
         ("len(self.items)", "len(self.items) + 1", r"Stock\.total differs"),
         ("LIMIT = 5", "LIMIT = 6", r"Stock\.LIMIT differs"),
         ("def total", "def sum", r"Stock\.sum differs"),
-        ("(Replicated", "(Dict", "the others' Stock is made of other classes"),
+        ("(Replicated", "(Dict", "Stock has different base classes"),
     ],
 )
 def test_class_when_changed_then_it_is_another_version_if_it_does_something_else(
@@ -63,11 +63,11 @@ def test_class_when_it_has_a_version_then_only_that_counts() -> None:
     assert find_difference(one, two) == ""
     found = find_difference(one, describe(version=", version=2"))
     assert found.startswith(
-        "the others run version 1 of Stock, this program version 2 of Stock: end"
+        "the other replicas run version 1 of Stock, but this process runs version 2 of Stock: stop"
     )
     found = find_difference(describe(), one)
     assert found.startswith(
-        "the others run Stock without a version, this program version 1 of Stock"
+        "the other replicas run Stock without a version, but this process runs version 1"
     )
 
 
@@ -83,13 +83,13 @@ def test_class_when_python_differs_then_parameters_count() -> None:
 
 
 def test_program_when_it_is_none_then_is_refused() -> None:
-    assert "do not replicate an object" in find_difference(b"", describe())
+    assert "not a replicated object" in find_difference(b"", describe())
     python, parts, _ = decode(describe())
     nameless = encode(pack([python, parts, [1]]))
-    assert "do not replicate an object" in find_difference(describe(), nameless)
+    assert "not a replicated object" in find_difference(describe(), nameless)
 
 
 def test_program_when_replicas_speak_otherwise_then_is_refused() -> None:
     (number, *python), *rest = decode(describe())
     other = encode(pack([[number - 1, *python], *rest]))
-    assert "another version of Unisono" in find_difference(describe(), other)
+    assert "different version of Unisono" in find_difference(describe(), other)

@@ -145,7 +145,7 @@ def test_tracked_value_when_no_command_runs_then_cannot_change() -> None:
     tracked["a"] = [1]
     journal.close()
     for attempt in (tracked.clear, lambda: tracked.update(b=1), lambda: tracked["a"].append(2)):
-        with pytest.raises(UsageError, match="only by its commands"):
+        with pytest.raises(UsageError, match="outside a command"):
             attempt()
     assert tracked == {"a": [1]}
 
@@ -179,7 +179,7 @@ def test_value_when_it_grows_step_by_step_then_never_deeper_than_can_be_copied()
         lists = lists[0]
     dicts["a"] = {}
     for attempt in (lambda: dicts["a"].update(b={}), lambda: lists.append([])):
-        with pytest.raises(UsageError, match="containers within each other"):
+        with pytest.raises(UsageError, match="nested too deeply"):
             attempt()
     assert copy_plain(top) == decode(encode(pack(top)))
 

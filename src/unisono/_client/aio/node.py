@@ -21,7 +21,7 @@ from unisono._client.discovery import find_instance, read_protocol
 
 if TYPE_CHECKING:
     from unisono.replicated._aio.locks import Barrier, Leader, Lock
-    from unisono.replicated._aio.objects import Opening, S, Writes
+    from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
     from unisono.replicated._aio.replica import Watch
 
 TIMEOUT_SECONDS: Final = 15.0
@@ -83,7 +83,7 @@ class Node:
         self.timeout = timeout
         self.groups: WeakSet[Group] = WeakSet()
         """Groups that are joined through this object, and not forgotten."""
-        self.objects: set[Opening[Any]] = set()  # only with an event loop
+        self.objects: set[ReplicatedContextManager[Any]] = set()  # only with an event loop
         self.hang_seconds_max: float | None = None  # only with an event loop
 
     async def __aenter__(self) -> Self:
@@ -142,7 +142,7 @@ class Node:
         nodes: int | None = None,
         file: str | os.PathLike[str] | None = None,
         watch: Watch | None = None,
-    ) -> Opening[S]:
+    ) -> ReplicatedContextManager[S]:
         """An object with equal copies in all processes that open it under this name.
 
         `carts = await node.replicated("carts", Dict)` keeps it open as long as this node; with
@@ -162,9 +162,11 @@ class Node:
         of the class.
         """
         from unisono.replicated._aio.locks import start_coordination
-        from unisono.replicated._aio.objects import Opening
+        from unisono.replicated._aio.objects import ReplicatedContextManager
 
-        opening = Opening(self, name, kind, writes=writes, nodes=nodes, file=file, watch=watch)
+        opening = ReplicatedContextManager(
+            self, name, kind, writes=writes, nodes=nodes, file=file, watch=watch
+        )
         start_coordination(self, name, nodes)
         return opening
 

@@ -20,7 +20,7 @@ from unisono.replicated._core.replicated_object import COMMAND_ATTRIBUTE, Replic
 if TYPE_CHECKING:
     from unisono._client.aio.node import Node
     from unisono._client.sync.loop_thread import LoopThread
-    from unisono.replicated._aio.objects import Opening
+    from unisono.replicated._aio.objects import ReplicatedContextManager
 
 _OWN: Final = frozenset(
     {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
@@ -37,7 +37,7 @@ class SharedObject:
     __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_opening")
     _unisono_loop: LoopThread
     _unisono_object: Replicated
-    _unisono_opening: Opening[Any]
+    _unisono_opening: ReplicatedContextManager[Any]
 
     def __enter__(self) -> Self:
         return self

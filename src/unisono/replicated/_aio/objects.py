@@ -491,7 +491,7 @@ class ChangeStream:
         return self._unread.popleft()
 
 
-class Opening(Generic[S]):
+class ReplicatedContextManager(Generic[S]):
     """The result of `Node.replicated`: an awaitable that is also an async context manager.
 
     If awaited, the object stays open until its node is closed. With `async with`, it is closed at
