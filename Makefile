@@ -1,7 +1,6 @@
 # One command for each thing that one does with this repository. Every target sets up what it needs.
 #
-#   make demo        the main job on this machine: three programs, three replicas, one of them killed
-#                    (DEMO_ARGS=--daemons: with a daemon for each)
+#   make demo        replicate a store across three local processes, and kill and restart one of them
 #   make check       format, lint, types, layers, spelling, tidy tests: under a minute
 #   make test        what needs neither root nor other programs: about a minute and a half
 #   make test-all    the rest: as root beside real Corosync daemons, in a browser, long runs (15 minutes)

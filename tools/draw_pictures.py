@@ -5,6 +5,7 @@ Usage: draw_pictures.py [demo] [simulator] [view]     all by default; the pages 
 They show real runs, so they are drawn anew by hand, when the output has changed.
 """
 
+import codecs
 import os
 import pty
 import re
@@ -23,7 +24,7 @@ from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
-from unisono._cli.demo.daemons import await_members, make_daemons, private_directory
+from unisono._cli.local_cluster import await_members, make_daemons, private_directory
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"
@@ -42,7 +43,7 @@ VIEW_SIZE: Final = "1000,560"
 VIEW_SECONDS: Final = 5.0
 """How long the cluster is watched before, and after, one of its nodes is killed."""
 
-CONTROL: Final = re.compile(r"\x1b\[\??([0-9]*)([A-Za-z])|[\r\n]|[^\x1b\r\n]+")
+CONTROL: Final = re.compile(r"\x1b\[\??([0-9;]*)([A-Za-z])|[\r\n]|[^\x1b\r\n]+")
 
 
 class Screen:
@@ -61,9 +62,7 @@ class Screen:
             if command == "A":
                 self._row -= int(number or 1)
             elif command == "K":
-                self.lines[self._row] = line[: self._column]
-            elif command == "J":
-                self.lines[self._row :] = [line[: self._column]]
+                self.lines[self._row] = "" if number == "2" else line[: self._column]
             elif match[0] == "\r":
                 self._column = 0
             elif match[0] == "\n":
@@ -80,15 +79,16 @@ def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
     """What stood on the screen, and since when."""
     process, terminal = pty.fork()
     if process == 0:
-        os.environ.update(TERM="xterm", COLUMNS=str(COLUMNS))
+        os.environ.update(TERM="xterm", NO_COLOR="1", COLUMNS=str(COLUMNS))
         os.execv(PROGRAM, ["unisono", *arguments])
     ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
     screen = Screen(f"$ unisono {' '.join(arguments)}")
+    decoder = codecs.getincrementaldecoder("utf-8")()
     start = time.monotonic()
     frames = [(0.0, [*screen.lines])]
     while True:
         try:
-            text = os.read(terminal, 65_536).decode()
+            text = decoder.decode(os.read(terminal, 65_536))
         except OSError:  # the program has ended
             break
         screen.feed(text)
@@ -105,7 +105,7 @@ def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
 def animate(frames: list[tuple[float, list[str]]]) -> str:
     """The recording as SVG: each line of text is there while it was on the screen."""
     seconds = frames[-1][0] + LAST_SECONDS
-    height = max(len(lines) for _, lines in frames)
+    height = max(len(lines) for _, lines in frames) - 1
     drawn = []
     for row in range(height):
         texts = [(at, lines[row] if row < len(lines) else "") for at, lines in frames]

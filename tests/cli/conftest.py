@@ -10,7 +10,7 @@ import pytest
 from tests.cli.scrapes import await_pair
 from tests.support import forked
 from unisono import ClusterError, blocking
-from unisono._cli.demo.daemons import Daemon, configuration, free_network, make_key
+from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 
 CONFIGURATION = Path(__file__).with_name("one-node.conf")
 START_SECONDS_MAX = 60.0

@@ -8,14 +8,21 @@ import signal
 import struct
 import subprocess
 import sys
+from contextlib import closing
 from fcntl import ioctl
+from io import StringIO
 from pathlib import Path
 from termios import TIOCSWINSZ
 
 import pytest
 
+from unisono._cli.demo.command import run
+from unisono._cli.demo.view import PHASE_WIDTH, PlainView, Progress, TerminalView
+
 pytestmark = pytest.mark.timeout(150)
 STOP_SECONDS_MAX = 30.0
+ESCAPE_SEQUENCE = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
+CURSOR_UP, ERASE_LINE, SHOW_CURSOR = "\x1b[1A", "\x1b[2K", "\x1b[?25h"
 
 
 def _hear_interrupts() -> None:
@@ -48,13 +55,12 @@ def _processes_of(folder: Path) -> list[str]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [[], ["--daemons"]], ids=["embedded", "daemons"])
-def test_demo_of_a_text_file_ends_with_equal_replicas(tmp_path: Path, kind: list[str]) -> None:
+def test_demo_of_a_text_file_ends_with_equal_replicas(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_bytes(b"".join(b"line %d\n" % number for number in range(5_000)))
     folder = tmp_path / "run"
     folder.mkdir()
-    with _demo(folder, "--input", text, "--seconds", "4", *kind) as demo:
+    with _demo(folder, "--input", text, "--seconds", "4") as demo:
         output, _ = demo.communicate()
     assert demo.returncode == 0, output
     assert "All replicas are equal, nothing was lost" in output
@@ -82,12 +88,12 @@ def test_demo_on_80_columns_shows_what_happens_and_cuts_nothing(tmp_path: Path) 
                 break
     os.close(terminal)
     assert demo.returncode == 0
-    lines = re.sub(r"\x1b\[[?0-9]*[A-Za-z]", "", output.decode()).split("\r\n")
+    lines = ESCAPE_SEQUENCE.sub("", output.decode()).splitlines()
     assert max(map(len, lines)) < 80
     progress = [line for line in lines if "%" in line]
     assert all(line.endswith("/s") for line in progress)
-    phases = {line.partition("[")[0].strip() for line in progress}
-    assert {"starting", "writing", "node 3 is down", "node 3 restarts"} <= phases
+    phases = {line[:PHASE_WIDTH].strip() for line in progress}
+    assert {"starting", "writing", "node 3 is down", "restarting node 3"} <= phases
     assert any(line.startswith("node 3  DOWN") for line in lines)
 
 
@@ -96,7 +102,7 @@ def test_demo_when_interrupted_leaves_nothing_behind(tmp_path: Path) -> None:
     with _demo(tmp_path, "--seconds", "20") as demo:
         assert demo.stdout is not None
         for line in demo.stdout:
-            if "three nodes in one cluster" in line:
+            if "three nodes formed a cluster" in line:
                 break
         demo.send_signal(signal.SIGINT)
         demo.communicate(timeout=STOP_SECONDS_MAX)
@@ -105,28 +111,32 @@ def test_demo_when_interrupted_leaves_nothing_behind(tmp_path: Path) -> None:
     assert not _processes_of(tmp_path)
 
 
-def test_demo_without_input_says_so(tmp_path: Path) -> None:
-    with _demo(tmp_path, "--input", tmp_path / "absent") as demo:
-        output, _ = demo.communicate()
-    assert demo.returncode == 1
-    assert "absent" in output
+def test_missing_input_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--input", str(tmp_path / "absent")]) == 1
+    assert "absent" in capsys.readouterr().err
 
 
-def test_demo_when_a_daemon_cannot_start_says_why_at_once(tmp_path: Path) -> None:
-    program = tmp_path / "bin" / "python"
-    program.parent.mkdir()
-    program.symlink_to(sys.executable)
-    refusing = program.with_name("unisonod")
-    refusing.write_text("#!/bin/sh\necho 'unisonod: this is the reason'\nexit 16\n")
-    refusing.chmod(0o755)
-    answer = subprocess.run(
-        [program, "-m", "unisono._cli.main", "demo", "--daemons"],
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        check=False,
-        capture_output=True,
-        text=True,
-        timeout=STOP_SECONDS_MAX,
-    )
-    assert answer.returncode == 1
-    assert "status 16" in answer.stderr
-    assert "this is the reason" in answer.stderr
+def test_plain_view_writes_no_escape_sequences(capsys: pytest.CaptureFixture[str]) -> None:
+    with closing(PlainView()) as view:
+        view.log("hello")
+        view.update(Progress([("node 1", "DOWN")], 0.5, "writing", "half"))
+    assert capsys.readouterr().out == "hello\n 50%  writing             half\n"
+
+
+def test_terminal_view_redraws_in_place_and_restores_cursor(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "80")
+    stream = StringIO()
+    with closing(TerminalView(stream)) as view:
+        view.update(Progress([("node 1", "DOWN")], 0.5, "writing", "10 messages"))
+        view.log("[bold]hello")
+    output = stream.getvalue()
+    node, progress = ESCAPE_SEQUENCE.sub("", output).splitlines()[:2]
+    assert node.split() == ["node", "1", "DOWN"]
+    assert progress.startswith("writing ")
+    assert progress.endswith(" 50% 10 messages")
+    assert len(progress) < 80
+    assert f"{CURSOR_UP}{ERASE_LINE}[bold]hello\n" in output
+    assert SHOW_CURSOR in output.rpartition("hello")[2]

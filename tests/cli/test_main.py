@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import sys
-from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,6 @@ from tests.support import forked
 from unisono._base.errors import UsageError
 from unisono._cli import main as umbrella
 from unisono._cli.demo import source
-from unisono._cli.demo.view import CLEAR_LINE, CLEAR_REST, HIDE_CURSOR, View, bar
 from unisono._linux.command import EXIT_PIPE_CLOSED
 
 
@@ -99,7 +97,7 @@ def test_source_of_a_text_file_is_its_lines(tmp_path: Path) -> None:
 
 def test_source_of_a_directory_is_its_files_with_large_ones_in_pieces(tmp_path: Path) -> None:
     (tmp_path / "small").write_bytes(b"s")
-    large = bytes(source.PIECE_BYTES_MAX) + b"rest"
+    large = bytes(source.CHUNK_BYTES_MAX) + b"rest"
     (tmp_path / "large").write_bytes(large)
     items = dict(source.read_items(tmp_path))
     assert items[b"small"] == b"s"
@@ -111,35 +109,6 @@ def test_source_without_anything_to_feed_is_refused(tmp_path: Path) -> None:
         source.read_items(tmp_path)
     with pytest.raises(UsageError):
         source.read_items(tmp_path / "absent")
-
-
-@pytest.mark.parametrize(("share", "drawn"), [(-1.0, "...."), (0.5, "##.."), (2.0, "####")])
-def test_bar_shows_its_share(share: float, drawn: str) -> None:
-    assert bar(share, 4) == drawn
-
-
-def test_view_without_a_terminal_writes_no_escapes(capsys: pytest.CaptureFixture[str]) -> None:
-    view = View(live=False)
-    view.say("hello")
-    view.show(["a row"], 0.5, "writing", "half")
-    view.close()
-    assert capsys.readouterr().out == "hello\n 50%  writing               half\n"
-
-
-def test_view_on_a_terminal_rewrites_its_lines_in_place() -> None:
-    stream = StringIO()
-    view = View(live=True, stream=stream)
-    view.show(["a row"], 0.5, "writing", "10 messages")
-    view.say("hello")
-    view.close()
-    _, drawn = stream.getvalue().split(CLEAR_REST, 1)[0].split(HIDE_CURSOR)
-    row, progress, _ = drawn.split("\n")
-    assert row == f"a row{CLEAR_LINE}"
-    assert progress.startswith("writing ")
-    assert progress.endswith(f" 50%  10 messages{CLEAR_LINE}")
-    assert len(progress.removesuffix(CLEAR_LINE)) < 80
-    # The next line takes the place of the picture's first one.
-    assert f"\x1b[2Ahello{CLEAR_REST}\n" in stream.getvalue()
 
 
 @pytest.mark.parametrize(

@@ -23,8 +23,8 @@ from tests.cli.scrapes import (
     served_at,
 )
 from unisono import Message, blocking
-from unisono._cli.demo.daemons import Daemon, configuration, free_network, make_key
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
+from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 from unisono._client.metrics.metrics import Kind
 
 FLOOD_MESSAGES = 50

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import CONFIGURATION, START_SECONDS_MAX
-from unisono._cli.demo.daemons import free_network
+from unisono._cli.local_cluster import free_network
 
 NOBODY = 65_534
 AS_USER = f"""\

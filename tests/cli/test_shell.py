@@ -12,6 +12,7 @@ import pytest
 
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
+from unisono._cli import local_cluster, run
 
 SECONDS_MAX = 40.0
 
@@ -135,3 +136,17 @@ def test_run_when_given_a_command_then_that_has_the_cluster_and_the_last_word() 
         output, errors = cluster.communicate(timeout=SECONDS_MAX)
     assert (cluster.returncode, errors.count("\n")) == (3, 1)
     assert not Path(output.strip()).exists()
+
+
+def test_run_reports_daemon_that_fails_to_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    program = tmp_path / "unisonod"
+    program.write_text("#!/bin/sh\necho 'unisonod: this is the reason'\nexit 16\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(local_cluster, "find_program", lambda _name: str(program))
+    monkeypatch.setattr(local_cluster, "POLL_INTERVAL_SECONDS", 0.002)
+    assert run.run(["1"]) == 1
+    errors = capsys.readouterr().err
+    assert "status 16" in errors
+    assert "this is the reason" in errors

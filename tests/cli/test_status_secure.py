@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from unisono._cli import peers
-from unisono._cli.demo.daemons import Daemon, configuration, free_network, make_key
+from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 
 SECONDS_MAX = 60.0
 

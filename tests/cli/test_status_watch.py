@@ -5,7 +5,6 @@ import pty
 import signal
 import struct
 import subprocess
-import sys
 from fcntl import ioctl
 from pathlib import Path
 from termios import TIOCSWINSZ
@@ -92,18 +91,6 @@ def test_watch_without_a_terminal_then_one_plain_picture_for_each_interval(insta
         process.stdout.read()
         assert process.wait(SECONDS_MAX) == 130
     assert "\x1b" not in "".join(lines)
-
-
-def test_watch_without_the_library_then_one_line_says_what_to_install(tmp_path: Path) -> None:
-    (tmp_path / "rich.py").write_text("raise ImportError\n")
-    path = f"{tmp_path}:{os.environ.get('PYTHONPATH', '')}"
-    environ = {**os.environ, "PYTHONPATH": path}
-    answer = subprocess.run(
-        [sys.executable, *WATCH], env=environ, check=False, capture_output=True, text=True
-    )
-    assert (answer.returncode, answer.stdout) == (1, "")
-    assert answer.stderr.count("\n") == 1
-    assert "-m pip install rich" in answer.stderr
 
 
 @pytest.mark.parametrize("wrong", [["--json"], ["--seconds", "0"]])

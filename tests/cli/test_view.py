@@ -18,8 +18,8 @@ from tests.cli.browser import opened
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono._cli.demo.daemons import await_members, make_daemons
 from unisono._cli.http_server import Refused, Request
+from unisono._cli.local_cluster import await_members, make_daemons
 from unisono._cli.watch.history import History, Moment
 from unisono._cli.watch.page_server import is_loopback, serve_page
 

@@ -18,7 +18,7 @@ from tests.sam import programs
 from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.wire.ipc.cmap import ValueType
-from unisono._cli.demo.daemons import free_network
+from unisono._cli.local_cluster import free_network
 from unisono._client.key_map import KeyMap, Value
 from unisono.sam import Outcome, Reason, Supervisor, attach
 from unisono.sam.cluster import QuorumWatch

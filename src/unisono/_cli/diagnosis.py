@@ -72,7 +72,7 @@ def _about_absent(status: Status) -> Iterator[Finding]:
     transport = daemon.get("transport", {})
     ports = ", ".join(map(str, daemon.get("ports", ())))
     members = set(status.get("members", ()))
-    peers = {peer["node"]: peer for peer in transport.get("peers", ())}
+    peers = {int(peer["node"]): peer for peer in transport.get("peers", ())}
     complaints = list(transport.get("complaints", ()))
     for node, addresses in _nodes(daemon).items():
         if node in members:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._cli.demo.daemons import (
+from unisono._cli.local_cluster import (
     Daemon,
     await_members,
     make_daemons,

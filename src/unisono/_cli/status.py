@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -138,12 +137,6 @@ def _watch(given: argparse.Namespace) -> int:
     """The status again and again, by a module that needs one more package."""
     if given.json or not given.seconds:
         parser().error("--watch needs --seconds above 0, and cannot be combined with --json")
-    try:
-        import rich  # noqa: F401  this is the question: is it there?
-    except ImportError:
-        install = f"{sys.executable} -m pip install rich"
-        print(f"unisono status: --watch needs one more package: {install}", file=sys.stderr)
-        return STATUS_NO_DAEMON
     from unisono._cli.watch.terminal import watch
 
     return watch(given.instance, given.seconds)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.ais.daemon.serving import SECONDS_MAX
-from unisono._cli.demo.daemons import Daemon, await_members, configuration, free_network, make_key
+from unisono._cli.local_cluster import Daemon, await_members, configuration, free_network, make_key
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 DAEMON, ANN, BOB = 990, 1001, 1002

@@ -13,7 +13,7 @@ import pytest
 from tests.engine.embedded.cluster import places
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, LockLost, UsageError
-from unisono._cli.demo.daemons import await_members, make_daemons
+from unisono._cli.local_cluster import await_members, make_daemons
 from unisono._client.sync.loop_thread import _Turns
 from unisono.replicated import Change, Counter, Dict, Queue, Replicated, command
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.examples.program import Program
-from unisono._cli.demo.daemons import free_network
+from unisono._cli.local_cluster import free_network
 
 ROOT = Path(__file__).resolve().parents[3]
 BATCH = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)

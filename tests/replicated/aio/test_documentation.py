@@ -13,7 +13,7 @@ import pytest
 
 import unisono
 from tests.system.examples.program import SECONDS_MAX, Program
-from unisono._cli.demo.daemons import free_network
+from unisono._cli.local_cluster import free_network
 from unisono.replicated import Change, Dict
 from unisono.testing import Cluster
 

@@ -1,5 +1,5 @@
-"""The demonstration: a replicated key-value store on three nodes, one of which is killed.
+"""`unisono demo`: a replicated key-value store on three nodes, one of which is killed.
 
-Interface:   the public Python API only; what it does any program can do.
-Invariants:  a run leaves no process and no file behind, however it ends.
+The nodes use only the public Python API. A run removes all of its processes and files, even if it
+fails or is interrupted.
 """

@@ -1,4 +1,4 @@
-"""The course of the demonstration: write, kill, start again, compare."""
+"""The demo scenario: write, kill a node, restart it, and compare the replicas."""
 
 import asyncio
 import time
@@ -7,209 +7,218 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._cli.demo.cluster import Cluster, Participant
-from unisono._cli.demo.replica import digest_items
+from unisono._cli.demo.processes import WorkerProcess
 from unisono._cli.demo.source import read_items
-from unisono._cli.demo.view import View
+from unisono._cli.demo.store import digest_items
+from unisono._cli.demo.view import Progress, View
 
-STANDARD_LIBRARY: Final = "Python's standard library"
-SECONDS_DEFAULT: Final = 20.0
-SECONDS_MAX: Final = 110.0
-"""The whole run ends with an error when it takes longer."""
-KILL_SHARE: Final = 0.25
-"""Part of the writing time after which a process is killed; restarted later, at this one:"""
-RESTART_SHARE: Final = 0.5
-AWAY_SECONDS_MIN: Final = 1.0
-WAIT_SECONDS: Final = 0.05
-RATE_SECONDS: Final = 1.0
-NANOS: Final = 1e9
+TIMEOUT_SECONDS: Final = 110.0
+"""Time limit for the whole run."""
+KILL_FRACTION: Final = 0.25
+"""Fraction of the writing time after which the last node is killed."""
+RESTART_FRACTION: Final = 0.5
+"""Fraction of the writing time after which the killed node is restarted."""
+DOWNTIME_SECONDS_MIN: Final = 1.0
+POLL_INTERVAL_SECONDS: Final = 0.05
+RATE_WINDOW_SECONDS: Final = 1.0
 
 
 class Runner:
-    """Runs the demonstration once, on a cluster that has not started."""
+    """One run of the demo, on workers that have not been started yet."""
 
-    def __init__(self, cluster: Cluster, source: Path | None, seconds: float, view: View) -> None:
-        self._cluster = cluster
+    def __init__(
+        self, workers: Sequence[WorkerProcess], source: Path | None, seconds: float, view: View
+    ) -> None:
+        self._workers = workers
         self._view = view
         self._source = source
         self._seconds = seconds
         self._items = read_items(source)
-        self._end = time.monotonic() + SECONDS_MAX
-        self._written_from = 0.0
-        self._rates: list[tuple[float, int]] = []
+        self._deadline = time.monotonic() + TIMEOUT_SECONDS
+        self._writing_since = 0.0
+        self._rate_samples: list[tuple[float, int]] = []
         self._phase = "starting"
 
     async def run(self) -> bool:
-        """The whole course, and whether all went well; UnisonoError when it cannot go on."""
-        begin = time.monotonic_ns()
-        self._introduce()
-        self._draw()
+        """Run the scenario and return True if all replicas match the input.
+
+        Raises:
+            UnisonoError: If a worker exits unexpectedly or the run times out.
+        """
+        start_ns = time.monotonic_ns()
+        self._log_input()
+        self._update_view()
         try:
-            await self._cluster.start()
+            for worker in self._workers:
+                await worker.start()
             await self._wait_synced()
-            self._note("three nodes in one cluster, three replicas", time.monotonic_ns() - begin)
+            self._log_duration("three nodes formed a cluster", time.monotonic_ns() - start_ns)
             await self._write()
             return await self._compare()
-        except BaseExceptionGroup as reasons:
-            raise reasons.exceptions[0] from None
         finally:
-            await self._cluster.stop()
+            await asyncio.gather(*(worker.stop() for worker in self._workers))
 
-    # -- the course --------------------------------------------------------------------------------
+    # -- scenario ----------------------------------------------------------------------------------
 
-    def _introduce(self) -> None:
+    def _log_input(self) -> None:
         unit = "lines" if self._source is not None and self._source.is_file() else "files"
-        total = sum(len(value) for _, value in self._items)
-        self._view.say(
-            f"source data: {self._source or STANDARD_LIBRARY}, "
-            f"{len(self._items)} {unit}, {total / 1e6:.1f} MB,\n"
-            f"written again and again for {self._seconds:g} s by three writers at once\n"
+        size = sum(len(value) for _, value in self._items)
+        self._view.log(
+            f"Input: {self._source or 'the Python standard library'}, "
+            f"{len(self._items)} {unit}, {size / 1e6:.1f} MB\n"
+            f"Three nodes write it concurrently and repeatedly for {self._seconds:g} s.\n"
         )
 
     async def _write(self) -> None:
-        self._written_from = time.monotonic()
+        self._writing_since = time.monotonic()
         self._phase = "writing"
-        self._cluster.write()
-        await self._write_until(self._seconds * KILL_SHARE)
-        await self._kill_one()
-        await self._write_until(self._seconds * RESTART_SHARE)
-        await self._start_again()
+        self._broadcast("write")
+        await self._write_until(self._seconds * KILL_FRACTION)
+        await self._kill_last_node()
+        await self._write_until(self._seconds * RESTART_FRACTION)
+        await self._restart_last_node()
         await self._write_until(self._seconds)
         self._phase = "finishing"
-        self._cluster.finish()
-        everybody = self._cluster.participants
+        self._broadcast("finish")
         await self._wait(
-            lambda: all(each.report.has_finished for each in everybody),
-            "the writers did not finish",
+            lambda: all(worker.report.has_finished for worker in self._workers),
+            "the writers to finish",
         )
 
-    async def _kill_one(self) -> None:
-        *others, victim = self._cluster.participants
-        number = len(self._cluster.participants)
-        begin = time.monotonic_ns()
-        self._view.say(
-            f"{'':11}kill -KILL {victim.pid}, {self._cluster.killed} of node {number}; "
-            "writing goes on"
-        )
+    async def _kill_last_node(self) -> None:
+        *survivors, victim = self._workers
+        start_ns = time.monotonic_ns()
+        self._view.log(f"{'':11}kill -KILL {victim.pid} (node {victim.node_id}); writes continue")
         victim.kill()
-        self._phase = f"node {number} is down"
-        at = await self._wait_views(others)
-        self._note("failure detected by the two survivors", at - begin)
-        await self._write_until(time.monotonic() - self._written_from + AWAY_SECONDS_MIN)
+        self._phase = f"node {victim.node_id} is down"
+        detected_ns = await self._wait_for_view(survivors)
+        self._log_duration("the two survivors detected the failure", detected_ns - start_ns)
+        await self._write_until(self._elapsed() + DOWNTIME_SECONDS_MIN)
 
-    async def _start_again(self) -> None:
-        everybody = self._cluster.participants
-        victim, number = everybody[-1], len(everybody)
-        begin = time.monotonic_ns()
-        victim.start()
-        self._phase = f"node {number} restarts"
-        at = await self._wait_views(everybody)
-        self._note("restarted node rejoined", at - begin)
-        self._phase = f"node {number} catches up"
+    async def _restart_last_node(self) -> None:
+        victim = self._workers[-1]
+        start_ns = time.monotonic_ns()
+        await victim.start()
+        self._phase = f"restarting node {victim.node_id}"
+        rejoined_ns = await self._wait_for_view(self._workers)
+        self._log_duration("the restarted node rejoined", rejoined_ns - start_ns)
+        self._phase = f"syncing node {victim.node_id}"
         await self._wait_synced()
         report = victim.report
-        self._note(
-            f"its replica is in sync ({report.received_bytes / 1e6:.1f} MB copied)",
-            report.synced_at - at,
+        self._log_duration(
+            f"its replica is in sync ({report.received_bytes / 1e6:.1f} MB transferred)",
+            report.synced_ns - rejoined_ns,
         )
         self._phase = "writing"
 
     async def _compare(self) -> bool:
-        seconds = time.monotonic() - self._written_from
+        seconds, workers = self._elapsed(), self._workers
         self._phase = "comparing"
-        everybody = self._cluster.participants
-        count = sum(each.report.confirmed for each in everybody)
-        size = sum(each.report.confirmed_bytes for each in everybody)
+        count = sum(worker.report.committed for worker in workers)
+        size = sum(worker.report.committed_bytes for worker in workers)
         await self._wait(
             lambda: (
-                len({each.report.applied for each in everybody}) == 1
-                and everybody[0].report.applied >= count
+                len({worker.report.applied for worker in workers}) == 1
+                and workers[0].report.applied >= count
             ),
-            "the replicas did not apply all writes",
+            "the replicas to apply all writes",
         )
-        self._cluster.compare()
-        await self._wait(lambda: all(each.report.digest for each in everybody), "no digests")
-        digests = [each.report.digest for each in everybody]
+        self._broadcast("compare")
+        await self._wait(lambda: all(worker.report.digest for worker in workers), "the digests")
+        reports = {worker.node_id: worker.report for worker in workers}
         expected = digest_items(dict(self._items).items())
-        is_good = {*digests} == {expected} and len({each.report.order for each in everybody}) == 1
-        lines = ["", "SHA-256 of each replica and of the source data:"]
-        lines += [f"  {digest}  replica {n}" for n, digest in enumerate(digests, 1)]
-        lines += [f"  {expected}  source data", ""]
-        lines.append("Digest of the order in which each replica applied the writes:")
-        lines += [f"  {each.report.order[:16]}  replica {n}" for n, each in enumerate(everybody, 1)]
-        lines += [
+        outcomes = {(report.digest, report.order) for report in reports.values()}
+        matches = outcomes == {(expected, workers[0].report.order)}
+        lines = [
             "",
-            f"{count:,} messages in {seconds:.1f} s, failure and recovery included:",
+            "SHA-256 of each replica and of the input:",
+            *(f"  {report.digest}  replica {node}" for node, report in reports.items()),
+            f"  {expected}  input",
+            "",
+            "Digest of the order in which each replica applied the writes:",
+            *(f"  {report.order[:16]}  replica {node}" for node, report in reports.items()),
+            "",
+            f"{count:,} messages in {seconds:.1f} s, including failure and recovery:",
             f"{count / seconds:,.0f} messages/s, {size / seconds / 1e6:.1f} MB/s",
             "All replicas are equal, nothing was lost."
-            if is_good
+            if matches
             else "FAILED: the replicas differ.",
         ]
-        for line in lines:
-            self._view.say(line)
-        return is_good
+        self._view.log("\n".join(lines))
+        return matches
+
+    def _broadcast(self, command: str) -> None:
+        for worker in self._workers:
+            worker.send(command)
 
     # -- waiting -----------------------------------------------------------------------------------
 
-    def _note(self, what: str, nanoseconds: int) -> None:
-        self._view.say(f"{nanoseconds / NANOS:7.2f} s  {what}")
+    def _elapsed(self) -> float:
+        """Return the number of seconds since writing began, or 0 before that."""
+        return time.monotonic() - self._writing_since if self._writing_since else 0.0
 
     async def _write_until(self, seconds: float) -> None:
-        await self._wait(lambda: time.monotonic() - self._written_from >= seconds, "writing")
+        await self._wait(lambda: self._elapsed() >= seconds, "the writing time to elapse")
 
-    async def _wait_views(self, some: Sequence[Participant]) -> int:
-        """When the last of them saw a view of exactly these."""
-        nodes = list(range(1, len(some) + 1))
+    async def _wait_for_view(self, workers: Sequence[WorkerProcess]) -> int:
+        """Wait until exactly `workers` form the group; return when the last one saw that, in ns."""
+        members = [worker.node_id for worker in workers]
         await self._wait(
-            lambda: all(each.report.members == nodes for each in some),
-            f"the replicas did not agree on members {nodes}",
+            lambda: all(worker.report.members == members for worker in workers),
+            f"the replicas to agree on members {members}",
         )
-        return max(each.report.viewed_at for each in some)
+        return max(worker.report.view_changed_ns for worker in workers)
 
     async def _wait_synced(self) -> None:
-        everybody = self._cluster.participants
         await self._wait(
             lambda: all(
-                each.report.is_synced and len(each.report.members) == len(everybody)
-                for each in everybody
+                worker.report.is_synced and len(worker.report.members) == len(self._workers)
+                for worker in self._workers
             ),
-            "the replicas are not in sync",
+            "the replicas to synchronise",
         )
 
-    async def _wait(self, condition: Callable[[], object], what: str) -> None:
+    async def _wait(self, condition: Callable[[], object], description: str) -> None:
         while not condition():
-            if time.monotonic() > self._end:
+            if time.monotonic() > self._deadline:
+                logs = "\n".join(worker.log_tail() for worker in self._workers)
                 raise UnisonoError(
-                    f"Timed out after {SECONDS_MAX:g} s: {what}\n{self._cluster.log_end()}"
+                    f"timed out after {TIMEOUT_SECONDS:g} s waiting for {description}\n{logs}"
                 )
-            self._cluster.check()
-            self._draw()
-            await asyncio.sleep(WAIT_SECONDS)
+            for worker in self._workers:
+                worker.check()
+            self._update_view()
+            await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
-    # -- the picture -------------------------------------------------------------------------------
+    # -- output ------------------------------------------------------------------------------------
 
-    def _rate(self, applied: int) -> float:
+    def _log_duration(self, event: str, duration_ns: int) -> None:
+        self._view.log(f"{duration_ns / 1e9:7.2f} s  {event}")
+
+    def _update_rate(self, applied: int) -> float:
+        """Record the number of applied operations and return its recent growth per second."""
         now = time.monotonic()
-        self._rates = [entry for entry in self._rates if entry[0] > now - RATE_SECONDS]
-        self._rates.append((now, applied))
-        (start, before), (end, after) = self._rates[0], self._rates[-1]
-        return max(0, after - before) / (end - start) if end > start else 0.0
+        recent = [sample for sample in self._rate_samples if sample[0] > now - RATE_WINDOW_SECONDS]
+        self._rate_samples = [*recent, (now, applied)]
+        start, applied_before = self._rate_samples[0]
+        return max(0, applied - applied_before) / (now - start) if now > start else 0.0
 
-    def _draw(self) -> None:
-        rows = []
-        applied = 0
-        for number, each in enumerate(self._cluster.participants, 1):
-            report = each.report
-            applied = max(applied, report.applied)
-            if not each.pid or not report.members:
-                rows.append(f"node {number}  {'starting' if each.pid else 'DOWN'}")
-                continue
-            doing = "in sync" if report.is_synced else "catching up"
-            rows.append(
-                f"node {number}  {doing:<12} {report.keys:>7,} keys   "
-                f"nodes {' '.join(map(str, report.nodes)):<7} "
-                f"replicas {' '.join(map(str, report.members))}"
-            )
-        written = time.monotonic() - self._written_from if self._written_from else 0.0
-        summary = f"{applied:>9,} messages {self._rate(applied):>8,.0f}/s"
-        self._view.show(rows, min(written / self._seconds, 1.0), self._phase, summary)
+    def _update_view(self) -> None:
+        applied = max(worker.report.applied for worker in self._workers)
+        summary = f"{applied:>9,} messages {self._update_rate(applied):>8,.0f}/s"
+        rows = [_format_node(worker) for worker in self._workers]
+        fraction = min(self._elapsed() / self._seconds, 1.0)
+        self._view.update(Progress(rows, fraction, self._phase, summary))
+
+
+def _format_node(worker: WorkerProcess) -> tuple[str, ...]:
+    name, report = f"node {worker.node_id}", worker.report
+    if not worker.pid or not report.members:
+        return name, "starting" if worker.pid else "DOWN"
+    return (
+        name,
+        "in sync" if report.is_synced else "catching up",
+        f"{report.keys:,} keys",
+        f"ring {' '.join(map(str, report.nodes))}",
+        f"replicas {' '.join(map(str, report.members))}",
+    )

@@ -1,78 +1,97 @@
-"""What a person sees: a picture that is drawn again and again on a terminal, else plain lines."""
+"""Output of the demo: a live display on a terminal, and plain lines elsewhere."""
 
+import math
 import os
-import shutil
-import sys
 import time
 from collections.abc import Sequence
-from typing import Final, TextIO
+from typing import Final, NamedTuple, TextIO, TypeAlias
 
-FRAME_SECONDS: Final = 0.1
-PLAIN_SECONDS: Final = 2.0
-PHASE_WIDTH: Final = 22
-BAR_WIDTH_MAX: Final = 40
-CLEAR_LINE: Final = "\x1b[K"
-"""From the cursor to the end of the line."""
-CLEAR_REST: Final = "\x1b[J"
-"""From the cursor to the end of the screen."""
-HIDE_CURSOR: Final = "\x1b[?25l"
-SHOW_CURSOR: Final = "\x1b[?25h"
+FRAME_INTERVAL_SECONDS: Final = 0.1
+PLAIN_INTERVAL_SECONDS: Final = 2.0
+PHASE_WIDTH: Final = 20
+DISPLAY_WIDTH_MAX: Final = 100
 
 
-def is_live(stream: TextIO) -> bool:
-    """Whether `stream` is a terminal that understands cursor movements."""
+class Progress(NamedTuple):
+    """The current state of the demo."""
+
+    nodes: Sequence[Sequence[str]]
+    """One table row for each node."""
+    fraction: float
+    """Elapsed fraction of the writing time, from 0 to 1."""
+    phase: str
+    summary: str
+
+
+def supports_live_output(stream: TextIO) -> bool:
+    """Return True if `stream` is a terminal that supports cursor movement."""
     return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
 
 
-def bar(share: float, width: int) -> str:
-    """A progress bar of `width` characters; `share` 0 to 1."""
-    done = round(max(0.0, min(1.0, share)) * width)
-    return "#" * done + "." * (width - done)
+class PlainView:
+    """Output without escape sequences, for pipes and log files."""
 
+    def __init__(self) -> None:
+        self._updated_at = -math.inf
 
-class View:
-    """Lines that stay, and below them a picture of now."""
+    def log(self, line: str) -> None:
+        """Print a line."""
+        print(line, flush=True)
 
-    def __init__(self, *, live: bool, stream: TextIO | None = None) -> None:
-        self._stream = stream or sys.stdout
-        self._live = live
-        self._drawn = 0
-        self._shown = 0.0
-        if live:
-            self._stream.write(HIDE_CURSOR)
-
-    def say(self, line: str) -> None:
-        """A line that stays; the picture is below it from the next `show` on."""
-        self._stream.write(f"{self._start()}{line}{CLEAR_REST if self._live else ''}\n")
-        self._stream.flush()
-        self._drawn = 0
-
-    def show(self, rows: Sequence[str], share: float, phase: str, summary: str) -> None:
-        """The picture: `rows` on a terminal, `phase` and `summary` now and then elsewhere."""
+    def update(self, progress: Progress) -> None:
+        """Print a progress line, at most once per `PLAIN_INTERVAL_SECONDS`."""
         now = time.monotonic()
-        if now - self._shown < (FRAME_SECONDS if self._live else PLAIN_SECONDS):
-            return
-        self._shown = now
-        if not self._live:
-            self._stream.write(f"{share:4.0%}  {phase:<{PHASE_WIDTH}}{summary}\n")
-            self._stream.flush()
-            return
-        width = shutil.get_terminal_size().columns - 1
-        progress = bar(share, min(BAR_WIDTH_MAX, max(width - PHASE_WIDTH - len(summary) - 10, 4)))
-        lines = [*rows, f"{phase:<{PHASE_WIDTH}}[{progress}] {share:4.0%}  {summary}"]
-        # Each line is written over the one before: nothing flickers.
-        text = "".join(f"{line[:width]}{CLEAR_LINE}\n" for line in lines)
-        self._stream.write(f"{self._start()}{text}{CLEAR_REST}")
-        self._stream.flush()
-        self._drawn = len(lines)
+        if now - self._updated_at >= PLAIN_INTERVAL_SECONDS:
+            self._updated_at = now
+            self.log(f"{progress.fraction:4.0%}  {progress.phase:<{PHASE_WIDTH}}{progress.summary}")
 
     def close(self) -> None:
-        """Give the terminal back."""
-        if self._live:
-            self._stream.write(f"{self._start()}{CLEAR_REST}{SHOW_CURSOR}")
-            self._stream.flush()
-            self._drawn = 0
+        """Do nothing, since plain output leaves no terminal state to restore."""
 
-    def _start(self) -> str:
-        """Where the picture begins."""
-        return f"\x1b[{self._drawn}A" if self._drawn else ""
+
+class TerminalView:
+    """A table of nodes and a progress bar, redrawn in place below the logged lines."""
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        from rich.console import Console
+        from rich.live import Live
+
+        self._console = Console(file=stream, force_terminal=True, markup=False, highlight=False)
+        self._live = Live(console=self._console, auto_refresh=False, transient=True)
+        self._live.start()
+        self._updated_at = -math.inf
+
+    def log(self, line: str) -> None:
+        """Print a line above the live display."""
+        self._console.print(line, emoji=False, soft_wrap=True)
+
+    def update(self, progress: Progress) -> None:
+        """Redraw the live display, at most once per `FRAME_INTERVAL_SECONDS`."""
+        from rich.console import Group
+        from rich.progress_bar import ProgressBar
+        from rich.table import Column, Table
+
+        now = time.monotonic()
+        if now - self._updated_at < FRAME_INTERVAL_SECONDS:
+            return
+        self._updated_at = now
+        nodes = Table.grid("", Column(min_width=11), Column(justify="right"), padding=(0, 2))
+        for row in progress.nodes:
+            nodes.add_row(*row)
+        bar = Table.grid(
+            Column(width=PHASE_WIDTH, no_wrap=True), Column(ratio=1), Column(no_wrap=True)
+        )
+        bar.width = min(self._console.width - 1, DISPLAY_WIDTH_MAX)
+        bar.add_row(
+            progress.phase,
+            ProgressBar(total=1.0, completed=progress.fraction),
+            f" {progress.fraction:4.0%} {progress.summary}",
+        )
+        self._live.update(Group(nodes, bar), refresh=True)
+
+    def close(self) -> None:
+        """Erase the live display and show the cursor again."""
+        self._live.stop()
+
+
+View: TypeAlias = PlainView | TerminalView

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -75,13 +76,24 @@ def _list(given: argparse.Namespace) -> int:
     if not found:
         print("There are no objects whose status you may see.")
         return 0
-    rows = [(each["kind"], each["name"], each["owner"], str(each["open"])) for each in found]
-    rows.insert(0, ("KIND", "NAME", "OWNER", "OPEN"))
-    widths = [max(len(printable(row[column])) for row in rows) for column in range(4)]
-    for row, policy in zip(rows, [["RIGHTS"], *(each["policy"] for each in found)], strict=True):
-        cells = (f"{printable(cell):{width}}" for cell, width in zip(row, widths, strict=True))
-        print("  ".join((*cells, printable("; ".join(policy)))))
+    _print_table(found)
     return 0
+
+
+def _print_table(objects: Sequence[Mapping[str, Any]]) -> None:
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table("KIND", "NAME", "OWNER", "OPEN", "RIGHTS", box=None, pad_edge=False)
+    for info in objects:
+        cells = (info["kind"], info["name"], info["owner"], info["open"], "; ".join(info["policy"]))
+        table.add_row(*(Text(printable(str(cell))) for cell in cells))
+    # Never wrap or truncate: scripts expect one complete line per object.
+    console = Console(width=sys.maxsize)
+    with console.capture() as capture:
+        console.print(table, crop=False)
+    print("\n".join(line.rstrip() for line in capture.get().splitlines()))
 
 
 def _may(given: argparse.Namespace) -> int:

@@ -1,7 +1,7 @@
-"""A cluster on the loopback interface: several `unisonod` with an instance directory each.
+"""A cluster of `unisonod` processes on the loopback interface, for `unisono run` and for tests.
 
-Invariants:  a run leaves no process and no file behind; a daemon that cannot start, or refuses this
-             user, is an error that says why.
+Each daemon has its own instance directory. If a daemon fails to start or rejects the current user,
+the error includes the end of its log.
 """
 
 import os
@@ -26,42 +26,49 @@ if TYPE_CHECKING:
 
 PORT: Final = 5405
 KEY_BYTES: Final = 256
-NETWORKS_TRIED_MAX: Final = 100
+NETWORK_ATTEMPTS_MAX: Final = 100
 STOP_SECONDS_MAX: Final = 5.0
 LOG_LINES_SHOWN: Final = 12
 TOKEN_MILLISECONDS: Final = 1_000
-"""Corosync's default before 3.1; a failure is noticed in a few seconds, not in ten."""
+"""Token timeout. This was Corosync's default before 3.1; it detects a failure within seconds."""
 TEMPORARY_BYTES_MAX: Final = 60
-"""Length of a directory below which the daemons' socket names fit: 107 bytes are all there is."""
+"""Maximum length of the temporary directory, so that socket paths below it fit into 107 bytes."""
 START_SECONDS_MAX: Final = 60.0
 ANSWER_SECONDS_MAX: Final = 5.0
-LOOK_SECONDS: Final = 0.05
+POLL_INTERVAL_SECONDS: Final = 0.05
 
 
-def _stop(_signal: int, _frame: FrameType | None) -> None:
+def _raise_interrupt(_signal: int, _frame: FrameType | None) -> None:
     raise KeyboardInterrupt
 
 
 @contextmanager
 def private_directory(prefix: str) -> Iterator[Path]:
-    """A temporary directory for daemons; SIGTERM and SIGHUP are KeyboardInterrupt meanwhile."""
-    usual = tempfile.gettempdir()
-    parent = usual if len(os.fsencode(usual)) <= TEMPORARY_BYTES_MAX else "/tmp"  # noqa: S108  # mkdtemp makes a private one there
-    before = {number: signal.signal(number, _stop) for number in (signal.SIGTERM, signal.SIGHUP)}
+    """Create a temporary directory for the daemons, and remove it on exit.
+
+    Inside the block, SIGTERM and SIGHUP raise KeyboardInterrupt so that the clean-up runs.
+    """
+    default = tempfile.gettempdir()
+    parent = default if len(os.fsencode(default)) <= TEMPORARY_BYTES_MAX else "/tmp"  # noqa: S108  # mkdtemp creates a private directory
+    previous_handlers = {
+        number: signal.signal(number, _raise_interrupt)
+        for number in (signal.SIGTERM, signal.SIGHUP)
+    }
     try:
         with tempfile.TemporaryDirectory(prefix=prefix, dir=parent) as directory:
             yield Path(directory)
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
 
 
 def free_network(count: int) -> str:
-    """A loopback network (its first three numbers) whose first `count` addresses nobody uses.
+    """Return the prefix of a loopback /24 network whose first `count` addresses are unused.
 
-    Chosen by lot: a daemon that is down for a while must find its address free again.
+    The network is chosen at random, which makes it unlikely that another cluster takes the address
+    of a daemon while it restarts.
     """
-    for _ in range(NETWORKS_TRIED_MAX):
+    for _ in range(NETWORK_ATTEMPTS_MAX):
         network = f"127.{64 + secrets.randbelow(64)}.{secrets.randbelow(256)}."
         try:
             for index in range(count):
@@ -70,11 +77,13 @@ def free_network(count: int) -> str:
         except OSError:
             continue
         return network
-    raise UnisonoError(f"no loopback network whose UDP port {PORT} is free")
+    raise UnisonoError(
+        f"found no loopback network with UDP port {PORT} free in {NETWORK_ATTEMPTS_MAX} attempts"
+    )
 
 
 def make_key(directory: Path) -> Path:
-    """A fresh authkey for this run alone, in a file that nobody else can read."""
+    """Write a random authkey to `directory`, readable only by its owner, and return its path."""
     path = directory / "authkey"
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400)
     with os.fdopen(descriptor, "wb") as file:
@@ -83,7 +92,7 @@ def make_key(directory: Path) -> Path:
 
 
 def configuration(count: int, network: str, key_file: Path) -> str:
-    """The configuration that all daemons share; its transport is the one that is used by itself."""
+    """Return a corosync.conf for `count` nodes that uses the default transport."""
     nodes = "".join(
         f"    node {{\n        ring0_addr: {network}{index + 1}\n"
         f"        name: node{index + 1}\n        nodeid: {index + 1}\n    }}\n"
@@ -100,7 +109,7 @@ def configuration(count: int, network: str, key_file: Path) -> str:
 
 
 class Daemon:
-    """One `unisonod`, startable again after it was killed."""
+    """A `unisonod` child process that can be killed and restarted."""
 
     def __init__(self, directory: Path, index: int, text: str) -> None:
         self.node_id = index + 1
@@ -113,17 +122,17 @@ class Daemon:
 
     @property
     def pid(self) -> int:
-        """Its process id, 0 while it does not run."""
+        """The process ID, or 0 if the daemon is not running."""
         running = self._process is not None and self._process.poll() is None
         return self._process.pid if running and self._process is not None else 0
 
     @property
     def exit_status(self) -> int | None:
-        """How it ended by itself, as `subprocess` has it; None while it runs or after `stop`."""
+        """The return code if the daemon exited unexpectedly, otherwise None."""
         return None if self._process is None else self._process.poll()
 
     def start(self) -> None:
-        """Start it; UnisonoError when the program is missing."""
+        """Start the daemon. Raises UnisonoError if `unisonod` is not installed."""
         program = find_program("unisonod")
         if program is None:
             raise UnisonoError("unisonod is not installed")
@@ -139,41 +148,43 @@ class Daemon:
             )
 
     def check(self) -> None:
-        """UnisonoError with the end of its log when it ended by itself."""
+        """Raise UnisonoError, with the end of the log, if the daemon has exited unexpectedly."""
         if self._process is not None and self._process.poll() is not None:
             raise UnisonoError(
-                f"daemon {self.node_id} ended with status {self._process.returncode}:\n"
-                + self.log_end()
+                f"the daemon of node {self.node_id} exited with status "
+                f"{self._process.returncode}:\n" + self.log_tail()
             )
 
-    def log_end(self) -> str:
-        """The last lines that it wrote."""
-        if not self._log.exists():
-            return ""
-        return "\n".join(self._log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:])
+    def log_tail(self) -> str:
+        """Return the last lines of the daemon's log."""
+        return read_log_tail(self._log)
 
     def kill(self) -> None:
-        """SIGKILL: no goodbye, no cleaning up."""
+        """Kill the daemon with SIGKILL and wait for it to exit."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
             self._process = None
 
     def stop(self) -> None:
-        """Leave the ring and end; killed if it takes too long."""
+        """Shut the daemon down gracefully, and kill it if that takes too long."""
         if self._process is not None:
             stop_process(self._process)
             self._process = None
 
 
 def make_daemons(directory: Path, count: int) -> list[Daemon]:
-    """Daemons of one new cluster, not started yet, with everything they write in `directory`."""
+    """Configure `count` daemons below `directory` and return them without starting them."""
     text = configuration(count, free_network(count), make_key(directory))
     return [Daemon(directory / f"node{index + 1}", index, text) for index in range(count)]
 
 
 def member_status(daemon: Daemon) -> "Status | None":
-    """The status of a daemon, None while it does not answer. UnisonoError when it refuses us."""
+    """Return the status of a daemon, or None if it is not responding yet.
+
+    Raises:
+        UnisonoError: If the daemon denies access to the current user.
+    """
     try:
         with blocking.connect(
             daemon.directory, protocol="stream", timeout=ANSWER_SECONDS_MAX
@@ -182,28 +193,39 @@ def member_status(daemon: Daemon) -> "Status | None":
     except ClusterError as reason:
         if reason.code in (CsError.ACCESS, CsError.SECURITY):
             raise UnisonoError(
-                f"the daemon of node {daemon.node_id} refuses the connection: {reason}\n"
-                + daemon.log_end()
+                f"the daemon of node {daemon.node_id} refused the connection: {reason}\n"
+                + daemon.log_tail()
             ) from reason
         return None
 
 
 def await_members(daemons: Sequence[Daemon]) -> None:
-    """Until every daemon has all as members. UnisonoError with the reason when that cannot be."""
+    """Wait until all daemons have joined one ring.
+
+    Raises:
+        UnisonoError: If a daemon exits, denies access or does not join in time.
+    """
     deadline = time.monotonic() + START_SECONDS_MAX
     for daemon in daemons:
         while len((member_status(daemon) or {}).get("members", ())) < len(daemons):
             daemon.check()
             if time.monotonic() > deadline:
                 raise UnisonoError(
-                    f"Timed out after {START_SECONDS_MAX:g} s: node {daemon.node_id} is not in one "
-                    f"cluster with the others. The end of its log:\n{daemon.log_end()}"
+                    f"node {daemon.node_id} did not join the cluster within {START_SECONDS_MAX:g} "
+                    f"s; its log ends with:\n{daemon.log_tail()}"
                 )
-            time.sleep(LOOK_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
+
+
+def read_log_tail(path: Path) -> str:
+    """Return the last lines of a log file, or an empty string if it does not exist."""
+    if not path.exists():
+        return ""
+    return "\n".join(path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:])
 
 
 def stop_process(process: subprocess.Popen[bytes]) -> None:
-    """End a child that was started here, gently first."""
+    """Send SIGTERM to a child process, and SIGKILL if it does not exit in time."""
     if process.poll() is None:
         os.kill(process.pid, signal.SIGTERM)
         try:
