@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -28,11 +27,16 @@ CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
 QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 
 
+@pytest.fixture(autouse=True)
+def short_restart_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("unisono.sam.machine.SAM_RESTART_DELAY_NS_MIN", 1)
+
+
 def wait_until(condition: Callable[[], object]) -> None:
     end = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         assert time.monotonic() < end
-        time.sleep(0.02)
+        time.sleep(0.005)
 
 
 def lines(file: Path) -> list[str]:
@@ -59,7 +63,7 @@ def test_failed_function_restarts_with_stored_data() -> None:
 
 
 async def test_cancelling_run_async_stops_the_program(tmp_path: Path) -> None:
-    assert await Supervisor(programs.count, data=b"1").run_async() == Outcome(Reason.EXITED, 0, 2)
+    assert await Supervisor(["true"]).run_async() == Outcome(Reason.EXITED, 0, 1)
     file = tmp_path / "pid"
     supervisor = Supervisor(["sh", "-c", f"echo $$ >{file}; exec sleep 60"])
     running = asyncio.ensure_future(supervisor.run_async())
@@ -73,7 +77,7 @@ async def test_cancelling_run_async_stops_the_program(tmp_path: Path) -> None:
 
 
 def test_restart_never_returns_the_exit_status() -> None:
-    assert Supervisor(programs.count, restart="never").run() == Outcome(Reason.EXITED, 3, 1)
+    assert Supervisor(["sh", "-c", "exit 3"], restart="never").run() == Outcome(Reason.EXITED, 3, 1)
 
 
 def test_fatal_signal_gives_negative_status() -> None:
@@ -82,19 +86,19 @@ def test_fatal_signal_gives_negative_status() -> None:
 
 
 def test_silent_program_is_warned_and_restarted() -> None:
-    supervisor = Supervisor(programs.hang_once, interval=0.1)
+    supervisor = Supervisor(programs.hang_once, interval=0.01)
     assert supervisor.run() == Outcome(Reason.EXITED, 0, 2)
     assert supervisor.data == b"warned"
 
 
 def test_shell_heartbeat_starts_the_interval_timer() -> None:
     script = "echo alive >&$UNISONO_SAM_FD; sleep 60"
-    supervisor = Supervisor(["sh", "-c", script], restart="never", interval=0.1)
+    supervisor = Supervisor(["sh", "-c", script], restart="never", interval=0.01)
     assert supervisor.run() == Outcome(Reason.SILENT, -signal.SIGTERM, 1)
 
 
 def test_failed_health_check_terminates_the_program() -> None:
-    supervisor = Supervisor(programs.check, restart="never", interval=0.1)
+    supervisor = Supervisor(programs.check, restart="never", interval=0.01)
     assert supervisor.run() == Outcome(Reason.SILENT, -signal.SIGTERM, 1)
 
 
@@ -126,10 +130,12 @@ from tests.sam import programs
 from unisono.sam import Supervisor
 Supervisor(programs.work, data=b"{pids}").run()
 """
-    root = Path(__file__).parents[2]
-    with subprocess.Popen([sys.executable, "-c", script], cwd=root) as supervisor:
-        wait_until(lambda: lines(pids))
-        supervisor.kill()
+    (tmp_path / "main.py").write_text(script)
+    with forked.start(tmp_path / "main.py") as supervisor:
+        try:
+            wait_until(lambda: lines(pids))
+        finally:
+            supervisor.kill()
     wait_until(lambda: has_ended(int(lines(pids)[0])))
 
 

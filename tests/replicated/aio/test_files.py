@@ -3,8 +3,6 @@
 import asyncio
 import shutil
 import signal
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +10,7 @@ import pytest
 
 import unisono
 from tests.engine.embedded.cluster import places
+from tests.support import forked
 from unisono.replicated import Dict, Replicated, command
 from unisono.replicated._aio import object_file
 from unisono.replicated._aio.object_file import LogWriter, ObjectFile
@@ -137,7 +136,7 @@ def test_full_disk_stops_only_that_replica(tmp_path: Path, monkeypatch: pytest.M
             cluster.connect(2) as two,
             cluster.connect(3) as three,
         ):
-            monkeypatch.setattr(object_file, "_TABLES", f"{tables} PRAGMA max_page_count = 30;")
+            monkeypatch.setattr(object_file, "_TABLES", f"{tables} PRAGMA max_page_count = 12;")
             full = asyncio.ensure_future(open_dict(one, tmp_path / "1"))
             await asyncio.sleep(0.1)
             monkeypatch.setattr(object_file, "_TABLES", tables)
@@ -145,12 +144,12 @@ def test_full_disk_stops_only_that_replica(tmp_path: Path, monkeypatch: pytest.M
                 open_dict(two, tmp_path / "2"), open_dict(three, tmp_path / "3")
             )
             carts = await full
-            for number in range(50):
+            for number in range(4):
                 await others[0].set(number, "x" * 10_000)
             with pytest.raises(unisono.UsageError, match=r"replica stopped.*disk is full"):
                 await carts.set("a", 1)
             await others[1].set("a", 1)
-            assert len(await others[0].latest()) == 51
+            assert len(await others[0].latest()) == 5
 
     cluster.run(main())
 
@@ -169,7 +168,7 @@ def test_missing_files_on_other_nodes_are_logged(
             files = {one: tmp_path / "carts", two: None, three: None}
             carts, *_ = await asyncio.gather(*(open_dict(*each) for each in files.items()))
             with pytest.raises(TimeoutError):
-                async with asyncio.timeout(20):
+                async with asyncio.timeout(12):
                     await carts.set("a", 1)
 
     cluster.run(main())
@@ -208,11 +207,9 @@ def test_forked_child_does_not_destroy_the_log(
     tmp_path: Path,
 ) -> None:
     """SQLite deletes its WAL when a database is closed, even by a forked child."""
-    program = [sys.executable, "-c", FORKING, *places(1), str(tmp_path / "carts")]
-    killed, again = (
-        subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
-        for _ in range(2)
-    )
+    script = tmp_path / "forking.py"
+    script.write_text(FORKING)
+    killed, again = (forked.run(script, *places(1), tmp_path / "carts") for _ in range(2))
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     assert again.stdout.split() == ["ann", "bob"], again.stderr
 

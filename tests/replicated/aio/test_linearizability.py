@@ -20,39 +20,40 @@ from unisono.replicated._core.coordination import Coordination
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))]
+RUNS = [(0, 5.0), *(pytest.param(seed, 1.0, marks=pytest.mark.long) for seed in range(3))]
+"""Seeds and client pauses. The quick run has the same faults but fewer calls."""
 
 
-def check_dict(seed: int) -> int:
-    history, replicas = run(seed, Dict, call_register)
+def check_dict(seed: int, *, pause_seconds: float = 1.0) -> int:
+    history, replicas = run(seed, Dict, call_register, pause_seconds=pause_seconds)
     for key, calls in history.by_key().items():
         assert is_linearizable(calls, step_register, None), (seed, key, calls)
     assert all([*copy.items()] == [*replicas[0].items()] for copy in replicas)
     return len(history.calls)
 
 
-def check_counter(seed: int, directory: Path | None = None) -> int:
-    history, replicas = run(seed, Counter, call_counter, directory)
+def check_counter(seed: int, directory: Path | None = None, *, pause_seconds: float = 1.0) -> int:
+    history, replicas = run(seed, Counter, call_counter, directory, pause_seconds=pause_seconds)
     assert is_linearizable(history.calls, step_counter, 0), (seed, history.calls)
     assert len({copy.value for copy in replicas}) == 1
     return len(history.calls)
 
 
-def check_lock(seed: int) -> int:
-    history, replicas = run(seed, Coordination, call_lock)
+def check_lock(seed: int, *, pause_seconds: float = 1.0) -> int:
+    history, replicas = run(seed, Coordination, call_lock, pause_seconds=pause_seconds)
     assert is_linearizable(history.calls, step_lock, (0, 0)), (seed, history.calls)
     assert len({str(copy._locks) for copy in replicas}) == 1
     return len(history.calls)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_dict_is_linearizable_under_faults(seed: int) -> None:
-    assert check_dict(seed) > 50
+@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
+def test_dict_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
+    assert check_dict(seed, pause_seconds=pause_seconds) > 50
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_counter_is_linearizable_under_faults(seed: int) -> None:
-    assert check_counter(seed) > 50
+@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
+def test_counter_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
+    assert check_counter(seed, pause_seconds=pause_seconds) > 50
 
 
 @pytest.mark.long
@@ -69,9 +70,9 @@ def test_persistent_counter_is_linearizable(tmp_path: Path) -> None:
     assert check_counter(0, tmp_path) > 50
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_lock_is_linearizable_under_faults(seed: int) -> None:
-    assert check_lock(seed) > 50
+@pytest.mark.parametrize(("seed", "pause_seconds"), RUNS)
+def test_lock_is_linearizable_under_faults(seed: int, pause_seconds: float) -> None:
+    assert check_lock(seed, pause_seconds=pause_seconds) > 50
 
 
 def test_checker_detects_local_read_in_partition() -> None:

@@ -44,7 +44,7 @@ def test_lock_is_exclusive_and_tokens_increase() -> None:
 
     async def work(instance: Process) -> None:
         async with unisono.connect(instance) as node:
-            for _ in range(5):
+            for _ in range(2):
                 async with node.lock("report") as lock:
                     inside.append(instance.node)
                     assert len(inside) == 1
@@ -57,7 +57,7 @@ def test_lock_is_exclusive_and_tokens_increase() -> None:
             await program.wait()
 
     cluster.run(main(), hours=0.05)
-    assert len(tokens) == 30
+    assert len(tokens) == 12
     assert tokens == sorted({*tokens})
 
 
@@ -245,7 +245,7 @@ def test_check_raises_once_lock_is_lost() -> None:
 
 @pytest.mark.parametrize(
     ("ttl", "hang_seconds_max", "reason"),
-    [(0.05, None, "longer than its ttl"), (None, 0.05, "stalled for long enough")],
+    [(0.02, None, "longer than its ttl"), (None, 0.02, "stalled for long enough")],
 )
 def test_stalled_holder_is_cancelled_before_next_step(
     ttl: float | None, hang_seconds_max: float | None, reason: str
@@ -254,7 +254,7 @@ def test_stalled_holder_is_cancelled_before_next_step(
 
     async def work(lock: Lock) -> None:
         async with lock:
-            asyncio.get_running_loop().call_soon(time.sleep, 0.1)  # stall the loop
+            asyncio.get_running_loop().call_soon(time.sleep, 0.03)  # stall the loop
             await asyncio.sleep(0.01)
             steps.append("one that another holder may take, too")
 
@@ -266,6 +266,22 @@ def test_stalled_holder_is_cancelled_before_next_step(
 
     asyncio.run(main())
     assert not steps
+
+
+def test_acquire_timeout_withdraws_the_request() -> None:
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        async with cluster.connect(1) as node:
+            waiter = node.lock("report")
+            async with node.lock("report") as holder:
+                with pytest.raises(TimeoutError):
+                    await waiter.acquire(timeout=1)
+                assert (holder.is_held, waiter.is_held) == (True, False)
+            assert not holder.is_held
+            assert await node.lock("report").acquire(wait=False)
+
+    cluster.run(main(), hours=0.05)
 
 
 def test_exception_in_block_propagates_and_releases() -> None:

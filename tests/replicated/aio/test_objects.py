@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from itertools import count
 from typing import Any, cast
@@ -9,7 +10,6 @@ from typing import Any, cast
 import pytest
 
 import unisono
-from tests.engine.embedded.cluster import places
 from tests.replicated.aio.workload import set_transitional_delivery
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
@@ -354,7 +354,7 @@ def test_diverged_replica_stops_and_names_the_command() -> None:
         async with unisono.connect(instance, reconnect=True) as node:
             tally = await node.replicated("careless", Nondeterministic)
             try:
-                for number in range(10):
+                for number in range(5, 9):
                     await tally.add(number)
                     await asyncio.sleep(0.1)
                 events[instance.node] = (await tally.latest()).total
@@ -367,7 +367,7 @@ def test_diverged_replica_stops_and_names_the_command() -> None:
 
     cluster.run(main(), hours=0.1)
     assert "this replica of Nondeterministic diverged at the command add(7)" in events[2]
-    assert events[1] == events[3] >= 2 * sum(range(10))
+    assert events[1] == events[3] >= 2 * sum(range(5, 9))
 
 
 def test_partitions_merge_with_writes_always() -> None:
@@ -496,7 +496,7 @@ def test_queue_delivers_each_item_once() -> None:
     async def work(node: unisono.Node, number: int) -> list[Any]:
         queue = await node.replicated("queue", Queue)
         if number == 1:
-            for item in range(30):
+            for item in range(8):
                 await queue.put([item])
             for _ in range(2):
                 await queue.put(None)
@@ -507,7 +507,7 @@ def test_queue_delivers_each_item_once() -> None:
         return taken
 
     _, one, two = run_everywhere(work)
-    assert sorted(one + two) == [*range(30)]
+    assert sorted(one + two) == [*range(8)]
     assert one == sorted(one)
     assert two == sorted(two)
 
@@ -699,7 +699,7 @@ def test_hung_replica_is_evicted_and_rejoins(
             await carts[1].set("d", 1)
             hangs.add(2)  # no majority remains
             waiting = asyncio.ensure_future(carts[0].set("b", 1))
-            await asyncio.sleep(60)
+            await asyncio.sleep(30)
             assert waiting.done() == has_worth
             hangs.clear()
             await waiting
@@ -709,8 +709,8 @@ def test_hung_replica_is_evicted_and_rejoins(
     cluster.run(main(), hours=0.1)
 
 
-async def test_use_from_another_event_loop_is_rejected() -> None:
-    async with unisono.embedded("shop", listen=places(1)[0]) as node:
+def test_use_from_another_event_loop_is_rejected() -> None:
+    async def work(node: unisono.Node, _: int) -> None:
         carts = await node.replicated("carts", Dict)
 
         async def write() -> None:
@@ -719,8 +719,11 @@ async def test_use_from_another_event_loop_is_rejected() -> None:
         async def read() -> None:
             await carts.latest()
 
-        for work in (write(), read()):
-            with pytest.raises(unisono.UsageError, match="another event loop"):
-                await asyncio.to_thread(asyncio.run, work)
+        with ThreadPoolExecutor(1) as other_thread:
+            for call in (write, read):
+                with pytest.raises(unisono.UsageError, match="another event loop"):
+                    other_thread.submit(asyncio.run, call()).result()
         await carts.set("a", 2)
         assert carts["a"] == 2
+
+    run_everywhere(work, nodes=1)

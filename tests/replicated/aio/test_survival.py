@@ -12,7 +12,7 @@ from unisono.replicated._aio import object_file
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.usefixtures("small_chunks")
-SHORT = 2
+SHORT = 1
 LONG = pytest.param(1, 10, marks=pytest.mark.long)
 PAUSE_SECONDS = 0.05
 

@@ -144,6 +144,7 @@ async def run_clients(
     replicas: dict[int, Any],
     random: Random,
     directory: Path | None,
+    pause_seconds: float,
 ) -> None:
     """Open a replica and run several concurrent clients on it."""
     async with unisono.connect(instance, reconnect=True) as node:
@@ -159,7 +160,7 @@ async def run_clients(
                 number += 1
                 value = instance.pid * 1_000_000 + client * 100_000 + number
                 await call(copy, history, random, value)
-                await asyncio.sleep(random.random() ** 3)
+                await asyncio.sleep(pause_seconds * random.random() ** 3)
 
         await asyncio.gather(*(work(client) for client in range(CLIENTS_PER_NODE)))
         await copy.latest()
@@ -167,9 +168,17 @@ async def run_clients(
 
 
 def run(
-    seed: int, cls: type[Replicated], call: ClientCall, directory: Path | None = None
+    seed: int,
+    cls: type[Replicated],
+    call: ClientCall,
+    directory: Path | None = None,
+    *,
+    pause_seconds: float = 1.0,
 ) -> tuple[History, list[Any]]:
-    """Run the workload until every call has returned; return the history and the replicas."""
+    """Run the workload until every call has returned; return the history and the replicas.
+
+    `pause_seconds` is a client's longest pause between two calls.
+    """
     random = Random(f"{seed}/objects")
     cluster = Cluster(NODES, seed=seed)
     faults = sample_faults(cluster, random.choice(PROFILES), random)
@@ -179,7 +188,15 @@ def run(
     async def main() -> None:
         programs = [
             cluster.spawn(
-                node, run_clients, cls, call, history, replicas, Random(f"{seed}/{node}"), directory
+                node,
+                run_clients,
+                cls,
+                call,
+                history,
+                replicas,
+                Random(f"{seed}/{node}"),
+                directory,
+                pause_seconds,
             )
             for node in cluster.nodes
         ]

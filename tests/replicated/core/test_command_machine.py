@@ -75,8 +75,8 @@ def test_results_when_the_writer_was_cut_off_then_another_copy_has_them() -> Non
     assert [type(each) for each in errors] == [Failure] * 5
     assert repr([each.error for each in errors]) == (
         "[SoldOut('tea', 3), LookupError('milk'), UnisonoError('Strange: '), "
-        "UnisonoError('TooFew: only 3 left'), UsageError('steal: not all programs have this "
-        "command yet: first start the new version everywhere')]"
+        "UnisonoError('TooFew: only 3 left'), UsageError('command steal is not available "
+        "in all replicas yet: start the new version everywhere first')]"
     )
     assert isinstance(errors[2].error, UnisonoError)
     assert writer.object.sold == {"pen": 1}
