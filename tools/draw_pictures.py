@@ -1,8 +1,9 @@
-"""Pictures of the documentation: the demo in a terminal, pages of the simulator and of a cluster.
+"""Record the images in the documentation: the demo, the simulator's report and `unisono view`.
 
-Usage: draw_pictures.py [demo] [simulator] [view]     all by default; the pages need Chromium
+Usage: draw_pictures.py [demo] [simulator] [view]
 
-They show real runs, so they are drawn anew by hand, when the output has changed.
+Without arguments, all images are recorded. The two web pages require Chromium. The images show real
+runs and are not reproducible, so run this script by hand when the output changes.
 """
 
 import codecs
@@ -31,9 +32,9 @@ TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"
 COLUMNS, ROWS = 80, 28
 DEMO: Final = ("demo", "--seconds", "10")
 FRAME_SECONDS: Final = 0.5
-"""Changes within so much time are drawn as one."""
+"""Screen updates within this interval are merged into one frame."""
 LAST_SECONDS: Final = 10.0
-"""How long the end of the run stays."""
+"""How long the final frame is shown before the animation repeats."""
 CHARACTER: Final = (8.4, 18)
 MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
@@ -41,13 +42,13 @@ SIMULATION: Final = ("sim", "--nodes", "3", "--profile", "partitions", "--seed",
 PAGE_SIZE: Final = "1280,672"
 VIEW_SIZE: Final = "1000,560"
 VIEW_SECONDS: Final = 5.0
-"""How long the cluster is watched before, and after, one of its nodes is killed."""
+"""How long to watch the cluster before and after killing a node."""
 
 CONTROL: Final = re.compile(r"\x1b\[\??([0-9;]*)([A-Za-z])|[\r\n]|[^\x1b\r\n]+")
 
 
 class Screen:
-    """As much of a terminal as the demo uses: lines, cursor up, and clearing behind the cursor."""
+    """A minimal terminal emulator that supports the escape sequences the demo uses."""
 
     def __init__(self, first: str) -> None:
         self.lines = [first, ""]
@@ -55,7 +56,7 @@ class Screen:
         self._row = 1
 
     def feed(self, text: str) -> None:
-        """Carry out what the program wrote."""
+        """Apply program output to the screen."""
         for match in CONTROL.finditer(text):
             number, command = match[1], match[2]
             line = self.lines[self._row]
@@ -76,7 +77,7 @@ class Screen:
 
 
 def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
-    """What stood on the screen, and since when."""
+    """Run `unisono` in a pseudo-terminal and return the start time and lines of each frame."""
     process, terminal = pty.fork()
     if process == 0:
         os.environ.update(TERM="xterm", NO_COLOR="1", COLUMNS=str(COLUMNS))
@@ -89,7 +90,7 @@ def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
     while True:
         try:
             text = decoder.decode(os.read(terminal, 65_536))
-        except OSError:  # the program has ended
+        except OSError:  # EIO: the program has exited
             break
         screen.feed(text)
         now = time.monotonic() - start
@@ -103,7 +104,7 @@ def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
 
 
 def animate(frames: list[tuple[float, list[str]]]) -> str:
-    """The recording as SVG: each line of text is there while it was on the screen."""
+    """Convert recorded frames to an animated SVG image."""
     seconds = frames[-1][0] + LAST_SECONDS
     height = max(len(lines) for _, lines in frames) - 1
     drawn = []
@@ -131,11 +132,11 @@ def animate(frames: list[tuple[float, list[str]]]) -> str:
 
 
 def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
-    """One line of text; `begin` and `end` are parts of the whole time."""
+    """Return the SVG for a line that is visible from `begin` to `end` (fractions of `seconds`)."""
     x, y = MARGIN[0], MARGIN[1] + (row + 1) * CHARACTER[1] - 5
     length = round(len(text) * CHARACTER[0], 1)
     place = f'x="{x}" y="{y}" textLength="{length}"'
-    text = escape(text).replace(" ", "\N{NO-BREAK SPACE}")  # others would be joined to one
+    text = escape(text).replace(" ", "\N{NO-BREAK SPACE}")  # SVG collapses ordinary spaces
     if begin == 0 and end == 1:
         return f"<text {place}>{text}</text>"
     values, times = "hidden;visible", f"0;{begin:.4f}"
@@ -143,7 +144,7 @@ def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
         values, times = "visible", "0"
     if end < 1:
         values, times = f"{values};hidden", f"{times};{end:.4f}"
-    # Where nothing moves, the end of the run is seen.
+    # Viewers that do not support animation show the final frame.
     shown = "visible" if end == 1 else "hidden"
     return (
         f'<text {place} visibility="{shown}">{text}'
@@ -153,17 +154,17 @@ def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
 
 
 def photograph(address: str, size: str, target: Path) -> None:
-    """A page as Chromium shows it."""
+    """Save a screenshot of a web page, using headless Chromium."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if browser is None:
-        sys.exit("pages need Chromium")
+        sys.exit("cannot take screenshots: install chromium or google-chrome")
     options = ["--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars"]
     options += ["--virtual-time-budget=2000", f"--window-size={size}", f"--screenshot={target}"]
     subprocess.run([browser, *options, address], check=True, capture_output=True)
 
 
 def photograph_simulation(target: Path) -> None:
-    """The page of a simulated run."""
+    """Save a screenshot of the simulator's HTML report."""
     with tempfile.TemporaryDirectory() as directory:
         page = Path(directory, "run.html")
         subprocess.run([PROGRAM, *SIMULATION, "--html", page], check=True)
@@ -171,7 +172,7 @@ def photograph_simulation(target: Path) -> None:
 
 
 def photograph_cluster(target: Path) -> None:
-    """The page of `unisono view` after one of three nodes was killed."""
+    """Save a screenshot of `unisono view` after one of three nodes has been killed."""
     with ExitStack() as stack:
         daemons = make_daemons(stack.enter_context(private_directory("unisono-view-")), 3)
         for daemon in daemons:

@@ -1,4 +1,4 @@
-"""docs/reference/metrics.md from the table of metrics.
+"""Generate docs/reference/metrics.md from the metric definitions.
 
 Usage: python -m tools.generate_metrics [--check]
 """
@@ -27,7 +27,7 @@ COLUMNS = "| name | kind | labels | meaning | status |\n|---|---|---|---|---|\n"
 
 
 def row(family: Family) -> str:
-    """One line of a table; a bar would end its cell, and no source has one."""
+    """Format a metric family as a Markdown table row. Its fields must not contain `|`."""
     labels = ", ".join(f"`{label}`" for label in family.labels)
     source = f"`{family.source}`" if family.source else ""
     cells = (f"`{family.name}`", family.kind.value, labels, family.help, source)
@@ -35,7 +35,7 @@ def row(family: Family) -> str:
 
 
 def page() -> str:
-    """The whole page."""
+    """Return the text of the reference page."""
     text = HEAD
     for title, families in SECTIONS.items():
         text += (

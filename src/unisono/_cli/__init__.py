@@ -1,7 +1,6 @@
-"""Commands for people: the umbrella `unisono` and what it offers.
+"""The `unisono` command and the Corosync-compatible tools.
 
-Interface:   argument lists, terminals and exit statuses; to daemons through the client API.
-Corosync:    corosync tools/; their drop-in names come to this package, too.
-Invariants:  a command imports what it needs when it is called: start-up time is felt.
-Must not:    imports the daemon or the simulator; these are reached by exec.
+Commands talk to the daemons through the client API. They never import the daemon or the simulator,
+which they start with exec instead. Each command imports its dependencies only when it runs, to keep
+start-up fast.
 """

@@ -1,8 +1,8 @@
-"""`unisono blackbox`: what a daemon did last, from its own dumps and from libqb's.
+"""`unisono blackbox`: print a crash dump written by Unisono or by libqb.
 
-See also:    qb-blackbox(8) of libqb, whose lines look the same; corosync-blackbox(8).
-Invariants:  entries go to standard output, all else to standard error; a damaged dump is shown as
-             far as it is whole, and the exit status is 2.
+Entries go to standard output in the format of qb-blackbox(8), and everything else goes to standard
+error. If a dump is damaged, the intact entries are printed and the exit status is 2. See also
+corosync-blackbox(8).
 """
 
 import argparse
@@ -43,12 +43,12 @@ _EXPORT_MODE: Final = 0o600
 
 
 class NoDump(UnisonoError):
-    """There is nothing to show; the text says why."""
+    """A dump cannot be obtained, read or exported."""
 
 
 @event
 class Reading:
-    """A dump as it was read, whoever wrote it; `about` says whose it is."""
+    """A decoded dump in either format. `metadata` describes the process that wrote it."""
 
     kind: str
     entries: list[Entry]
@@ -58,69 +58,80 @@ class Reading:
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "blackbox",
-        "Print a dump of the blackbox: the last events and log lines of a daemon, written "
-        "when it died. Reads dumps of Corosync and Pacemaker, too.",
+        "Print a blackbox dump, which contains the last events and log lines before a daemon "
+        "crashed. Dumps written by Corosync and Pacemaker are also supported.",
         {
-            0: "the dump is complete",
-            EXIT_FAILED: "no dump",
-            2: "the dump is damaged; the rest is printed",
+            0: "the dump is intact",
+            EXIT_FAILED: "no dump was found",
+            2: "the dump is damaged; the intact entries were printed",
         },
     )
     parser.add_argument(
-        "file", nargs="?", type=Path, metavar="FILE", help="a dump (default: the newest one)"
+        "file", nargs="?", type=Path, metavar="FILE", help="dump file (default: the newest dump)"
     )
     add_instance(parser)
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument(
-        "--libqb", type=Path, metavar="OUT", help="convert to a new file that qb-blackbox reads"
+        "--libqb",
+        type=Path,
+        metavar="OUT",
+        help="convert the dump to a new file that qb-blackbox can read",
     )
     parser.add_argument(
-        "--request", action="store_true", help="make the running daemon write a dump first"
+        "--request", action="store_true", help="ask the running daemon to write a dump first"
     )
     return parser
 
 
 REQUEST_SECONDS_MAX: Final = 30.0
 REFUSALS: Final[dict[int, str]] = {
-    CsError.ACCESS: "permission denied: dumps are for root and the daemon's own user",
-    CsError.TRY_AGAIN: "a dump was made a moment ago; try again in a second",
-    CsError.NOT_SUPPORTED: "the blackbox is off (logging.blackbox), or its helper has died",
+    CsError.ACCESS: "permission denied: only root and the daemon's own user may request a dump",
+    CsError.TRY_AGAIN: "dump requests are rate-limited; try again in a second",
+    CsError.NOT_SUPPORTED: "the blackbox is disabled (logging.blackbox), or its helper process has exited",
 }
 
 
 def request_dump(instance: Path | None) -> Path:
-    """Let the daemon of `instance` write a dump now; its path. UnisonoError."""
+    """Ask a running daemon to write a dump, and return the path of the file.
+
+    Raises:
+        UnisonoError: If the daemon is unreachable or rejects the request.
+    """
     question = stream_protocol.encode_query(REQUEST, stream_protocol.What.DUMP)
     for said in call(instance, question, seconds=REQUEST_SECONDS_MAX):
         if isinstance(said, stream_protocol.Answer):
             body = bytes(said.body)
             if said.error != CsError.OK:
                 text = REFUSALS.get(said.error, os.fsdecode(body))
-                raise NoDump(f"the daemon: {text or cs_error(said.error).name}")
+                raise NoDump(
+                    f"the daemon did not write a dump: {text or cs_error(said.error).name}"
+                )
             return Path(os.fsdecode(body))
-    raise NoDump("the daemon gave no answer")
+    raise NoDump("the daemon did not respond to the dump request")
 
 
 def newest_dump(directory: Path) -> Path:
-    """The newest dump in a state directory; NoDump."""
+    """Return the newest dump in a state directory. Raises DumpError if there is none."""
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        raise NoDump(f"{directory}: {error.strerror}") from error
+        raise NoDump(f"cannot open the state directory {directory}: {error.strerror}") from error
     try:
         dumps = list_dumps(descriptor)
     finally:
         os.close(descriptor)
     if not dumps:
-        raise NoDump(f"{directory} contains no dump: no daemon has died")
+        raise NoDump(
+            f"{directory} contains no dump; use --request to get one from a running daemon"
+        )
     return directory / dumps[-1][0]
 
 
 def read_file(path: Path) -> bytes:
-    """The bytes of a dump; NoDump when it cannot be one."""
+    """Return the content of a dump file. Raises DumpError unless it is a readable regular file."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         with os.fdopen(descriptor, "rb") as file:
@@ -128,11 +139,11 @@ def read_file(path: Path) -> bytes:
                 raise NoDump(f"{path} is not a regular file")
             return file.read(LIBQB_DUMP_BYTES_MAX + 1)
     except OSError as error:
-        raise NoDump(f"{path}: {error.strerror}") from error
+        raise NoDump(f"cannot read {path}: {error.strerror}") from error
 
 
 def read(data: bytes) -> Reading:
-    """A dump of either kind; WireError when it is none, or nothing of it can be believed."""
+    """Decode a dump in either format. Raises WireError if it is unrecognised or unusable."""
     if is_dump(data):
         dump = decode_dump(data)
         warnings = [] if dump.header.boot_id == boot_id() else [FOREIGN_BOOT]
@@ -141,7 +152,7 @@ def read(data: bytes) -> Reading:
     if is_libqb(data):
         entries, damage = decode_libqb(data)
         return Reading("libqb", entries, damage.words(), [], {})
-    raise WireError("not a dump of Unisono or libqb")
+    raise WireError("unrecognised file format: expected a Unisono or libqb blackbox dump")
 
 
 FOREIGN_BOOT: Final = "this dump was written before the last boot, or on another host"
@@ -162,8 +173,8 @@ def _about(dump: Dump) -> dict[str, Any]:
 
 
 def describe(entry: Entry) -> str:
-    """One line, as qb-blackbox prints it; what could upset a terminal is replaced."""
-    text = entry.text.rstrip("\n")  # many callers of libqb end their texts so
+    """Format an entry as qb-blackbox does, replacing control characters."""
+    text = entry.text.rstrip("\n")  # many libqb callers end their messages with a newline
     line = (
         f"{PRIORITIES[entry.priority]:<7} {_stamp(entry.when_ns)} "
         f"{entry.function}({entry.line}):{entry.tag}: {text}"
@@ -186,16 +197,16 @@ def _tell(text: str) -> None:
 
 def _headline(path: Path, reading: Reading) -> str:
     if not reading.about:
-        return f"{path}: {len(reading.entries)} entries of libqb"
+        return f"{path}: {len(reading.entries)} entries in libqb format"
     about = reading.about
-    end = "requested while it ran"
+    end = "written on request"
     if about["why"] == "died":
         end = (
-            f"it died of {about['signal']}"
+            f"terminated by {about['signal']}"
             if about["signal"]
-            else "it died without a recorded signal"
+            else "terminated without a recorded signal"
         )
-    now = ", it is running" if about["running"] else ""
+    now = ", still running" if about["running"] else ""
     count = len(reading.entries)
     return (
         f"{path}: {count} entries of process {about['pid']} on node {about['node_id']}; {end}{now}"
@@ -224,7 +235,7 @@ def _export(path: Path, entries: list[Entry]) -> None:
         with os.fdopen(os.open(path, flags, _EXPORT_MODE), "wb") as file:
             file.write(encode_libqb(entries))
     except OSError as error:
-        raise NoDump(f"{path}: {error.strerror}") from error
+        raise NoDump(f"cannot write {path}: {error.strerror}") from error
 
 
 def _find(instance: Path | None, *, request: bool) -> Path:
@@ -252,7 +263,7 @@ def _run(given: argparse.Namespace) -> int:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Show a dump: 0 if it is whole, 1 if there is none, 2 if it is damaged."""
+    """Print or convert a dump and return the exit status."""
     command = parser()
     given = command.parse_args(arguments)
     if given.file and (given.request or given.instance):

@@ -1,6 +1,6 @@
-"""What the configuration file of this machine says, for commands that work without a daemon.
+"""Access to the local configuration file, for commands that work without a daemon.
 
-Invariants:  faults of the file are the daemon's business: what can be read counts.
+Reading is best-effort: invalid parts of the file are ignored, since the daemon reports them.
 """
 
 import os
@@ -14,13 +14,13 @@ from unisono._base.limits import CONFIG_BYTES_MAX
 
 
 def configuration_file(argument: Path | None = None) -> Path:
-    """The configuration that `unisonod` would take."""
+    """Return the path of the configuration file that `unisonod` would use."""
     given = None if argument is None else str(argument)
     return Path(choose(PathSetting.MAIN_FILE, os.environ, argument=given).path)
 
 
 def read_keys(file: Path) -> KeyMap | None:
-    """Its keys; None if it cannot be read."""
+    """Parse a configuration file into its keys, or return None if it is unreadable."""
     try:
         with file.open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX + 1)
@@ -30,7 +30,7 @@ def read_keys(file: Path) -> KeyMap | None:
 
 
 def state_directory() -> Path:
-    """Where the daemon of this machine keeps its state."""
+    """Return the state directory of the local daemon."""
     keys = read_keys(configuration_file())
     given = keys.section("system").text_given("state_dir") if keys else None
     return Path(choose(PathSetting.STATE_DIR, os.environ, configured=given).path)

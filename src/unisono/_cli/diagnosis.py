@@ -1,8 +1,7 @@
-"""Diagnosis: why a cluster does not form or has no quorum, and what to do about it.
+"""Rules that explain why a cluster does not form or has no quorum, based on a daemon's status.
 
-Interface:   `examine` what `unisono status` has from a daemon.
-Invariants:  the cause comes before what follows from it; each finding says what mends it. Nothing
-             is said that the daemon did not say.
+Causes are reported before their consequences, and every finding includes a remedy. Findings rely
+only on what the daemon has reported.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ if TYPE_CHECKING:
 
 _WAITS: Final = "wait_for_all"
 CLOCKS_APART_MS: Final = 1_000
-"""More than a packet takes on its way: from here on, lines of two nodes' logs seem swapped."""
+"""Clock offset worth reporting. It exceeds network latency enough to reorder merged log lines."""
 
 
 class Finding(NamedTuple):
-    """One thing that is wrong."""
+    """A problem and its remedy."""
 
     text: str
     remedy: str
-    """What to do, with the command where there is one."""
+    """The suggested fix, including a command where possible."""
 
 
 def examine(status: Status) -> Iterator[Finding]:
-    """What is wrong, causes first."""
+    """Yield the problems that `status` reveals, with causes before their consequences."""
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
     yield from _about_files(status)
@@ -41,33 +40,34 @@ def examine(status: Status) -> Iterator[Finding]:
     if trouble := daemon.get("ring_seq_trouble"):
         yield Finding(
             f"The ring sequence cannot be stored: {trouble}",
-            "Make space and check the rights of the state directory: `df -h /var/lib/corosync`",
+            "Check the free space and permissions of the state directory: `df -h "
+            "/var/lib/corosync`",
         )
     for client in daemon.get("unread", ()):
         if not client["reads"]:
             yield Finding(
-                f"A program has stopped reading: {client['who']}",
-                "Restart that program; members of its group wait for it at first",
+                f"A client has stopped reading: {client['who']}",
+                "Restart that client; it temporarily blocks the other members of its group",
             )
 
 
 def _about_files(status: Status) -> Iterator[Finding]:
-    """Files that are not the same on all nodes."""
+    """Report configuration differences between nodes."""
     if nodes := status.get("settings_differ"):
         yield Finding(
-            "The settings of the ring or the votes are not the same on all nodes; different are "
-            f"those of {', '.join(map(str, nodes))}",
-            "Make corosync.conf equal everywhere, then `unisono reload`",
+            "The totem or quorum settings on these nodes differ from the rest of the cluster: "
+            f"{', '.join(map(str, nodes))}",
+            "Use the same corosync.conf on all nodes, then run `unisono reload`",
         )
     if status.get("config_versions_differ"):
         yield Finding(
-            "totem.config_version is not the same on all nodes",
-            "Copy the newest corosync.conf to all nodes, then `unisono reload`",
+            "totem.config_version differs between nodes",
+            "Copy the newest corosync.conf to all nodes, then run `unisono reload`",
         )
 
 
 def _about_absent(status: Status) -> Iterator[Finding]:
-    """Nodes of the list that are not in the ring."""
+    """Report configured nodes that are not in the ring."""
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
     ports = ", ".join(map(str, daemon.get("ports", ())))
@@ -88,28 +88,30 @@ def _about_absent(status: Status) -> Iterator[Finding]:
         peer = peers.get(node)
         if peer is not None and peer.get("gone"):
             yield Finding(
-                f"{name}: its daemon has ended",
-                "Start it there: `systemctl start unisono`; `journalctl -u unisono` says why",
+                f"{name}: its daemon has exited",
+                "On that node, check `journalctl -u unisono` and run `systemctl start unisono`",
             )
         elif peer is not None and any(link["one_way"] for link in peer["links"]):
             yield Finding(
-                f"{name} is heard here, but does not hear this node",
-                f"Let the firewalls pass UDP (port {ports}) from here to there: `nft list ruleset`",
+                f"{name} can reach this node, but does not receive its packets",
+                f"Allow UDP (port {ports}) from this node to that one in all firewalls: `nft list "
+                "ruleset`",
             )
         elif node in transport.get("left_out", ()):
             yield Finding(
-                f"{name} is left out: some nodes do not hear each other",
-                "`unisono doctor` on the others says which direction is cut",
+                f"{name} is excluded from the ring because of partial connectivity",
+                "Run `unisono doctor` on the other nodes to find the blocked direction",
             )
         else:
             yield Finding(
-                f"Nothing comes from {name[0].lower()}{name[1:]}",
-                f"`unisono doctor` there; let the firewalls pass UDP (port {ports}) both ways",
+                f"No packets are arriving from {name[0].lower()}{name[1:]}",
+                f"Run `unisono doctor` on that node, and allow UDP (port {ports}) in both "
+                "directions",
             )
 
 
 def _nodes(daemon: DaemonStatus) -> dict[int, list[str]]:
-    """The nodelist that the daemon goes by: addresses by node id."""
+    """Return the configured addresses, by node ID."""
     return {int(node): addresses for node, addresses in daemon.get("nodelist", {}).items()}
 
 
@@ -119,7 +121,7 @@ def _is_from(complaint: RejectionStatus, node: int, addresses: Sequence[str]) ->
 
 
 def _about_links(transport: TransportStatus) -> Iterator[Finding]:
-    """Links that are down beside others that work, and paths that carry less than the device."""
+    """Report failed redundant links, and paths whose MTU is smaller than the local device's."""
     devices = {int(link): size for link, size in transport.get("device_bytes", {}).items()}
     for peer in transport.get("peers", ()):
         if peer.get("gone") or not any(link["up"] for link in peer["links"]):
@@ -128,19 +130,19 @@ def _about_links(transport: TransportStatus) -> Iterator[Finding]:
             where = f"Link {link['link']} to node {peer['node']}"
             if not link["up"]:
                 yield Finding(
-                    f"{where} is down; the others carry everything",
-                    "Check cable, switch and firewall of that network",
+                    f"{where} is down; the remaining links carry all traffic",
+                    "Check the cables, switches and firewalls of that network",
                 )
             elif link["max_payload"] < devices.get(link["link"], 0):
                 yield Finding(
-                    f"{where} carries packets of {link['mtu']} bytes at most, and the devices here "
-                    "take more",
-                    "Set one MTU on all devices and switches of that network: `ip link`",
+                    f"{where} has a path MTU of {link['mtu']} bytes, which is less than the MTU "
+                    "of the local device",
+                    "Set the same MTU on all devices and switches of that network: `ip link`",
                 )
 
 
 def _about_clocks(transport: TransportStatus) -> Iterator[Finding]:
-    """Wall clocks that differ: the ring does not mind, but people and Pacemaker read them."""
+    """Report wall clock offsets, which do not affect the ring but do affect logs and Pacemaker."""
     apart = {
         peer["node"]: ahead
         for peer in transport.get("peers", ())
@@ -148,12 +150,12 @@ def _about_clocks(transport: TransportStatus) -> Iterator[Finding]:
     }
     if apart:
         clocks = ", ".join(
-            f"that of node {node} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
+            f"node {node} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
             for node, ms in apart.items()
         )
         yield Finding(
-            f"The clocks of the nodes differ: seen from here, {clocks}",
-            "`timedatectl` on each node says which is wrong; `timedatectl set-ntp true` sets it",
+            f"The clocks are not synchronised: relative to this node, {clocks}",
+            "Check each node with `timedatectl`, and enable NTP with `timedatectl set-ntp true`",
         )
 
 
@@ -161,33 +163,35 @@ def _about_quorum(status: Status) -> Iterator[Finding]:
     if status.get("quorate", True):
         return
     why = status.get("quorum_shortage") or "too few votes"
-    remedy = "Bring back the nodes that are missing"
+    remedy = "Bring the missing nodes back online"
     if _WAITS in why:
         remedy += (
-            "; if you are sure that they are off, `unisono cmapctl -s quorum.cancel_wait_for_all "
-            "u8 1`"
+            "; if you are sure that they are powered off, run `unisono cmapctl -s "
+            "quorum.cancel_wait_for_all u8 1`"
         )
     yield Finding(f"No quorum: {why}", remedy)
 
 
 def _about_device(status: Status) -> Iterator[Finding]:
-    """One that does not speak, and one whose arbiter may take this cluster for another."""
+    """Report a quorum device that is unresponsive, abstains or may be confused by the cluster name."""
     if status.get("quorum_device") in ("absent", "silent"):
         yield Finding(
-            "A quorum device is configured, but its program does not speak to this daemon",
-            "`systemctl restart corosync-qdevice`; then `corosync-qdevice-tool -s` says more",
+            "A quorum device is configured, but corosync-qdevice is not communicating with this "
+            "daemon",
+            "Run `systemctl restart corosync-qdevice`, then check `corosync-qdevice-tool -s`",
         )
     daemon = status.get("daemon", {})
     if status.get("quorum_device") == "abstains" and _nodes(daemon).keys() <= {*status["members"]}:
         yield Finding(
-            "The quorum device gives no vote, though all nodes are there",
-            "`corosync-qdevice-tool -s` says whether it reaches its arbiter",
+            "The quorum device is not voting although all nodes are present",
+            "Check its connection to the arbiter with `corosync-qdevice-tool -s`",
         )
     name = daemon.get("cluster_name")
     if daemon.get("quorum_device") and name in STOCK_CLUSTER_NAMES:
         yield Finding(
-            f"The cluster is still called {name}, and has a quorum device: if its arbiter serves "
-            "another cluster of that name, a node can go without its vote",
-            "Stop all nodes, give each cluster a totem.cluster_name of its own, and make the "
-            "certificates of the device anew",
+            f"The cluster uses a quorum device and still has the default name {name}: if the "
+            "arbiter serves another cluster with that name, a node may be denied the device's "
+            "vote",
+            "Stop all nodes, give each cluster a unique totem.cluster_name, and regenerate the "
+            "device's certificates",
         )

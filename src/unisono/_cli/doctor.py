@@ -1,4 +1,4 @@
-"""`unisono doctor`: says in words why a cluster does not form, and what to do."""
+"""`unisono doctor`: explain why a cluster does not form, and suggest a fix."""
 
 import json
 import subprocess
@@ -16,24 +16,24 @@ from unisono._runtime.cli_arguments import CommandParser, add_instance
 
 STATUS_FOUND: Final = 1
 SECONDS_MAX: Final = 60
-"""For a check that resolves names."""
+"""Time limit for `unisonod -t`, which may block on name resolution."""
 NO_FAULT: Final = (" (warning)", ": a start would wait for this")
-"""How lines of `unisonod -t` end that are not about a fault."""
+"""Suffixes of the `unisonod -t` output lines that are not errors."""
 _REMEDIES: Final = {
     CsError.ACCESS: "Run `unisono doctor` as root",
-    CsError.TIMEOUT: "If the daemon stays silent: `systemctl restart unisono`",
+    CsError.TIMEOUT: "If the daemon remains unresponsive, run `systemctl restart unisono`",
 }
-"""For a daemon that runs and does not say how it is."""
+"""Remedies for a running daemon that does not return its status, by error code."""
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "doctor",
-        "Say why this machine is not in a cluster, or the cluster has no quorum, and which command "
-        "mends it. Asks the running daemon what it knows of the other nodes; without one, checks "
-        "the configuration file and what else the daemon needs to start.",
-        {0: "nothing is wrong", STATUS_FOUND: "something is wrong"},
+        "Explain why this node is not in a cluster or why the cluster has no quorum, and suggest "
+        "a fix. If the daemon is running, its status is analysed. Otherwise the configuration "
+        "file and the daemon's other prerequisites are checked.",
+        {0: "no problems were found", STATUS_FOUND: "at least one problem was found"},
     )
     add_instance(parser)
     parser.add_argument("-c", dest="config", metavar="FILE", help="configuration file")
@@ -42,7 +42,7 @@ def parser() -> CommandParser:
 
 
 def check_file(config: str | None, directory: Path | None) -> list[str]:
-    """What `unisonod -t` says is wrong; it knows what the daemon needs."""
+    """Run `unisonod -t` and return the errors that it reports."""
     program = find_program("unisonod")
     if program is None:
         return ["unisonod is not installed"]
@@ -54,13 +54,19 @@ def check_file(config: str | None, directory: Path | None) -> list[str]:
             command, capture_output=True, text=True, timeout=SECONDS_MAX, check=False
         )
     except subprocess.TimeoutExpired:
-        return [f"`unisonod -t` takes more than {SECONDS_MAX} s: is the name server there?"]
+        return [
+            f"`unisonod -t` timed out after {SECONDS_MAX} s; check that the name server is "
+            "reachable"
+        ]
     lines = [line for line in done.stderr.splitlines() if not line.endswith(NO_FAULT)]
     return lines if done.returncode else []
 
 
 def is_corosync(directory: Path | None) -> bool:
-    """Whether a daemon answers that has no more than Corosync's sockets."""
+    """Return True if the libqb CPG socket accepts connections.
+
+    When the stream socket is missing, this means that Corosync is running instead of unisonod.
+    """
     try:
         connect_stream(cpg_endpoint(directory)).close()
     except UnisonoError:
@@ -69,32 +75,35 @@ def is_corosync(directory: Path | None) -> bool:
 
 
 def look(config: str | None, directory: Path | None) -> Iterator[Finding]:
-    """Everything that is wrong on this machine, causes first."""
+    """Yield all problems on this node, with causes before their consequences."""
     try:
         status = sample(directory, 0)
     except ConnectionLost as reason:
         if is_corosync(directory):
             yield Finding(
-                "Corosync runs here, not unisonod",
-                "Its own tools show more: `corosync-quorumtool`, `corosync-cfgtool -s`",
+                "This node is running Corosync, not unisonod",
+                "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
             )
             return
         errors = check_file(config, directory)
         for error in errors:
-            yield Finding(error.removeprefix("unisonod: "), "Mend it, then start the daemon")
+            yield Finding(error.removeprefix("unisonod: "), "Fix this error, then start the daemon")
         if not errors:
             yield Finding(
                 str(reason),
-                "`systemctl start unisono`; if it ends again, `journalctl -u unisono` says why",
+                "Run `systemctl start unisono`; if the daemon exits again, check `journalctl -u "
+                "unisono`",
             )
-    except ClusterError as reason:  # it runs: its files are no matter
-        yield Finding(str(reason), _REMEDIES.get(reason.code, "`journalctl -u unisono` says more"))
+    except ClusterError as reason:  # the daemon is running, so its files are not the cause
+        yield Finding(
+            str(reason), _REMEDIES.get(reason.code, "Check `journalctl -u unisono` for details")
+        )
     else:
         yield from examine(status)
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Print what is wrong; 0 if nothing is."""
+    """Print the findings and return the exit status."""
     given = parser().parse_args(arguments)
     findings = list(look(given.config, given.instance))
     if given.json:
@@ -103,6 +112,6 @@ def run(arguments: Sequence[str]) -> int:
         for number, finding in enumerate(findings, 1):
             print(f"{number}. {finding.text}.\n   {finding.remedy}.")
         if not findings:
-            print("Nothing is wrong: all nodes of the configuration are in the ring, with quorum.")
+            print("No problems found: all configured nodes are in the ring, and it has quorum.")
     sys.stdout.flush()
     return STATUS_FOUND if findings else 0

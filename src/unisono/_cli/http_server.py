@@ -1,8 +1,7 @@
-"""HTTP server: GET on one listening socket, for readers that may be slow, wrong or many.
+"""A minimal HTTP/1.1 server (RFC 9112) that answers one GET request per connection.
 
-Interface:   HTTP/1.1 (RFC 9112) as far as its handlers need it: one request, one answer, the end.
-Invariants:  at most HTTP_REQUESTS_MAX connections, each for HTTP_REQUEST_SECONDS_MAX and with
-             HTTP_REQUEST_BYTES_MAX to say: the oldest makes space for a new one.
+Slow or malicious clients cannot exhaust it. A connection is limited to `HTTP_REQUEST_SECONDS_MAX`
+and `HTTP_REQUEST_BYTES_MAX`, and beyond `HTTP_REQUESTS_MAX` connections the oldest one is closed.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ _REASONS: Final = {
 
 
 class Refused(Exception):
-    """The request is answered with a status of its own."""
+    """An error that is sent to the client as a response with the given status code."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -34,7 +33,7 @@ class Refused(Exception):
 
 
 class Request(NamedTuple):
-    """What of a request matters."""
+    """The parts of an HTTP request that the handlers use."""
 
     method: str
     path: str
@@ -43,7 +42,7 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """What answers a request that is not refused; `headers` are those beyond its type and size."""
+    """The content of a response. `headers` are sent in addition to the standard ones."""
 
     body: bytes
     content_type: str
@@ -51,11 +50,11 @@ class Response(NamedTuple):
 
 
 Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
-"""Answers a GET; it may raise Refused."""
+"""A coroutine function that answers a GET request or raises HttpError."""
 
 
 class Server:
-    """Serves until `close`, within a task group of its owner's."""
+    """An HTTP server that runs in the caller's task group until it is closed."""
 
     __slots__ = ("_acceptor", "_handler", "_loop", "_open", "_tasks")
 
@@ -63,13 +62,13 @@ class Server:
         self._handler = handler
         self._tasks = tasks
         self._open: dict[socket.socket, asyncio.Task[None]] = {}
-        """Connections, the oldest first."""
+        """The open connections and their tasks, oldest first."""
         self._loop = asyncio.get_running_loop()
         self._acceptor = Acceptor(listener, self._on_accept, batch_max=1)
         self._acceptor.start()
 
     def close(self) -> None:
-        """Accept nobody any more and end everybody."""
+        """Stop accepting connections and cancel the open ones."""
         self._acceptor.stop()
         for task in self._open.values():
             task.cancel()
@@ -93,9 +92,9 @@ class Server:
                 answer = await self._answer(stream)
                 await self._loop.sock_sendall(stream, answer)
         except (OSError, TimeoutError):
-            return  # a reader that is gone, or too slow, is nobody's loss
+            return  # the client disconnected or was too slow
 
-    # -- one request -------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     async def _answer(self, stream: socket.socket) -> bytes:
         try:
@@ -105,7 +104,12 @@ class Server:
         return _encode(200, response)
 
     async def _head(self, stream: socket.socket) -> bytes:
-        """The bytes before the empty line. Refused; ConnectionError when they do not come."""
+        """Read the request line and headers, up to the empty line.
+
+        Raises:
+            HttpError: If they exceed the size limit.
+            ConnectionError: If the client disconnects first.
+        """
         head = bytearray()
         while True:
             chunk = await self._loop.sock_recv(stream, HTTP_REQUEST_BYTES_MAX)
@@ -116,19 +120,21 @@ class Server:
             if end >= 0:
                 return bytes(head[:end])
             if len(head) > HTTP_REQUEST_BYTES_MAX:
-                raise Refused(431, f"at most {HTTP_REQUEST_BYTES_MAX} bytes")
+                raise Refused(
+                    431, f"request headers too large (maximum {HTTP_REQUEST_BYTES_MAX} bytes)"
+                )
 
 
 def read_request(head: bytes) -> Request:
-    """A request out of its head; Refused when it is none, or no GET."""
-    # Whatever could end a line ends one here, so that no header can smuggle one into an answer.
+    """Parse the request line and headers. Raises HttpError unless they form a valid GET request."""
+    # Split on every type of line break, so that a header value cannot inject one into the response.
     first, *rest = head.decode("latin-1").splitlines() or [""]
     words = first.split(" ")
     if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        raise Refused(400, "this is not HTTP/1.1")
+        raise Refused(400, "malformed request line: expected METHOD TARGET HTTP/1.x")
     method, target, _ = words
     if method != "GET":
-        raise Refused(405, "only GET is served")
+        raise Refused(405, "method not allowed: only GET is supported")
     found = {"accept": "", "host": ""}
     for line in rest:
         name, _, value = line.partition(":")

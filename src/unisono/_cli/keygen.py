@@ -1,4 +1,4 @@
-"""`unisono keygen`: a new authkey and its fingerprint, or a node's key pair (`--node`)."""
+"""`unisono keygen`: generate a cluster authkey or, with `--node`, a node's key pair."""
 
 import argparse
 import os
@@ -30,16 +30,16 @@ EXIT_NOT_WRITTEN: Final = 4
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "keygen",
-        "Create the secret key that all nodes of a cluster share, in a file that only its owner "
-        "can read.",
+        "Generate the secret key that all nodes of a cluster share, and write it to a file that "
+        "only its owner can read.",
         {
-            0: "the key is written",
-            EXIT_BAD_OPTION: "wrong arguments, or --random-file cannot be read",
-            EXIT_NOT_CREATED: "cannot create the file, or it exists",
-            EXIT_NOT_WRITTEN: "cannot write the file",
+            0: "the key was written",
+            EXIT_BAD_OPTION: "invalid arguments, or --random-file cannot be read",
+            EXIT_NOT_CREATED: "the file already exists or cannot be created",
+            EXIT_NOT_WRITTEN: "the file cannot be written",
         },
         usage_status=EXIT_BAD_OPTION,
     )
@@ -68,33 +68,38 @@ def parser() -> CommandParser:
         "--config",
         type=Path,
         metavar="FILE",
-        help="configuration that names the cluster",
+        help="configuration file from which to read the cluster name",
     )
     parser.add_argument(
-        "--cluster", metavar="NAME", help="name of the cluster, for the fingerprint"
+        "--cluster", metavar="NAME", help="cluster name, used to compute the fingerprint"
     )
     parser.add_argument("--force", action="store_true", help="overwrite an existing key")
     parser.add_argument(
         "--node",
         action="store_true",
-        help="create a private key for this node instead, and print its line for the nodelist",
+        help="generate a private key for this node instead, and print its nodelist entry",
     )
     return parser
 
 
 def _take(source: Path | None, size: int) -> bytes:
-    """`size` bytes of `source`, else of the kernel. OSError; UsageError when there are too few."""
+    """Read `size` random bytes from `source`, or from the kernel if it is None.
+
+    Raises:
+        OSError: If the source cannot be read.
+        UsageError: If the source is too short.
+    """
     if source is None:
         return os.urandom(size)
     with source.open("rb") as stream:
         key = stream.read(size)
     if len(key) < size:
-        raise UsageError(f"{source} has only {len(key)} of {size} bytes")
+        raise UsageError(f"{source} is too short: got {len(key)} bytes, need {size}")
     return key
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Make the key; its exit status is corosync-keygen's."""
+    """Generate a key and return an exit status compatible with corosync-keygen."""
     command = parser()
     options = command.parse_args(arguments)
     config = configuration_file(options.config)
@@ -114,7 +119,7 @@ def _run_cluster(options: argparse.Namespace, config: Path) -> int:
     if status := _write(
         path,
         key,
-        "with a new key, this node could not reach the nodes that have the old one",
+        "a new key would disconnect this node from the nodes that have the old one",
         replace=options.force,
     ):
         return status
@@ -123,7 +128,7 @@ def _run_cluster(options: argparse.Namespace, config: Path) -> int:
     name = keys.section("totem").text("cluster_name") if keys is not None else None
     name = options.cluster if options.cluster is not None else name
     if name is None:
-        print(f"fingerprint: unknown, as {config} has no cluster_name; use --cluster NAME")
+        print(f"fingerprint: unknown because {config} has no cluster_name; use --cluster NAME")
     else:
         print(f"fingerprint in cluster {name!r}: {derive(key, name).fingerprint}")
     print("Copy it to every node over a secure channel (scp -p) and keep it secret.")
@@ -131,7 +136,7 @@ def _run_cluster(options: argparse.Namespace, config: Path) -> int:
 
 
 def _run_node(options: argparse.Namespace, config: Path) -> int:
-    """A key pair: the private half stays here, the public half is a line for every node's file."""
+    """Write a private node key and print the nodelist line that contains its public key."""
     keys = read_keys(config) or KeyMap(Diagnostics(str(config)))
     path = options.key_file or Path(keys.section("totem").text("ust_private_key_file"))
     try:
@@ -147,14 +152,14 @@ def _run_node(options: argparse.Namespace, config: Path) -> int:
     ):
         _show_public(path)
         return status
-    print(f"wrote {KEY_BYTES} bytes to {path}, mode 0400; it must not leave this node")
-    print("Add this line to this node's block in the nodelist, in the configuration of every node:")
+    print(f"wrote {KEY_BYTES} bytes to {path}, mode 0400; never copy this file to another node")
+    print("Add this line to this node's nodelist entry in the configuration of every node:")
     print(f"    ust_pubkey: {_public_key(key)}")
     return 0
 
 
 def _show_public(path: Path) -> None:
-    """The line of a key that exists, for whoever has lost it."""
+    """Print the nodelist line for an existing private key, if `path` contains one."""
     try:
         key = read_key_file(path, KEY_BYTES)
     except ConfigError:
@@ -169,8 +174,8 @@ def _public_key(key: bytes) -> str:
 
 
 def _write(path: Path, key: bytes, reason: str, *, replace: bool) -> int:
-    """Write a key; exit status, 0 when it is there."""
-    with suppress(OSError):  # /etc/corosync on a new system; what is wrong is told below
+    """Write a key file and return the exit status. `reason` explains why not to overwrite one."""
+    with suppress(OSError):  # /etc/corosync may be missing; errors are reported below
         path.parent.mkdir(mode=DIRECTORY_MODE)
     try:
         write_key_file(path, key, replace=replace)

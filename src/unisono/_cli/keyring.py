@@ -1,4 +1,4 @@
-"""`unisono keyring`: show and change the authkeys of a running cluster."""
+"""`unisono keyring`: show and rotate the authkeys of a running cluster."""
 
 import argparse
 import json
@@ -31,12 +31,14 @@ def _fingerprint(text: str) -> bytes:
     except ValueError:
         kid = b""
     if len(kid) != 4:
-        raise argparse.ArgumentTypeError(f"{text}: a fingerprint has 8 hexadecimal digits")
+        raise argparse.ArgumentTypeError(
+            f"invalid fingerprint {text!r}: expected 8 hexadecimal digits"
+        )
     return kid
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     common = argparse.ArgumentParser(add_help=False)
     add_instance(common)
     common.add_argument("--json", action="store_true", help="print the result as JSON")
@@ -49,22 +51,21 @@ def parser() -> CommandParser:
         help=f"how long to wait for the other nodes (default {SECONDS_DEFAULT:g})",
     )
     change.add_argument(
-        "--force", action="store_true", help="even if some node does not have the key"
+        "--force", action="store_true", help="proceed even if some nodes do not have the key"
     )
     parser = CommandParser(
         "keyring",
-        "Rotate the cluster key without downtime: install the new key, use it, remove the old one.",
+        "Rotate the cluster key without downtime: install the new key, switch to it with `use`, "
+        "then remove the old one.",
         {
-            0: "done on every node that is present",
-            EXIT_REFUSED: "refused, or a node did not answer",
+            0: "the command succeeded on all connected nodes",
+            EXIT_REFUSED: "the command was rejected, or a node did not respond",
         },
     )
     verbs = parser.add_subparsers(
         dest="verb", required=True, metavar="VERB", parser_class=argparse.ArgumentParser
     )
-    verbs.add_parser(
-        "show", parents=[common], help="show the fingerprints of the keys of each node"
-    )
+    verbs.add_parser("show", parents=[common], help="show the key fingerprints of each node")
     install = verbs.add_parser(
         "install", parents=[change], help="distribute a new key to all nodes"
     )
@@ -74,14 +75,14 @@ def parser() -> CommandParser:
         nargs="?",
         type=Path,
         metavar="FILE",
-        help="the key; without it, continue an interrupted installation",
+        help="key file; omit it to resume an interrupted installation",
     )
     source.add_argument(
         "--generate", action="store_true", help=f"create a new key of {KEY_BYTES} bytes"
     )
     use = verbs.add_parser("use", parents=[change], help="switch all nodes to the new key")
     remove = verbs.add_parser(
-        "remove", parents=[change], help="remove the old key; it is refused from then on"
+        "remove", parents=[change], help="remove the old key so that it is no longer accepted"
     )
     for verb, what in ((use, "next"), (remove, "previous")):
         verb.add_argument(
@@ -90,13 +91,13 @@ def parser() -> CommandParser:
             type=_fingerprint,
             default=b"",
             metavar="FINGERPRINT",
-            help=f"which key (default: the {what} one)",
+            help=f"fingerprint of the key (default: the {what} key)",
         )
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Ask the daemon, tell how far it is, and end with its answer."""
+    """Run a keyring command and return the exit status."""
     given = parser().parse_args(arguments)
     verb = Verb[given.verb.upper()]
     try:
@@ -114,7 +115,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _converse(given: argparse.Namespace, verb: Verb) -> Said:
-    """The answer; what comes before it is printed. UnisonoError."""
+    """Send the command, print progress updates and return the final response."""
     seconds = SECONDS_DEFAULT if verb is Verb.SHOW else given.timeout
     force = verb is not Verb.SHOW and given.force
     argument = _key(given) if verb is Verb.INSTALL else getattr(given, "kid", b"")
@@ -126,14 +127,14 @@ def _converse(given: argparse.Namespace, verb: Verb) -> Said:
 
 
 def _key(given: argparse.Namespace) -> bytes:
-    """The key to install; empty to go on with the one that is being installed. UnisonoError."""
+    """Return the key to install, or empty bytes to resume an interrupted installation."""
     if given.generate:
         return os.urandom(KEY_BYTES)
     if given.file is None:
         return b""
     key = read_key_file(given.file, AUTHKEY_BYTES_MAX)
     if not key:
-        raise UsageError(f"{given.file} is empty")
+        raise UsageError(f"key file {given.file} is empty")
     return key
 
 
@@ -148,7 +149,7 @@ def _refusal(answer: Said) -> str:
     return f"{text}: {_nodes(missing)}" if missing else text
 
 
-# -- for people ------------------------------------------------------------------------------------
+# -- text output -----------------------------------------------------------------------------------
 
 
 def _describe_show(body: Body) -> Iterator[str]:

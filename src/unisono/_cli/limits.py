@@ -5,19 +5,22 @@ from typing import Final
 from unisono._base.limits import KIB
 
 METRICS_ASK_SECONDS_MIN: Final = 0.1
-"""The daemon is asked no more often, however many scrape: they share the last answer."""
+"""Minimum interval between status queries. Scrapes within it share the previous result."""
 METRICS_ANSWER_SECONDS_MAX: Final = 2
-"""A daemon that has not answered by then counts as down."""
+"""Time after which an unresponsive daemon is reported as down."""
 HTTP_REQUESTS_MAX: Final = 8
-"""At once, of a command that serves HTTP; one more ends the oldest: silence blocks nobody."""
+"""Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
 HTTP_REQUEST_BYTES_MAX: Final = 8 * KIB
-"""Largest head of a request."""
+"""Maximum size of an HTTP request line and its headers."""
 HTTP_REQUEST_SECONDS_MAX: Final = 5
-"""From the connection to the last byte of the answer; above METRICS_ANSWER_SECONDS_MAX."""
+"""Time limit for a whole HTTP exchange. It must exceed `METRICS_TIMEOUT_SECONDS`."""
 WATCH_EVENTS_MAX: Final = 200
-"""Changes that `unisono view` and `unisono status --watch` remember; the oldest are forgotten."""
+"""Number of recent events that `unisono view` and `unisono status --watch` keep."""
 WATCH_GROUPS_MAX: Final = 100
-"""Groups that they show, and processes of each; how many there are is told."""
+"""Maximum number of groups, and of processes per group, that the live views list."""
 WATCH_ANSWER_SECONDS_MAX: Final = 5
-"""A daemon that has not answered them by then is shown as silent; it reads no client while members
-agree on a ring, which takes as long as `token` and `consensus`."""
+"""Time after which the live views report a daemon as unresponsive.
+
+A daemon does not read from clients while a new ring forms, which can take as long as the `token`
+and `consensus` timeouts together.
+"""

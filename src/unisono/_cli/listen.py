@@ -1,4 +1,4 @@
-"""`unisono listen`: what happens in a group, line by line."""
+"""`unisono listen`: print the messages and membership changes of a group."""
 
 import base64
 import json
@@ -16,15 +16,15 @@ COUNT_MAX: Final = 10**12
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "listen",
-        "Join a group and print its members and messages until Ctrl-C. Members are shown as "
-        "NODE:PID. The command is a member itself.",
+        "Join a group and print its messages and membership changes until interrupted. Members, "
+        "including this process, are shown as NODE:PID.",
         {
             0: "--count messages were printed",
-            1: "no connection to the daemon, or it was lost",
-            2: "wrong arguments",
+            1: "the connection to the daemon failed or was lost",
+            2: "invalid arguments",
             130: "interrupted by Ctrl-C",
         },
     )
@@ -33,19 +33,19 @@ def parser() -> CommandParser:
         "--count",
         type=between(1, COUNT_MAX, int),
         metavar="N",
-        help="end after N messages (default: never)",
+        help="exit after N messages (default: run until interrupted)",
     )
     parser.add_argument(
         "--json",
         action="store_true",
-        help="one JSON object per line; a message that is not UTF-8 is in `base64`, not in `text`",
+        help="print one JSON object per line; messages are in `text`, or in `base64` if not UTF-8",
     )
     add_instance(parser)
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Print events until there were enough messages."""
+    """Print events until `--count` messages have arrived, and return the exit status."""
     given = parser().parse_args(arguments)
     left = given.count
     try:
@@ -65,7 +65,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def describe(event: object) -> Iterator[str]:
-    """An event for people."""
+    """Yield the lines of text that describe an event."""
     match event:
         case blocking.Message(sender, data):
             text = data.decode(errors="backslashreplace")
@@ -77,7 +77,7 @@ def describe(event: object) -> Iterator[str]:
 
 
 def as_json(event: object) -> dict[str, Any]:
-    """An event for programs."""
+    """Convert an event for JSON output."""
     match event:
         case blocking.Message(sender, data):
             try:

@@ -1,6 +1,6 @@
-"""`unisono`: one command, sub-commands that are imported when they are called.
+"""The `unisono` command, which imports a subcommand only when it is invoked.
 
-Invariants:  started by a name of `TOOLS`, it is that tool of Corosync.
+When the program is started under one of the names in `TOOLS`, it acts as that Corosync tool.
 """
 
 import gc
@@ -16,7 +16,7 @@ from unisono._runtime.cli_arguments import EXIT_USAGE
 
 
 class Command(NamedTuple):
-    """A sub-command: a module here with `run(arguments) -> int`, or a program to exec."""
+    """A subcommand: either a module that defines `run(arguments) -> int`, or a program to exec."""
 
     summary: str
     module: str = ""
@@ -25,35 +25,38 @@ class Command(NamedTuple):
 
 COMMANDS: Final[dict[str, Command]] = {
     "demo": Command("kill one of three nodes and compare the replicas", module=".demo.command"),
-    "run": Command("start a cluster on this machine, to try things out", module=".run"),
+    "run": Command("start a local cluster for experiments and tests", module=".run"),
     "send": Command("send messages to a group", module=".send"),
-    "listen": Command("print members and messages of a group", module=".listen"),
+    "listen": Command("print the messages and membership changes of a group", module=".listen"),
     "status": Command("show members, links, groups and rates", module=".status"),
-    "view": Command("show the cluster on a page in a browser", module=".watch.view"),
-    "doctor": Command("say what is wrong, and what to do", module=".doctor"),
-    "reload": Command("apply the changed configuration on all nodes", module=".reload"),
+    "view": Command("show the cluster in a web browser", module=".watch.view"),
+    "doctor": Command("diagnose cluster problems and suggest fixes", module=".doctor"),
+    "reload": Command("reload the configuration on all nodes", module=".reload"),
     "keygen": Command("create a cluster key", module=".keygen"),
     "keyring": Command("show or rotate the keys of a running cluster", module=".keyring"),
-    "blackbox": Command("print the blackbox of a daemon", module=".blackbox"),
+    "blackbox": Command("print a daemon's blackbox dump", module=".blackbox"),
     "ais": Command(
-        "show shared objects, who may use them, and who did", module="unisono.ais._cli.command"
+        "inspect AIS objects, their permissions and the audit log",
+        module="unisono.ais._cli.command",
     ),
     "fence": Command(
-        "switch virtual machines, and find out what is wrong", "unisono._fencing.cli.command"
+        "control virtual machines and diagnose fencing", "unisono._fencing.cli.command"
     ),
-    "cmapctl": Command("read and write the key map, as corosync-cmapctl", ".corosync.cmapctl"),
-    "cfgtool": Command("show links, order a shutdown, as corosync-cfgtool", ".corosync.cfgtool"),
-    "quorumtool": Command("show votes and quorum, as corosync-quorumtool", ".corosync.quorumtool"),
-    "cpgtool": Command("show process groups, as corosync-cpgtool", ".corosync.cpgtool"),
-    "notifyd": Command("tell of each change, as corosync-notifyd", ".corosync.notifyd"),
+    "cmapctl": Command("read and write CMAP keys, like corosync-cmapctl", ".corosync.cmapctl"),
+    "cfgtool": Command("show links or stop a daemon, like corosync-cfgtool", ".corosync.cfgtool"),
+    "quorumtool": Command(
+        "show votes and quorum, like corosync-quorumtool", ".corosync.quorumtool"
+    ),
+    "cpgtool": Command("list process groups, like corosync-cpgtool", ".corosync.cpgtool"),
+    "notifyd": Command("log cluster events, like corosync-notifyd", ".corosync.notifyd"),
     "link-tools": Command(
-        "provide Corosync's tools and fencing agents by their names", ".corosync.links"
+        "create symlinks for Corosync's tools and the fencing agents", ".corosync.links"
     ),
     "metrics": Command("export metrics for Prometheus", module=".metrics.command"),
-    "sim": Command("run the protocol in a simulator, with faults", program="unisono-sim"),
+    "sim": Command("simulate a cluster with fault injection", program="unisono-sim"),
     "version": Command("print the version", module=".version"),
 }
-"""In the order of the help text: to try, to operate, to test."""
+"""The subcommands, in the order of the help text."""
 TOOLS: Final = {
     "corosync": "cluster_daemon",
     "corosync-blackbox": "recorder",
@@ -65,21 +68,21 @@ TOOLS: Final = {
     "corosync-quorumtool": "quorumtool",
     "corosync-vqsim": "vote_simulator",
 }
-"""Corosync's programs, each with its module in cli.corosync."""
+"""The module in `unisono._cli.corosync` that implements each Corosync program."""
 
 
 def usage() -> str:
-    """The help text."""
+    """Return the top-level help text."""
     rows = "\n".join(f"  {name:<10} {command.summary}" for name, command in COMMANDS.items())
     return (
-        f"usage: unisono COMMAND [ARGUMENT ...]\n\n{rows}\n\n"
-        "`unisono COMMAND --help` describes a command. The daemon itself is `unisonod`."
+        f"usage: unisono COMMAND [ARGUMENT ...]\n\n{rows}\n\nRun `unisono COMMAND --help` for "
+        "details. To start the daemon, run `unisonod`."
     )
 
 
 def find_program(name: str) -> str | None:
-    """Path of a program of this installation, else of the search path."""
-    import shutil  # loads every compressor
+    """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
+    import shutil  # slow to import: it loads all compression modules
 
     beside = Path(sys.executable).with_name(name)
     return str(beside) if beside.exists() else shutil.which(name)
@@ -94,7 +97,11 @@ def _execute(name: str, arguments: Sequence[str]) -> int:
 
 
 def _load(module: str) -> Callable[[Sequence[str]], int]:
-    """`run` of a module here. What is loaded stays: to look for garbage in it takes time."""
+    """Import a command module and return its `run` function.
+
+    Imported objects live until the process exits, so garbage collection is disabled during the
+    import and skips them afterwards.
+    """
     gc.disable()
     run: Callable[[Sequence[str]], int] = import_module(module, "unisono._cli").run
     gc.freeze()
@@ -126,7 +133,7 @@ def _run(argv: Sequence[str]) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the sub-command that `argv` (default: the process's) names; its exit status."""
+    """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status."""
     called = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
     if argv is None and called in TOOLS:
         return finish(called, lambda: _load(f".corosync.{TOOLS[called]}")(sys.argv[1:]))

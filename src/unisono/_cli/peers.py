@@ -1,6 +1,6 @@
-"""Peers: what `unisono status` says of the transport: links, keys, and what is wrong with them.
+"""Formatting of the transport section of `unisono status`: links, keys and rejected packets.
 
-Invariants:  fingerprints of keys only; everything here is said by the daemon.
+Keys appear only as fingerprints.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ SECURE: Final = "ust"
 KNET: Final = "knet"
 _USUAL_REASON: Final = "totem.transport"
 _PLAIN: Final = {
-    "udp": "udp multicast, unauthenticated: for rings with Corosync members",
-    "udpu": "udp unicast, unauthenticated: for rings with Corosync members",
+    "udp": "udp multicast, unauthenticated (Corosync-compatible)",
+    "udpu": "udp unicast, unauthenticated (Corosync-compatible)",
 }
 
 
 def describe_transport(transport: TransportStatus) -> str:
-    """Kind and keys, in one line, and why it is that kind unless the configuration names it."""
+    """Describe the transport and its keys, and why it was chosen if it is not set explicitly."""
     reason = transport.get("reason", _USUAL_REASON)
     return _kind_text(transport) + (f" ({reason})" if reason != _USUAL_REASON else "")
 
@@ -29,7 +29,7 @@ def describe_transport(transport: TransportStatus) -> str:
 def _kind_text(transport: TransportStatus) -> str:
     kind = str(transport.get("kind"))
     if kind == KNET:
-        return f"{kind}, crypto {transport.get('crypto')}: for rings with Corosync members"
+        return f"{kind}, crypto {transport.get('crypto')} (Corosync-compatible)"
     if kind != SECURE:
         return _PLAIN.get(kind, kind)
     text = f"{kind}, key {transport.get('key')}"
@@ -41,36 +41,38 @@ def _kind_text(transport: TransportStatus) -> str:
 
 
 def describe_peers(transport: TransportStatus) -> Iterator[str]:
-    """Every peer with its links, then the complaints of the last minute, line by line."""
+    """Yield lines that describe each peer's links and the packets rejected in the last minute."""
     if "peers" not in transport:
         return
     yield "peers"
     for peer in transport.get("peers", ()):
         name = f"node {peer['node']}"
-        if not peer.get("session", True) or peer.get("gone"):  # knet has neither
+        if not peer.get("session", True) or peer.get("gone"):  # knet reports neither key
             yield f"  {name:<10} {'gone' if peer['gone'] else 'no session'}"
             continue
         for link in peer["links"]:
             yield f"  {name:<10} {_link_text(link)}"
             name = ""
         if _is_other_key(transport, peer):
-            yield f"  {name:<10} session made with key {peer['key']}, which is none of ours"
+            yield f"  {name:<10} session uses key {peer['key']}, which this node does not have"
     if left_out := transport.get("left_out"):
         nodes = " ".join(map(str, left_out))
-        yield f"  no ring with node {nodes}: not all nodes hear each other, the log names which"
+        yield (
+            f"  node {nodes} excluded from the ring: partial connectivity, see the log for details"
+        )
     if complaints := transport.get("complaints"):
         yield "complaints"
         yield from (f"  {complaint_text(complaint)}" for complaint in complaints)
 
 
 def faults(transport: TransportStatus) -> int:
-    """How many things are wrong with keys: complaints, and live peers that have another key."""
+    """Count the sources of rejected packets and the connected peers that use an unknown key."""
     peers = [peer for peer in transport.get("peers", ()) if _is_other_key(transport, peer)]
     return len(peers) + len(transport.get("complaints", ()))
 
 
 def complaint_text(complaint: RejectionStatus) -> str:
-    """A complaint in the words of the log."""
+    """Format a source of rejected packets in the same way as the daemon's log."""
     node = complaint.get("node")
     text = (
         f"Invalid digest from {complaint['source']} link={complaint['link']} "
@@ -89,7 +91,7 @@ def _link_text(link: LinkStatus) -> str:
 
 
 def _is_other_key(transport: TransportStatus, peer: PeerStatus) -> bool:
-    """Whether a peer that is up has a session under a key that this node does not hold (ust)."""
+    """Return True if a connected ust peer has a session with a key that this node does not have."""
     ours = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
     is_up = any(link["up"] for link in peer["links"])
     key = peer.get("key")

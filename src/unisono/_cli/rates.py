@@ -1,7 +1,4 @@
-"""Rates: how fast the counters of a status grow.
-
-Invariants:  pure; a counter that does not grow has no rate.
-"""
+"""Computation of per-second rates from the counters in two status samples."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ _LABELS: Final = {
 
 
 def counters(status: Status) -> dict[str, int]:
-    """Every growing number of the status, by the last part of its place and its name."""
+    """Return the counters in a status, keyed by their display labels."""
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
     sections: dict[str, Mapping[str, object]] = {
@@ -40,7 +37,7 @@ def counters(status: Status) -> dict[str, int]:
 
 
 def rates(before: Status, after: Status, seconds: float) -> dict[str, float]:
-    """Growth per second of each counter that grew."""
+    """Return the increase per second of each counter, omitting those that did not increase."""
     old, new = counters(before), counters(after)
     return {
         name: round((value - old[name]) / seconds, 1)

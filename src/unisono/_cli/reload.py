@@ -1,7 +1,7 @@
-"""`unisono reload`: every node reads its configuration again, and all change at once or none does.
+"""`unisono reload`: reload the configuration atomically on all nodes.
 
-Corosync:    corosync-cfgtool -R, which hears of its own node only.
-Invariants:  exit status 0 when the changes hold, 1 when nothing was changed anywhere.
+Unlike `corosync-cfgtool -R`, which reports only the local result, this command reports the outcome
+on every node. It exits with 0 if the changes were applied and with 1 if no node changed anything.
 """
 
 import json
@@ -24,20 +24,20 @@ Outcome = Mapping[str, Any]
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "reload",
-        "Make every node read its configuration file again. The changes are applied on all nodes "
-        "or on none: one invalid file is enough to refuse them.",
-        {0: "the changes are applied", 1: "nothing was changed on any node"},
+        "Reload the configuration file on every node. The changes are applied on all nodes or on "
+        "none: if any node's file is invalid, the reload is rejected.",
+        {0: "the changes were applied", 1: "nothing was changed on any node"},
     )
     add_instance(parser)
-    parser.add_argument("--json", action="store_true", help="print what each node reported as JSON")
+    parser.add_argument("--json", action="store_true", help="print each node's report as JSON")
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Ask, wait, tell what each node did."""
+    """Request a reload, print each node's report and return the exit status."""
     given = parser().parse_args(arguments)
     try:
         error, outcome = ask(find_instance(given.instance))
@@ -54,7 +54,12 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def ask(directory: Path | None) -> tuple[CsError, Outcome]:
-    """How it ended and what the nodes said. ConnectionLost; ClusterError ACCESS, TIMEOUT."""
+    """Request a reload and return its result code and the reports of the nodes.
+
+    Raises:
+        ConnectionLost: If the daemon is unreachable or disconnects.
+        ClusterError: With code ACCESS or TIMEOUT.
+    """
     question = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
     for said in call(directory, question, seconds=SECONDS_MAX, tell=_tell):
         if isinstance(said, stream_protocol.Answer):
@@ -71,7 +76,7 @@ def _tell(text: str) -> None:
 
 
 def describe(outcome: Outcome) -> Iterator[str]:
-    """A few lines for each node."""
+    """Yield lines that describe the outcome on each node."""
     done = "changed" if outcome["is_applied"] else "would change"
     for node, report in outcome["nodes"].items():
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
@@ -81,7 +86,7 @@ def describe(outcome: Outcome) -> Iterator[str]:
         if not any(report[name] for name in ("problems", "applied", "refused")):
             yield f"node {node}: nothing to change"
         if report.get("is_cut"):
-            yield f"node {node}: and more, see its log"
+            yield f"node {node}: report truncated, see that node's log"
     kept = {change[0] for report in outcome["nodes"].values() for change in report["refused"]}
     yield from (f"{directive} {RESTART_TOGETHER}" for directive in sorted(filter(must_agree, kept)))
     if outcome["is_applied"] and outcome["text"]:

@@ -1,4 +1,4 @@
-"""`unisono run`: a cluster of several daemons on this machine that stays up until Ctrl-C."""
+"""`unisono run`: run a temporary cluster of daemons on the local host."""
 
 import argparse
 import os
@@ -30,21 +30,21 @@ NODES_MAX: Final = 16
 LOOK_SECONDS: Final = 0.5
 RESTART_SECONDS: Final = 5.0
 SIGNALLED: Final = 128
-"""What a shell adds to the signal that has ended a program."""
+"""The offset that shells add to a signal number to form an exit status."""
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "run",
-        "Start a cluster of several daemons on this machine, to try things out or for a test. It "
-        "needs no root and no configuration, stays up until Ctrl-C or the end of COMMAND, and then "
-        "leaves nothing behind. A daemon that ends, or that you kill, is started again after "
+        "Start a cluster of daemons on this host, for experiments and tests. It needs neither "
+        "root nor a configuration file. The cluster runs until Ctrl-C or until COMMAND exits, "
+        "and then removes all of its files. A daemon that exits or is killed is restarted after "
         f"{RESTART_SECONDS:g} s.",
         {
-            0: "COMMAND has ended with 0; otherwise its own exit status",
-            1: "a daemon cannot start, or refuses connections",
-            2: "wrong arguments",
+            0: "COMMAND succeeded; if it fails, its exit status is returned",
+            1: "a daemon failed to start or refused the connection",
+            2: "invalid arguments",
             130: "stopped by Ctrl-C",
         },
     )
@@ -60,20 +60,20 @@ def parser() -> CommandParser:
         "command",
         nargs=argparse.REMAINDER,
         metavar="COMMAND ...",
-        help="a program that finds the daemon of node 1, as `unisono run 3 pytest` does; those of "
-        "the others are in $UNISONO_INSTANCE/../node2 and so on",
+        help="command to run against node 1, as in `unisono run 3 pytest`; the other nodes "
+        "are in $UNISONO_INSTANCE/../node2 and so on",
     )
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run the cluster until its command has ended; KeyboardInterrupt ends it, too."""
+    """Run the cluster until the command exits or the user interrupts it."""
     given = parser().parse_args(arguments)
     if given.command and shutil.which(given.command[0]) is None:
-        parser().error(f"{given.command[0]}: there is no such program")
+        parser().error(f"command not found: {given.command[0]}")
     try:
         with private_directory("unisono-run-") as directory, ExitStack() as stack:
-            if given.command:  # whose output this one's is
+            if given.command:  # reserve standard output for the command
                 stack.enter_context(redirect_stdout(sys.stderr))
             print(f"starting {given.nodes} daemons in {directory}", flush=True)
             daemons = make_daemons(directory, given.nodes)
@@ -92,7 +92,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _run_command(command: Sequence[str], daemons: Sequence[Daemon]) -> int:
-    """Run it beside the cluster; its exit status, as a shell has it."""
+    """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
 
     def has_ended() -> bool:
@@ -110,7 +110,7 @@ def _run_command(command: Sequence[str], daemons: Sequence[Daemon]) -> int:
 
 
 def introduce(daemons: Sequence[Daemon]) -> Iterator[str]:
-    """What to do with the cluster now."""
+    """Yield instructions for using the running cluster."""
     yield ""
     yield "The cluster is up. In another terminal:"
     yield ""
@@ -118,25 +118,25 @@ def introduce(daemons: Sequence[Daemon]) -> Iterator[str]:
         yield f"  . {sys.prefix}/bin/activate"
     yield f"  export UNISONO_INSTANCE={daemons[0].directory}"
     yield "  unisono status"
-    yield "  unisono view                       (the cluster in a browser)"
+    yield "  unisono view                       (opens in a browser)"
     yield "  unisono listen chat"
     yield '  unisono send chat "hello"          (from a third terminal)'
     yield ""
     if len(daemons) > 1:
         yield f"Other nodes: {', '.join(str(daemon.directory) for daemon in daemons[1:])}"
-        yield f"To see a failure, kill node {len(daemons)}: kill -KILL {daemons[-1].pid}"
+        yield f"To simulate a failure, kill node {len(daemons)}: kill -KILL {daemons[-1].pid}"
     yield "Press Ctrl-C to stop."
     yield ""
 
 
 def _is_found_everywhere() -> bool:
-    """Whether a new terminal finds this installation's programs without the environment."""
+    """Return True if this installation is on the default PATH without activating its virtualenv."""
     found = shutil.which("unisono", path="/usr/local/bin:/usr/bin:/bin")
     return found is not None and Path(found).resolve().parent == Path(sys.prefix, "bin").resolve()
 
 
 def _watch(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
-    """Print each change of the membership, start again what has ended, until `pause` is true."""
+    """Log membership changes and restart exited daemons until `pause` returns a true value."""
     shown = ""
     due: dict[int, float] = {}
     while not pause():
@@ -145,9 +145,7 @@ def _watch(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
                 continue
             if daemon.node_id not in due:
                 due[daemon.node_id] = time.monotonic() + RESTART_SECONDS
-                _tell(
-                    f"node {daemon.node_id} {_end(daemon)}, starts again in {RESTART_SECONDS:g} s"
-                )
+                _tell(f"node {daemon.node_id} {_end(daemon)}, restarting in {RESTART_SECONDS:g} s")
             elif time.monotonic() >= due[daemon.node_id]:
                 del due[daemon.node_id]
                 daemon.start()
@@ -165,7 +163,7 @@ def _watch(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
 def _end(daemon: Daemon) -> str:
     status = daemon.exit_status or 0
     if status >= 0:
-        return f"ended with status {status}"
+        return f"exited with status {status}"
     return f"was killed by {signal.Signals(-status).name}"
 
 

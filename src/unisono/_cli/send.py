@@ -1,6 +1,6 @@
-"""`unisono send`: messages to a group from the shell.
+"""`unisono send`: send messages to a group from the shell.
 
-Invariants:  exit status 0 only when every member of the group has every message.
+The exit status is 0 only if every member of the group has received every message.
 """
 
 import os
@@ -16,19 +16,19 @@ from unisono._base.limits import MIB
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
 
 READ_BYTES: Final = 64 * 1024
-"""Read from standard input at a time: lines that wait there travel together."""
+"""Size of one read from standard input. The lines of one read are sent as a batch."""
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "send",
         "Join a group, send messages to it and leave. Every member of the group receives them in "
         "the same order; `unisono listen GROUP` prints them.",
         {
-            0: "every member of the group has all messages",
-            1: "no connection to the daemon, or some members may lack a message",
-            2: "wrong arguments",
+            0: "all members of the group received all messages",
+            1: "the connection to the daemon failed, or delivery was not confirmed",
+            2: "invalid arguments",
         },
     )
     parser.add_argument("group", metavar="GROUP", help="name of the group")
@@ -36,14 +36,14 @@ def parser() -> CommandParser:
         "text",
         nargs="*",
         metavar="TEXT",
-        help="one message, words joined by spaces (default: each line of standard input)",
+        help="words to send as one message (default: send each line of standard input)",
     )
     add_instance(parser)
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Send, and wait until every member has it all."""
+    """Send the messages, wait until they are committed and return the exit status."""
     given = parser().parse_args(arguments)
     lines = iter([[as_bytes(" ".join(given.text))]]) if given.text else read_lines()
     try:
@@ -56,12 +56,14 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def read_lines() -> Iterator[list[bytes]]:
-    """The lines of standard input without their ends, as many at a time as there are."""
+    """Yield the lines of standard input in batches as they arrive, without their newlines."""
     rest = b""
     while chunk := os.read(sys.stdin.fileno(), READ_BYTES):
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > MIB:
-            raise UsageError("a line is longer than 1 MiB, the largest message")
+            raise UsageError(
+                f"input line too long: more than {MIB} bytes, the maximum message size"
+            )
         if lines:
             yield lines
     if rest:
@@ -69,7 +71,7 @@ def read_lines() -> Iterator[list[bytes]]:
 
 
 def _send(group: blocking.Group, batches: Iterator[list[bytes]]) -> None:
-    """Send all; each batch is done when every member has its last message, and so all of it."""
+    """Send the batches. Delivery is ordered, so committing the last message commits its batch."""
     receiver = threading.Thread(target=_discard, args=[group], daemon=True)
     receiver.start()
     for *lines, last in batches:
@@ -80,7 +82,7 @@ def _send(group: blocking.Group, batches: Iterator[list[bytes]]) -> None:
 
 
 def _discard(group: blocking.Group) -> None:
-    """Read all the time: a member that does not read holds up the others."""
-    with suppress(UnisonoError):  # who sends hears of it as well
+    """Read and discard events, because a member that stops reading blocks the others."""
+    with suppress(UnisonoError):  # the sending thread gets the same error
         for _ in group.batches():
             pass

@@ -1,4 +1,4 @@
-"""`unisono status`: what a daemon says of itself, for people or as JSON."""
+"""`unisono status`: print a daemon's status as text or JSON."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ LABEL_WIDTH: Final = 12
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "status",
-        "Show members, quorum, links, groups and rates as the daemon of this machine sees them.",
+        "Show members, quorum, links, groups and rates, as seen by the local daemon.",
         {
             0: "no problem found",
-            STATUS_NO_DAEMON: "no connection to the daemon",
+            STATUS_NO_DAEMON: "cannot connect to the daemon",
             EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
             STATUS_FAULTS: "some packets cannot be authenticated (Invalid digest), or a peer uses "
             "a different key",
@@ -46,19 +46,22 @@ def parser() -> CommandParser:
         "--seconds",
         type=between(0, SECONDS_MAX, float),
         default=RATE_SECONDS,
-        help=f"how long to measure the rates; 0: no rates (default {RATE_SECONDS:g})",
+        help=f"interval over which to measure rates; 0 disables them (default {RATE_SECONDS:g})",
     )
     parser.add_argument(
         "--watch",
         action="store_true",
-        help="keep showing the status and what has changed until Ctrl-C, each time after "
-        "--seconds; needs the package rich",
+        help="refresh the status and recent events every --seconds until Ctrl-C",
     )
     return parser
 
 
 def sample(instance: Path | None, seconds: float) -> Status:
-    """The daemon's status, with `rates` over `seconds` if that is above 0. UnisonoError."""
+    """Fetch the daemon's status. If `seconds` is positive, also measure `rates` over that time.
+
+    Raises:
+        UnisonoError: If the daemon is unreachable or does not respond.
+    """
     with blocking.connect(instance, protocol="stream") as node:
         first = cast("Status", node.status())
         if seconds <= 0:
@@ -70,7 +73,7 @@ def sample(instance: Path | None, seconds: float) -> Status:
 
 
 def describe(status: Status) -> Iterator[str]:
-    """The status for a person, line by line."""
+    """Yield the lines of the text output."""
     daemon = status.get("daemon", {})
 
     def line(label: str, text: object) -> str:
@@ -92,7 +95,7 @@ def describe(status: Status) -> Iterator[str]:
         yield line("qdevice", device)
     yield line("sync", status["sync"]["state"] if "sync" in status else None)
     if daemon.get("ring_slowed"):
-        yield line("slowed", "yes: local clients read slower than messages come")
+        yield line("slowed", "yes: local clients are not keeping up with incoming messages")
     for unread in daemon.get("unread", ()):
         what = "unread" if unread["reads"] else "unread, has stopped reading"
         yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {what}")
@@ -112,7 +115,7 @@ def _batches(status: Status) -> Iterator[str]:
         shown = _listed(f"{member['node']}:{member['pid']}" for member in members)
         yield f"  {printable(name):<24} {len(members):>3}  {shown}"
     if left_out := status.get("groups_left_out"):
-        yield f"  and {left_out} others: `unisono cpgtool` lists all"
+        yield f"  and {left_out} more; run `unisono cpgtool` to list all"
     if not status.get("groups"):
         yield "  none"
     if "rates" in status:
@@ -121,7 +124,7 @@ def _batches(status: Status) -> Iterator[str]:
 
 
 def _members(status: Status) -> str:
-    """How many and who: a lone id would read as a count."""
+    """Format the member list so that a single node ID cannot be mistaken for a count."""
     members = status.get("members", ())
     if len(members) < 2:
         return f"only node {members[0]}" if members else "none yet"
@@ -134,23 +137,25 @@ def _listed(values: Iterable[object]) -> str:
 
 
 def _watch(given: argparse.Namespace) -> int:
-    """The status again and again, by a module that needs one more package."""
+    """Run the live view, which is imported late because it loads rich."""
     if given.json or not given.seconds:
-        parser().error("--watch needs --seconds above 0, and cannot be combined with --json")
+        parser().error(
+            "--watch requires --seconds greater than 0 and cannot be combined with --json"
+        )
     from unisono._cli.watch.terminal import watch
 
     return watch(given.instance, given.seconds)
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Print the status: 0 if all is well, 1 if no daemon answers, 2 if keys are wrong."""
+    """Print the status and return the exit status."""
     given = parser().parse_args(arguments)
     if given.watch:
         return _watch(given)
     try:
         status = sample(given.instance, given.seconds)
     except UnisonoError as reason:
-        more = "; `unisono doctor` says more" * isinstance(reason, ConnectionLost)
+        more = "; run `unisono doctor` for details" * isinstance(reason, ConnectionLost)
         return refuse("status", f"{reason}{more}", as_json=given.json)
     print(json.dumps(status, indent=2) if given.json else "\n".join(describe(status)))
     return STATUS_FAULTS if faults(status.get("daemon", {}).get("transport", {})) else 0

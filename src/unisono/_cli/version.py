@@ -1,4 +1,4 @@
-"""`unisono version`: the installed version."""
+"""`unisono version`: print the installed version."""
 
 from collections.abc import Sequence
 
@@ -7,7 +7,7 @@ from unisono._runtime.cli_arguments import CommandParser
 
 
 def parser() -> CommandParser:
-    """The arguments: none."""
+    """Build the argument parser."""
     return CommandParser("version", "Print the installed version.", {0: "always"})
 
 

@@ -1,6 +1,6 @@
-"""Arguments: the parser that every command has, with its exit statuses, and options they share.
+"""The argument parser base class and the options that the command-line tools share.
 
-Invariants:  `--help`, the manual pages and shell completion are made from these parsers alone.
+The `--help` output, the man pages and shell completion are all generated from these parsers.
 """
 
 import argparse
@@ -16,19 +16,22 @@ WIDTH: Final = 79
 
 
 def _fill(text: str, **indents: str) -> str:
-    """Lines of text in which the names of programs stay whole."""
-    return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only texts
+    """Wrap text without breaking hyphenated program names."""
+    return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only string options are passed
 
 
 class _Formatter(argparse.RawDescriptionHelpFormatter):
-    """Of a fixed width: to ask for the terminal's, argparse loads every compressor of Python."""
+    """A fixed-width help formatter.
+
+    Querying the terminal width would import `shutil`, which is slow.
+    """
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, width=WIDTH)
 
 
 class CommandParser(argparse.ArgumentParser):
-    """Parser of one command; `statuses` says what each exit status means."""
+    """The argument parser of a command, with its exit statuses listed in the help text."""
 
     def __init__(
         self,
@@ -39,7 +42,7 @@ class CommandParser(argparse.ArgumentParser):
         usage_status: int = EXIT_USAGE,
     ) -> None:
         self.statuses = {**statuses}
-        """Exit statuses in words."""
+        """The meaning of each exit status."""
         self._usage_status = usage_status
         rows = [
             _fill(text, initial_indent=f"  {status:<5}", subsequent_indent=" " * 7)
@@ -53,20 +56,20 @@ class CommandParser(argparse.ArgumentParser):
         )
 
     def error(self, message: str) -> NoReturn:
-        """End with the status for wrong arguments."""
+        """Print the usage and `message`, then exit with the status for invalid arguments."""
         self.print_usage(sys.stderr)
         self.exit(self._usage_status, f"{self.prog}: {message}\n")
 
 
 def as_bytes(argument: str) -> bytes:
-    """UTF-8, or whatever else somebody has typed."""
+    """Encode a command-line argument as UTF-8, preserving any undecodable bytes."""
     return argument.encode(errors="surrogateescape")
 
 
 def refuse(name: str, reason: object, *, as_json: bool = False) -> int:
-    """Say why the command `name` cannot answer, also to a program that reads JSON; the status."""
+    """Print an error for the command `name`, additionally as JSON if requested, and return 1."""
     if as_json:
-        import json  # which Corosync's tools, that run in loops, do without
+        import json  # imported late to keep the start-up of the Corosync tools fast
 
         print(json.dumps({"error": str(reason)}, indent=2))
     print(f"unisono {name}: {reason}", file=sys.stderr)
@@ -74,11 +77,11 @@ def refuse(name: str, reason: object, *, as_json: bool = False) -> int:
 
 
 def add_instance(parser: argparse.ArgumentParser) -> None:
-    """`--instance`: which of this machine's daemons is meant."""
+    """Add the `--instance` option, which selects one of the local daemons."""
     parser.add_argument(
         "--instance",
         type=Path,
         metavar="DIR",
-        help="instance directory of the daemon "
-        "(default: UNISONO_INSTANCE, else the daemon of this machine)",
+        help="instance directory of the daemon (default: $UNISONO_INSTANCE, or the "
+        "system-wide daemon)",
     )

@@ -1,6 +1,6 @@
-"""Text from elsewhere on a terminal: group names, messages, and whatever else others choose."""
+"""Escaping of untrusted text, such as group names and messages, for output to a terminal."""
 
 
 def printable(text: str) -> str:
-    """The text, with escapes for what could control a terminal."""
+    """Return `text` with non-printable characters replaced by backslash escapes."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

@@ -1,8 +1,10 @@
-"""Corosync's tools under their own names: same options, same output, same exit status.
+"""Drop-in replacements for the programs in Corosync's tools/ directory.
 
-Interface:   `TOOLS` of `cli.main` names them; each module has `parser()` and `run(arguments)`.
-Corosync:    corosync tools/; man pages corosync-cmapctl(8), -cfgtool(8), -quorumtool(8), ...
-Invariants:  they speak libqb's IPC, so that they serve our daemon and a stock Corosync alike;
-             nothing is printed that the daemon did not say; status 0 means a true answer.
-Must not:    imports what the umbrella's other commands need: these tools run in loops.
+Options, output and exit statuses follow the originals, such as corosync-cmapctl(8). The tools use
+libqb IPC, so they work with both unisonod and Corosync. They print only what the daemon has
+reported, and exit with 0 only if the result is complete.
+
+`TOOLS` in `unisono._cli.main` maps program names to the modules, each of which defines `parser()`
+and `run(arguments)`. Scripts call these tools in loops, so they must not import the dependencies of
+the other commands.
 """

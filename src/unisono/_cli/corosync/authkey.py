@@ -1,7 +1,7 @@
-"""corosync-keygen: the authkey, for scripts that know the original; people have `unisono keygen`.
+"""`corosync-keygen`, for scripts that expect it. Interactive users should run `unisono keygen`.
 
-Corosync:    tools/corosync-keygen.c; man page corosync-keygen(8).
-Invariants:  a key that exists is replaced only when somebody says so; the file is whole or absent.
+The key file is written atomically, and an existing key is replaced only after confirmation or with
+`--force`. See tools/corosync-keygen.c and corosync-keygen(8).
 """
 
 import os
@@ -22,16 +22,16 @@ EXIT_NOT_CREATED: Final = 2
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "corosync-keygen",
-        "Create the secret key of a cluster. Options, output and exit status are those of "
-        "corosync-keygen(8), with these differences: it asks before it replaces a key, and refuses "
-        "without a terminal; a source with too few bytes is an error.",
+        "Create the secret key of a cluster. Options, output and exit status match "
+        "corosync-keygen(8), except that an existing key is replaced only after confirmation on "
+        "a terminal or with --force, and a random source with too few bytes is an error.",
         {
-            0: "the key is written",
-            1: "wrong arguments, or too few random bytes",
-            EXIT_NOT_CREATED: "the file cannot be written, or it exists",
+            0: "the key was written",
+            1: "invalid arguments, or too few random bytes",
+            EXIT_NOT_CREATED: "the file already exists or cannot be written",
         },
     )
     add = parser.add_argument
@@ -43,12 +43,12 @@ def parser() -> CommandParser:
         help=f"read the random bytes from FILE (default {KERNEL})")  # fmt: skip
     add("-l", "--less-secure", action="store_true", help="ignored, for compatibility")
     add("--json", action="store_true", help="print JSON")
-    add("--force", action="store_true", help="replace a key without asking")
+    add("--force", action="store_true", help="replace an existing key without confirmation")
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Make the key."""
+    """Generate a key and return the exit status."""
     given = parser().parse_args(arguments)
     size = whole(given.size)
     if size is None or not AUTHKEY_BYTES_MIN <= size <= AUTHKEY_BYTES_MAX:
@@ -63,9 +63,11 @@ def run(arguments: Sequence[str]) -> int:
     except OSError as error:
         return fail(f"corosync-keygen: Failed to open random source: {error.strerror}")
     if len(key) < size:
-        return fail(f"corosync-keygen: {given.random_file} has only {len(key)} of {size} bytes")
+        return fail(
+            f"corosync-keygen: {given.random_file} is too short: got {len(key)} bytes, need {size}"
+        )
     if given.key_file.exists() and not (given.force or _may_replace(given.key_file)):
-        fail(f"corosync-keygen: {given.key_file} exists; --force replaces it")
+        fail(f"corosync-keygen: {given.key_file} already exists; use --force to replace it")
         return EXIT_NOT_CREATED
     try:
         write_key_file(given.key_file, key, replace=True)
@@ -80,7 +82,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _read(descriptor: int, size: int) -> bytes:
-    """`size` bytes, or all that there are."""
+    """Read `size` bytes, or fewer if the source ends first."""
     key = b""
     while len(key) < size and (part := os.read(descriptor, size - len(key))):
         key += part
@@ -91,5 +93,6 @@ def _may_replace(path: Path) -> bool:
     if not sys.stdin.isatty():
         return False
     return input(
-        f"{path} exists. Nodes with the old key will not reach this one. Replace it? [y/N] "
+        f"{path} exists. Nodes with the old key will be unable to reach this node. Replace it? "
+        "[y/N] "
     ).lower() in {"y", "yes"}

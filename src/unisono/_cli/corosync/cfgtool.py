@@ -1,7 +1,7 @@
-"""corosync-cfgtool: links, and orders to one daemon or to all.
+"""`corosync-cfgtool`: show link status and send administrative commands.
 
-Corosync:    tools/corosync-cfgtool.c; man page corosync-cfgtool(8).
-Invariants:  a node whose state the daemon does not tell is an error, never a disconnected node.
+If the daemon does not report the state of a node, the tool fails instead of showing that node as
+disconnected. See tools/corosync-cfgtool.c and corosync-cfgtool(8).
 """
 
 import argparse
@@ -33,41 +33,47 @@ from unisono._runtime.cli_arguments import CommandParser
 SHUTDOWN_ATTEMPTS_MAX: Final = 30
 REASON: Final = b"Killed by corosync-cfgtool"
 KNET: Final = "knet"
-"""Corosync's transport where its configuration names none; our daemon always names its own."""
+"""Corosync's default transport. unisonod always sets `totem.transport` explicitly."""
 _NODE: Final = number(1, U32_MAX, "The nodeid was not valid, try a positive number")
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "cfgtool",
-        "Show the links of this node, and give orders to a daemon, unisonod or corosync. Options, "
-        "output and exit status are those of corosync-cfgtool(8), with these differences: the "
-        "address of a link is that of this node over udp and udpu, too; -i selects a link; -H ends "
-        "with 1 if the daemon does not shut down; the status is 1 if the daemon did not tell the "
+        "Show the links of this node, or send an administrative command to unisonod or corosync. "
+        "Options, output and exit status match corosync-cfgtool(8), with these differences: "
+        "links show the local address with udp and udpu as well; -i selects a link; and the exit "
+        "status is 1 if -H fails to shut the daemon down or if the daemon does not report the "
         "state of a node.",
         {
-            0: "done; for -s and -n also if links are down",
-            1: "something failed",
-            7: "-R: the configuration is invalid; other errors have their cs_error_t",
+            0: "success; for -s and -n, even if links are down",
+            1: "the operation failed",
+            7: "-R: the configuration is invalid; other errors exit with their cs_error_t value",
         },
     )
     add = parser.add_argument
     for short, long, action, text in (
         ("-s", "--status", "links", "show the links of this node"),
         ("-n", "--nodes", "nodes", "show the reachable nodes and the links to them"),
-        ("-R", "--reload", "reload", "make all nodes read corosync.conf again"),
-        ("-L", "--reopen", "reopen", "make the daemon open its log files again"),
-        ("-H", "--shutdown", "shutdown", "shut the daemon of this node down"),
+        ("-R", "--reload", "reload", "reload corosync.conf on all nodes"),
+        ("-L", "--reopen", "reopen", "reopen the daemon's log files"),
+        ("-H", "--shutdown", "shutdown", "shut down the daemon on this node"),
     ):
         add(short, long, dest="action", action="store_const", const=action, help=text)
     add("-k", "--kill", dest="node", action=Choose, const="kill", type=_NODE, metavar="NODEID",
-        help="end the daemon of a node at once")  # fmt: skip
+        help="stop the daemon on a node immediately")  # fmt: skip
     add("-a", "--address", dest="node", action=Choose, const="address", type=_NODE,
         metavar="NODEID", help="show the addresses of a node")  # fmt: skip
-    add("-b", "--brief", action="store_true", help="with -s: one character for each node")
-    add("-i", "--if", dest="link", metavar="LINK", help="with -s: only this link or address")
-    add("--force", action="store_true", help="with -H: whatever other programs say")
+    add("-b", "--brief", action="store_true", help="with -s: print one character per node")
+    add(
+        "-i",
+        "--if",
+        dest="link",
+        metavar="LINK",
+        help="with -s: show only this link number or address",
+    )
+    add("--force", action="store_true", help="with -H: shut down even if a client vetoes it")
     add_shared(parser)
     return parser
 
@@ -76,10 +82,10 @@ def parser() -> CommandParser:
 
 
 class Links:
-    """What the daemon says about the nodes of its list and the links to them."""
+    """A snapshot of the configured nodes and the links to them."""
 
     def __init__(self, instance: str | None) -> None:
-        """Ask. ClusterError."""
+        """Query the daemon. Raises UnisonoError on failure."""
         with _connect(instance) as service, KeyMap(instance) as keys:
             self.transport = keys.text("totem.transport") or KNET
             self.local = service.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
@@ -92,12 +98,12 @@ class Links:
 
     @property
     def own(self) -> Mapping[int, cfg_status.Link]:
-        """This node's links, seen where they lead to others: it has only one to itself."""
+        """The local links, taken from a remote node's entry because the local entry has only one."""
         others = [status.links for node, status in self.nodes.items() if node != self.local]
         return others[-1] if others else self.nodes[self.local].links
 
     def address(self, link: cfg_status.Link) -> str:
-        """This node's end of a link; over udp and udpu, Corosync gives the other end instead."""
+        """Return the local address of a link. With udp and udpu, Corosync reports the remote one."""
         return link.source if link.source in self._addresses else self._addresses[0]
 
 
@@ -127,11 +133,15 @@ def _show_links(given: argparse.Namespace) -> int:
         for number, link in chosen.items():
             print(f"LINK ID {number} {links.kinds[number]}\n\taddr\t= {links.address(link)}")
             print("\n".join(_states(links, number, brief=given.brief)))
-    return 0 if chosen else fail("No such link" if given.link else "No links")
+    return (
+        0
+        if chosen
+        else fail(f"No such link: {given.link}" if given.link else "No links are configured")
+    )
 
 
 def _states(links: Links, number: int, *, brief: bool) -> Iterator[str]:
-    """The state of one link to each node."""
+    """Yield the lines that show the state of link `number` to every node."""
     if brief:
         yield "\tstatus\t= " + "".join(_letter(links, node, number) for node in links.nodes)
         return
@@ -201,15 +211,19 @@ def _plain_node(status: cfg_status.NodeStatus) -> dict[str, Any]:
     return {"remote": status.remote, "external": status.external, "links": links}
 
 
-# -- orders ------------------------------------------------------------------------------------
+# -- commands --------------------------------------------------------------------------------------
 
 
 class Unreachable(UnisonoError):
-    """No connection to the CFG service."""
+    """The connection to the CFG service failed."""
 
 
 def _connect(instance: str | None, *, named: bool = False) -> Service:
-    """The CFG service; of its errors, some actions print the name and some the number."""
+    """Connect to the CFG service.
+
+    Depending on the action, the original tool reports a failure by error name or by number. Set
+    `named` to get the name.
+    """
     try:
         return Service("cfg", instance)
     except ClusterError as error:
@@ -233,7 +247,7 @@ def _reopen(given: argparse.Namespace) -> int:
 
 
 def _order(given: argparse.Namespace, request: bytes, complaint: str) -> int:
-    """An order whose failure has the error's number as its exit status."""
+    """Send a request and return the exit status: 0, or the cs_error_t value on failure."""
     with _connect(given.instance, named=True) as service:
         try:
             service.order(request, VOTE_SECONDS_MAX)
@@ -279,7 +293,7 @@ def _show_addresses(given: argparse.Namespace) -> int:
 
 
 def _tell(given: argparse.Namespace, text: str) -> None:
-    """What happens, for a person."""
+    """Print a progress message, unless JSON output was requested."""
     if not given.json:
         print(text, flush=True)
 
@@ -296,11 +310,13 @@ _ACTIONS: Final[dict[str, Callable[[argparse.Namespace], int]]] = {
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Do what the arguments say."""
+    """Run the selected action and return the exit status."""
     command = parser()
     given = command.parse_args(arguments)
     if not given.action:
-        command.error("say what to do, for example -s; --help lists all options")
+        command.error(
+            "no action specified: use -s to show the links, or --help to list all options"
+        )
     try:
         return _ACTIONS[given.action](given)
     except UnisonoError as error:

@@ -1,7 +1,6 @@
-"""`corosync`: our daemon, for whoever starts the original by its name.
+"""`corosync`: start unisonod with the options of corosync(8) (exec/main.c).
 
-Corosync:    exec/main.c; man page corosync(8).
-Must not:    imports the daemon: it is reached by exec.
+The daemon is started with exec and must not be imported here.
 """
 
 import os
@@ -14,18 +13,18 @@ from unisono._cli.main import find_program
 from unisono._runtime.cli_arguments import CommandParser
 
 COMPATIBLE_VERSION: Final = "3.1.7"
-"""Of Corosync: whose clients and nodes work with ours. pcs and crmsh look for a version >= 3."""
+"""The Corosync version that Unisono interoperates with. pcs and crmsh require 3 or later."""
 PROGRAM: Final = "unisonod"
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "corosync",
-        "Start unisonod with the options of corosync(8). A configuration without totem.transport "
-        "then means knet. The version that -v names first is that of the Corosync that it can "
-        "replace.",
-        {0: "as unisonod(8)", 1: "wrong arguments, or unisonod is not installed"},
+        "Start unisonod with the options of corosync(8). If totem.transport is not set, it "
+        "defaults to knet. -v prints the compatible Corosync version, followed by the Unisono "
+        "version.",
+        {0: "success; see unisonod(8)", 1: "invalid arguments, or unisonod is not installed"},
     )
     add = parser.add_argument
     add("-c", dest="config", metavar="FILE", help="configuration file")
@@ -37,14 +36,14 @@ def parser() -> CommandParser:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Become the daemon, or print the versions."""
+    """Replace this process with the daemon, or print the versions."""
     command = parser()
     given = command.parse_args(arguments)
     if given.version and given.json:
         print_json({"corosync": COMPATIBLE_VERSION, "unisono": VERSION})
         return 0
     if given.json:
-        command.error("--json goes with -v")
+        command.error("--json requires -v")
     if given.version:
         print(f"Compatible with Corosync Cluster Engine, version '{COMPATIBLE_VERSION}'")
         print(f"Unisono Cluster Engine {VERSION}")

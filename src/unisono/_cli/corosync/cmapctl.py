@@ -1,7 +1,7 @@
-"""corosync-cmapctl: the daemon's key map from the command line.
+"""`corosync-cmapctl`: read, write and track the daemon's CMAP keys.
 
-Corosync:    tools/corosync-cmapctl.c; man page corosync-cmapctl(8).
-Invariants:  a value that is not wholly of its type is refused, not read in part.
+Unlike the original, the tool rejects a value with trailing garbage instead of parsing its prefix.
+See tools/corosync-cmapctl.c and corosync-cmapctl(8).
 """
 
 import argparse
@@ -28,7 +28,7 @@ from unisono._client.service import error_name, insist, naming
 from unisono._runtime.cli_arguments import CommandParser
 
 ATTEMPTS_MAX: Final = 10
-"""Connections that are tried, one a second, while the daemon is about to start."""
+"""Maximum number of connection attempts, one per second, while the daemon is starting."""
 CLEARED: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 EVERY_CHANGE: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
 _KINDS: Final = {
@@ -39,36 +39,47 @@ _KINDS: Final = {
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "cmapctl",
-        "Read, write and follow the key map of a daemon, unisonod or corosync. Options, output and "
-        "exit status are those of corosync-cmapctl(8), with these differences: a number that is "
-        "followed by anything else is refused; negative numbers are taken; a text in the file of "
-        "-p may contain blanks; and the status is 1 whenever something was not done.",
-        {0: "everything was done, or found", 1: "something failed, or no key begins so"},
+        "Read, write and track the CMAP keys of unisonod or corosync. Options, output and exit "
+        "status match corosync-cmapctl(8), with these differences: numbers with trailing "
+        "characters are rejected; negative numbers are accepted; strings in a -p file may "
+        "contain spaces; and the exit status is 1 if any operation fails.",
+        {0: "success", 1: "an operation failed, or no key matches the prefix"},
         "print",
     )
     add = parser.add_argument
     for flag, action, text in (
-        ("-g", "get", "print these keys"),
-        ("-s", "set", "set a key: NAME TYPE VALUE; for type bin, VALUE is a file, or -"),
-        ("-d", "delete", "delete these keys"),
-        ("-D", "delete_prefix", "delete all keys that begin so"),
-        ("-t", "track", "print each change of these keys until q or the end of the input"),
-        ("-T", "track_prefix", "print each change of all keys that begin so"),
+        ("-g", "get", "print the given keys"),
+        (
+            "-s",
+            "set",
+            "set a key: NAME TYPE VALUE; for type bin, VALUE is a file name or - for "
+            "standard input",
+        ),
+        ("-d", "delete", "delete the given keys"),
+        ("-D", "delete_prefix", "delete all keys with the given prefixes"),
+        ("-t", "track", "print changes to the given keys until q is entered or the input ends"),
+        ("-T", "track_prefix", "print changes to all keys with the given prefixes"),
     ):
         add(flag, dest="action", action="store_const", const=action, help=text)
     add("-p", dest="file", action=Choose, const="load", metavar="FILE",
-        help="do what the lines of FILE say: NAME TYPE VALUE, ^NAME or ^^PREFIX")  # fmt: skip
+        help="apply the lines of FILE: NAME TYPE VALUE sets a key, ^NAME and ^^PREFIX delete "
+            "keys")  # fmt: skip
     add("-C", dest="cleared", action=Choose, const="clear", metavar="PART",
         help=f"reset statistics: {', '.join(CLEARED)}")  # fmt: skip
     add("-m", dest="map", metavar="MAP", default="icmap",
-        help="icmap (default) or stats, which has the statistics")  # fmt: skip
+        help="map to use: icmap (default) or stats")  # fmt: skip
     add("-b", dest="binary", action="store_true", help="print binary values")
     add("-q", dest="quiet", action="store_true", help="print values only")
     add_shared(parser)
-    add("keys", nargs="*", metavar="KEY", help="without an option: print all keys that begin so")
+    add(
+        "keys",
+        nargs="*",
+        metavar="KEY",
+        help="key names; without an action, print all keys with these prefixes",
+    )
     return parser
 
 
@@ -76,7 +87,7 @@ def parser() -> CommandParser:
 
 
 def show(value: Value, *, binary: bool) -> str | None:
-    """A value as the tool prints it; None for one that is binary and was not asked for."""
+    """Format a value for printing. Return None for a binary value unless `binary` is set."""
     content = value.content
     if isinstance(content, float):
         return f"{content:f}"
@@ -88,7 +99,7 @@ def show(value: Value, *, binary: bool) -> str | None:
 
 
 def line(key: str, value: Value, *, binary: bool, quiet: bool = False) -> str:
-    """`KEY (TYPE) = VALUE`."""
+    """Format a key as `KEY (TYPE) = VALUE`, or only its value if `quiet` is set."""
     shown = show(value, binary=binary or quiet)
     if quiet:
         return shown or ""
@@ -96,18 +107,18 @@ def line(key: str, value: Value, *, binary: bool, quiet: bool = False) -> str:
 
 
 def plain(value: Value) -> dict[str, Any]:
-    """For JSON; binary values in hexadecimal."""
+    """Convert a value for JSON output, with binary data in hexadecimal."""
     content = value.content
     shown = content.hex() if isinstance(content, bytes) else content
     return {"type": value.type_name, "value": shown}
 
 
 def read_value(type_name: str, text: str) -> Value:
-    """What the command line means. UsageError."""
+    """Parse a value from the command line. Raises UsageError if the type or value is invalid."""
     kind = TYPE_NAMES.get(type_name)
     if kind is None:
         raise UsageError(f"Unknown type {type_name}")
-    if kind is cmap.ValueType.STRING:  # as libcmap sends it: the map adds the final NUL
+    if kind is cmap.ValueType.STRING:  # no trailing NUL, as in libcmap: the daemon adds it
         return Value(kind, text.encode(errors="surrogateescape"))
     if kind is cmap.ValueType.BINARY:
         return Value(kind, _read_binary(text))
@@ -141,7 +152,7 @@ def _read_binary(name: str) -> bytes:
         with Path(name).open("rb") as file:
             data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
-        raise UsageError(f"{name} has more than {bytes_max} bytes")
+        raise UsageError(f"{name} is too large: a binary value is limited to {bytes_max} bytes")
     return data
 
 
@@ -149,7 +160,7 @@ def _read_binary(name: str) -> bytes:
 
 
 def _print(given: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> int:
-    """Print these; how many there were."""
+    """Print key-value pairs and return their number."""
     if given.json:
         found = {key: plain(value) for key, value in pairs}
         print_json(found)
@@ -180,13 +191,17 @@ def _get(given: argparse.Namespace, keys: KeyMap) -> int:
 def _set(given: argparse.Namespace, keys: KeyMap) -> int:
     if len(given.keys) != 3:
         few = "At least 3 parameters are expected for set"
-        return fail(few if len(given.keys) < 3 else "-s takes NAME TYPE VALUE and nothing more")
+        return fail(
+            few
+            if len(given.keys) < 3
+            else f"-s takes exactly NAME TYPE VALUE, got {len(given.keys)} arguments"
+        )
     write(keys, *given.keys)
     return 0
 
 
 def write(keys: KeyMap, key: str, type_name: str, text: str) -> None:
-    """Set one key."""
+    """Parse `text` as a value of the named type and store it under `key`."""
     value = read_value(type_name, text)
     with naming(f"Failed to set key {key}. Error "):
         keys.set(key, value)
@@ -200,7 +215,7 @@ def _delete(given: argparse.Namespace, keys: KeyMap) -> int:
 
 
 def delete_prefix(keys: KeyMap, prefix: str) -> int:
-    """Delete all keys that begin so, but for those that the daemon keeps; the exit status."""
+    """Delete all keys with `prefix`, continuing after errors, and return the exit status."""
     status = 0
     for key in list(keys.keys(prefix)):
         try:
@@ -226,7 +241,7 @@ def _load(given: argparse.Namespace, keys: KeyMap) -> int:
 
 
 def _obey(keys: KeyMap, words: Sequence[str]) -> int:
-    """One line of a file; its exit status."""
+    """Execute one line of a `-p` file and return its exit status."""
     key = words[0]
     if key.startswith("^^"):
         return delete_prefix(keys, key[2:])
@@ -249,7 +264,7 @@ def _clear(given: argparse.Namespace, keys: KeyMap) -> int:
 
 
 def _track(given: argparse.Namespace, keys: KeyMap) -> int:
-    """Print changes until somebody types q, or nobody can."""
+    """Print changes until the user enters `q` or standard input ends."""
     extent = cmap.Track.PREFIX if given.action == "track_prefix" else cmap.Track(0)
     for key in given.keys:
         with naming("Failed to add tracking function. Error "):
@@ -306,7 +321,7 @@ def _which_map(given: argparse.Namespace) -> cmap.Map:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Do what the arguments say."""
+    """Run the selected action and return the exit status."""
     given = parser().parse_intermixed_args(arguments)
     if not given.keys and given.action not in {"print", "load", "clear"}:
         return fail("Expected key after options")

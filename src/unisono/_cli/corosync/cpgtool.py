@@ -1,6 +1,6 @@
-"""corosync-cpgtool: process groups and their members.
+"""`corosync-cpgtool`: list process groups and their members.
 
-Corosync:    tools/corosync-cpgtool.c; man page corosync-cpgtool(8).
+See tools/corosync-cpgtool.c and corosync-cpgtool(8).
 """
 
 import argparse
@@ -17,25 +17,29 @@ from unisono._runtime.cli_arguments import CommandParser
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "cpgtool",
-        "Show the process groups of the cluster. Options, output and exit status are those of "
-        "corosync-cpgtool(8), with one difference: if the list or the address of a node is not "
-        "told completely, the status is 1.",
-        {0: "all groups are shown", 1: "something failed"},
+        "List the process groups of the cluster. Options, output and exit status match "
+        "corosync-cpgtool(8), except that the exit status is 1 if the list is incomplete or a "
+        "node's address is unavailable.",
+        {0: "all groups were listed", 1: "the operation failed"},
     )
     add = parser.add_argument
     add("-d", dest="delimiter", metavar="CHARACTER", default="",
-        help="put this between fields, one process a line")  # fmt: skip
-    add("-e", dest="raw", action="store_true", help="do not escape names")
-    add("-n", dest="names_only", action="store_true", help="show names only")
+        help="separate fields with CHARACTER and print one process per line")  # fmt: skip
+    add("-e", dest="raw", action="store_true", help="do not escape group names")
+    add("-n", dest="names_only", action="store_true", help="show only group names")
     add_shared(parser)
     return parser
 
 
 def processes(service: Service, kind: cpg.IterationType) -> Iterator[cpg.IterationReply]:
-    """All processes, those of a group together; only groups for NAME_ONLY. ClusterError."""
+    """Yield all processes, ordered by group, or one entry per group for NAME_ONLY.
+
+    Raises:
+        ClusterError: If the daemon fails the iteration.
+    """
     begin = cpg.encode_iteration_initialize(kind)
     handle = service.ask(begin, cpg.decode_iteration_initialize_reply)
     while True:
@@ -76,7 +80,7 @@ def _plain(found: list[cpg.IterationReply], *, names_only: bool) -> list[dict[st
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Show the groups."""
+    """List the groups and return the exit status."""
     given = parser().parse_args(arguments)
     kind = cpg.IterationType.NAME_ONLY if given.names_only else cpg.IterationType.ALL
     try:

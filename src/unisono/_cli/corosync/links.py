@@ -1,6 +1,6 @@
-"""`unisono link-tools`: tools of Corosync and fence_virt's agents under their own names, as links.
+"""`unisono link-tools`: create symlinks named after Corosync's tools and fence_virt's agents.
 
-Invariants:  nothing is replaced but a link to a program that such a link leads to.
+An existing file is replaced only if it is a symlink to a Unisono program.
 """
 
 import os
@@ -15,51 +15,56 @@ from unisono._runtime.cli_arguments import CommandParser
 
 AGENTS: Final = ("fence_virt", "fence_xvm")
 PROGRAMS: Final = dict.fromkeys(TOOLS, "unisono") | dict.fromkeys(AGENTS, "unisono-fence-virt")
-"""What each name leads to."""
-_HINT: Final = "go on with that program, or remove it first"
+"""The program that each symlink points to, by link name."""
+_HINT: Final = "remove it first, or keep using that program"
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "link-tools",
-        f"Make links in DIR that behave like Corosync's programs: {', '.join(TOOLS)}; and like "
-        f"the fencing agents {' and '.join(AGENTS)}. Put DIR on the search path of programs that "
-        "call these tools. The original tools work with unisonod as well.",
-        {0: "all links are there", 1: "a file with one of the names is in the way, or no access"},
+        f"Create symlinks in DIR that act as the Corosync programs {', '.join(TOOLS)}, and as the "
+        f"fencing agents {' and '.join(AGENTS)}. Add DIR to the PATH of the programs that call "
+        "them. The original tools also work with unisonod.",
+        {0: "all links exist", 1: "another file has one of the names, or permission was denied"},
     )
     parser.add_argument("directory", type=Path, metavar="DIR", help="an existing directory")
-    parser.add_argument(
-        "names", nargs="*", metavar="NAME", help="which tools (default: all of them)"
-    )
+    parser.add_argument("names", nargs="*", metavar="NAME", help="links to create (default: all)")
     return parser
 
 
 def link(path: Path, program: Path) -> str:
-    """Make one link; what was done. UsageError when something else has its name."""
+    """Point the symlink `path` at `program`, and return a description of the outcome.
+
+    Raises:
+        UsageError: If `path` exists and is not a symlink to a Unisono program.
+    """
     if path.is_symlink():
         target = path.readlink()
         if target == program:
-            return "is there"
+            return "already exists"
         if target.name not in PROGRAMS.values():
             raise UsageError(f"{path} is a link to {target}: not replaced; {_HINT}")
         draft = path.with_name(f".{path.name}.{os.getpid()}")
         draft.symlink_to(program)
         draft.replace(path)
-        return f"replaced: it led to {target}"
+        return f"replaced (pointed to {target})"
     if path.exists():
-        raise UsageError(f"{path} exists and is no link of ours: not replaced; {_HINT}")
+        raise UsageError(f"{path} exists and is not a symlink: not replaced; {_HINT}")
     path.symlink_to(program)
     return "made"
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Make the links."""
+    """Create the links and return the exit status."""
     given = parser().parse_args(arguments)
     if not given.directory.is_dir():
         return fail(f"unisono link-tools: {given.directory} is not a directory")
     if unknown := [name for name in given.names if name not in PROGRAMS]:
-        return fail(f"unisono link-tools: {unknown[0]} is none of {', '.join(PROGRAMS)}")
+        return fail(
+            f"unisono link-tools: unknown tool {unknown[0]!r}: expected one of "
+            f"{', '.join(PROGRAMS)}"
+        )
     status = 0
     for name, wanted in PROGRAMS.items():
         if given.names and name not in given.names:

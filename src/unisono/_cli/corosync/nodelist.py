@@ -1,6 +1,6 @@
-"""Nodes as the daemon lists them: their names and their addresses.
+"""Look-up of node names and addresses in a running daemon.
 
-Corosync:    lib/cfg.c (corosync_cfg_get_node_addrs); man page cmap_keys(7), nodelist.*.
+See corosync_cfg_get_node_addrs in lib/cfg.c, and the nodelist keys in cmap_keys(7).
 """
 
 import socket
@@ -11,7 +11,11 @@ from unisono._client.service import Service
 
 
 def node_addresses(service: Service, node: int) -> list[str]:
-    """The addresses of a node, in the order of its links; `service` is cfg. ClusterError."""
+    """Ask the CFG service for the addresses of a node, in link order.
+
+    Raises:
+        ClusterError: If the request fails, for example because the node is unknown.
+    """
 
     def decode(reply: memoryview) -> tuple[int, cfg.NodeAddrsReply]:
         decoded = cfg.decode_get_node_addrs_reply(reply)
@@ -22,7 +26,7 @@ def node_addresses(service: Service, node: int) -> list[str]:
 
 
 def node_name(keys: KeyMap, node: int) -> str | None:
-    """What the nodelist calls a node, if anything. ClusterError."""
+    """Return the name of a node in the nodelist, or None if it has no name."""
     for key in keys.keys("nodelist.node."):
         if key.endswith(".nodeid") and keys.number(key) == node:
             return keys.text(key.removesuffix("nodeid") + "name")

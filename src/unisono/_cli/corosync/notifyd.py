@@ -1,7 +1,7 @@
-"""corosync-notifyd: a line for each change of members, quorum, links and local connections.
+"""`corosync-notifyd`: log changes to membership, quorum, links and local connections.
 
-Corosync:    tools/corosync-notifyd.c; man page corosync-notifyd(8).
-Invariants:  the daemon's end is an error; what it cannot report is named once, at the start.
+The tool fails when the daemon exits. If the daemon does not support a type of event, a warning is
+printed once at start-up. See tools/corosync-notifyd.c and corosync-notifyd(8).
 """
 
 import argparse
@@ -30,24 +30,27 @@ MEMBER: Final = re.compile(r"runtime\.members\.(\d+)\.status")
 CONNECTION: Final = re.compile(r"stats\.ipcs\.service\d+\.(\d+)\.([^.]+)\.procname")
 LINK: Final = re.compile(r"stats\.knet\.node(\d+)\.link(\d+)\.connected")
 _ADDRESS: Final = re.compile(r"ip\(([^)]*)\)\s*$")
-_ELSEWHERE: Final = "for this use Debian's corosync-notifyd, which serves unisonod as well"
+_ELSEWHERE: Final = "use Debian's corosync-notifyd, which also works with unisonod"
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "notifyd",
-        "Tell of each change of members, quorum, links and local connections. Options and output "
-        "are those of corosync-notifyd(8), with these differences: nodes have their names from the "
-        "nodelist, not from the resolver; it stays in the foreground, for systemd; there are no "
-        "SNMP traps and no D-Bus signals.",
-        {0: "ended by SIGTERM or SIGINT", 1: "wrong arguments, or the daemon went away"},
+        "Log changes to membership, quorum, links and local connections. Options and output "
+        "match corosync-notifyd(8), with these differences: node names come from the nodelist "
+        "instead of the resolver; the process stays in the foreground, for use with systemd; and "
+        "SNMP traps and D-Bus signals are not supported.",
+        {
+            0: "stopped by SIGTERM or SIGINT",
+            1: "invalid arguments, or the connection to the daemon was lost",
+        },
     )
     add = parser.add_argument
     add("-f", dest="foreground", action="store_true", help="stay in the foreground (required)")
-    add("-l", dest="log", action="store_true", help="write to the system log")
-    add("-o", dest="output", action="store_true", help="print, and write to the system log")
-    add("-n", dest="numeric", action="store_true", help="show addresses in place of names")
+    add("-l", dest="log", action="store_true", help="log to syslog")
+    add("-o", dest="output", action="store_true", help="log to standard output and syslog")
+    add("-n", dest="numeric", action="store_true", help="show addresses instead of names")
     add("-s", dest="snmp", action="store_true", help="not supported: SNMP traps")
     add("-m", dest="manager", metavar="ADDRESS", help="not supported: the SNMP manager")
     add("-c", dest="community", metavar="NAME", help="not supported: the SNMP community")
@@ -57,10 +60,10 @@ def parser() -> CommandParser:
 
 
 class Changes:
-    """Connections to what changes, and the words for it."""
+    """Subscriptions to the daemon's events, which are converted to log messages."""
 
     def __init__(self, instance: str | None, *, numeric: bool) -> None:
-        """Begin to track. ClusterError."""
+        """Connect to the daemon's services. Raises ClusterError on failure."""
         self._numeric = numeric
         self._keys = KeyMap(instance)
         self._lookups = KeyMap(instance)
@@ -79,10 +82,11 @@ class Changes:
             )
             for descriptor in service.descriptors()
         }
-        """What to call when a descriptor is readable."""
+        """The handler for each descriptor. It reads the pending events and yields their messages.
+        """
 
     def begin(self) -> Iterator[str]:
-        """Ask for events; yields what this daemon does not report."""
+        """Subscribe to events, and yield a warning for each type that the daemon does not support."""
         both = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.PREFIX
         self._keys.track("runtime.members.", both | cmap.Track.MODIFY)
         for prefix, name in (("stats.ipcs.", "local connections"), ("stats.knet.", "links")):
@@ -131,11 +135,11 @@ class Changes:
 
 
 def _follow(given: argparse.Namespace) -> NoReturn:
-    """Tell until a signal or the daemon's end."""
+    """Log events until a signal arrives or the connection is lost."""
     changes = Changes(given.instance, numeric=given.numeric)
     for lack in changes.begin():
         print(f"corosync-notifyd: {lack}", file=sys.stderr)
-    Notifier(os.environ).ready("following the daemon")
+    Notifier(os.environ).ready("Monitoring cluster events")
     poll = select.poll()
     for descriptor in changes.sources:
         poll.register(descriptor, select.POLLIN)
@@ -156,19 +160,21 @@ def _tell(given: argparse.Namespace, text: str) -> None:
 
 
 def _check(given: argparse.Namespace) -> None:
-    """UsageError for what cannot be done."""
+    """Raise UsageError if the options are unsupported or incomplete."""
     if given.snmp or given.manager or given.community:
-        raise UsageError(f"corosync-notifyd: no SNMP traps: {_ELSEWHERE}")
+        raise UsageError(f"corosync-notifyd: SNMP traps are not supported: {_ELSEWHERE}")
     if given.dbus:
-        raise UsageError(f"corosync-notifyd: no D-Bus signals: {_ELSEWHERE}")
+        raise UsageError(f"corosync-notifyd: D-Bus signals are not supported: {_ELSEWHERE}")
     if not (given.log or given.output or given.json):
-        raise UsageError("corosync-notifyd: nowhere to tell: use -l or -o")
+        raise UsageError("corosync-notifyd: no output selected: use -l (syslog) or -o (stdout)")
     if not given.foreground:
-        raise UsageError("corosync-notifyd: use -f, and let systemd run it")
+        raise UsageError(
+            "corosync-notifyd: background mode is not supported: use -f and run it under systemd"
+        )
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Tell of changes until a signal comes."""
+    """Log events until interrupted, and return the exit status."""
     given = parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

@@ -1,6 +1,6 @@
-"""Options of Corosync's tools: what all of them have, and getopt's way to choose an action.
+"""Option parsing and output helpers shared by the Corosync-compatible tools.
 
-Corosync:    getopt(3): of several actions, the last one counts.
+As in the originals, which use getopt(3), the last of several action options wins.
 """
 
 import argparse
@@ -15,7 +15,7 @@ _WHOLE: Final = re.compile(r"[+-]?[0-9]+")
 
 
 class Choose(argparse.Action):
-    """Choose the action `const`, and keep its value beside it."""
+    """An argparse action that selects `const` as the tool's action and stores the option's value."""
 
     def __call__(
         self,
@@ -24,7 +24,7 @@ class Choose(argparse.Action):
         values: Any,
         option_string: str | None = None,
     ) -> None:
-        """Called for each time that the option is given."""
+        """Record the action and its value, overriding any earlier action."""
         namespace.action = self.const
         setattr(namespace, self.dest, values)
 
@@ -32,32 +32,35 @@ class Choose(argparse.Action):
 def tool_parser(
     name: str, description: str, statuses: dict[int, str], default: str = ""
 ) -> CommandParser:
-    """A parser with `--json` and `--instance`; `default` is the action without any."""
+    """Create the parser of a tool. `default` is the action to run if no option selects one."""
     parser = CommandParser(name, description, statuses, usage_status=EXIT_FAILED)
-    if name.startswith("corosync"):  # no command of `unisono`
+    if name.startswith("corosync"):  # a stand-alone program, not a `unisono` subcommand
         parser.prog = name
     parser.set_defaults(action=default)
     return parser
 
 
 def add_shared(parser: CommandParser) -> None:
-    """The options that Corosync's tools lack."""
+    """Add `--json` and `--instance`, which the original tools do not have."""
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument(
         "--instance",
         metavar="DIR",
-        help="instance directory of the daemon "
-        "(default: UNISONO_INSTANCE, else the daemon of this machine)",
+        help="instance directory of the daemon (default: $UNISONO_INSTANCE, or the "
+        "system-wide daemon)",
     )
 
 
 def whole(text: str) -> int | None:
-    """The number that this text is, wholly and to the base 10; None when it is none."""
+    """Parse a decimal integer strictly. Return None if `text` contains anything else."""
     return int(text) if _WHOLE.fullmatch(text) else None
 
 
 def number(low: int, high: int, complaint: str) -> Callable[[str], int]:
-    """An argument's type: a whole number in this range, or the original's complaint."""
+    """Return an argparse type for an integer from `low` to `high`.
+
+    On invalid input it prints `error_message` verbatim and exits, as the original tools do.
+    """
 
     def read(text: str) -> int:
         value = whole(text)
@@ -70,7 +73,7 @@ def number(low: int, high: int, complaint: str) -> Callable[[str], int]:
 
 
 def escape(text: bytes) -> str:
-    r"""Bytes as the tools show them: `\\` and `\xHH` for what is not printable ASCII."""
+    r"""Escape backslashes as `\\` and bytes outside printable ASCII as `\xHH`."""
     return "".join(map(_escape_byte, text))
 
 
@@ -80,7 +83,7 @@ def _escape_byte(byte: int) -> str:
 
 
 def fail(text: str, *, as_json: bool = False) -> int:
-    """Say what went wrong, also to a program that reads JSON; the exit status for it."""
+    """Print an error, additionally as JSON if requested, and return the failure exit status."""
     if as_json:
         print_json({"error": text})
     print(text, file=sys.stderr)
@@ -88,7 +91,7 @@ def fail(text: str, *, as_json: bool = False) -> int:
 
 
 def print_json(value: object, *, indent: int | None = 2) -> None:
-    """One document, or without `indent` one line of many."""
+    """Print `value` as JSON. With `indent=None` it takes a single line."""
     import json
 
     print(json.dumps(value, indent=indent), flush=True)

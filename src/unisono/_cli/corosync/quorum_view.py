@@ -1,9 +1,8 @@
-"""What the daemon says about quorum, votes and names, put together for corosync-quorumtool.
+"""Queries for the quorum state, votes and node names that corosync-quorumtool shows.
 
-Interface:   `QuorumServices`, in `with`: `views` yields one view, or one after each change.
-Corosync:    lib/quorum.c, lib/votequorum.c, lib/cfg.c.
-Invariants:  verdict, ring and members come from one event, so that they belong together; a member
-             whose votes the daemon does not tell is an error.
+The quorum flag, ring ID and member list come from a single event, so they are consistent with each
+other. It is an error if the daemon does not report the votes of a member. Corosync's counterparts
+are lib/quorum.c, lib/votequorum.c and lib/cfg.c.
 """
 
 import socket
@@ -22,12 +21,12 @@ from unisono._client.service import CALL_SECONDS_MAX, Service, naming
 
 VOTES_PROVIDER: Final = "corosync_votequorum"
 _MODEL: Final = 1
-"""Of the quorum service: the one whose events name the ring."""
+"""The version of the quorum API whose notifications include the ring ID."""
 
 
 @event
 class Node:
-    """A member; `info` is None unless votequorum runs."""
+    """A cluster member. `info` is None unless the quorum provider is votequorum."""
 
     node_id: int
     name: str
@@ -36,7 +35,7 @@ class Node:
 
 @event
 class QuorumView:
-    """One membership, with the verdict on it; `nodes` are in the daemon's order."""
+    """A membership and its quorum state. `nodes` keeps the order reported by the daemon."""
 
     provider: str | None
     local: int
@@ -46,15 +45,15 @@ class QuorumView:
 
     @property
     def own(self) -> votequorum.Info | None:
-        """Votes and quorum as the asked node sees them."""
+        """The vote information of the local node, or None without votequorum."""
         return next((node.info for node in self.nodes if node.node_id == self.local), None)
 
 
 class QuorumServices:
-    """Connections to all services that know something about it."""
+    """Connections to the CMAP, quorum, CFG and votequorum services, as a context manager."""
 
     def __init__(self, instance: str | None) -> None:
-        """UsageError names the service that cannot be reached, in the words that pcs knows."""
+        """Connect to the services. Raises UsageError with the exact messages that pcs parses."""
         with ExitStack() as stack:
             with _needing("Cannot initialize CMAP service"):
                 self._keys = stack.enter_context(KeyMap(instance))
@@ -77,7 +76,7 @@ class QuorumServices:
         self._stack.close()
 
     def views(self, *, follow: bool = False, addresses: "Addresses") -> Iterator[QuorumView]:
-        """The current view; with `follow` also each later one, until the daemon ends."""
+        """Yield the current view and, if `follow` is set, a new one after every change."""
         self._quorum.ask(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
         flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
         self._quorum.order(quorum.encode_trackstart(flags))
@@ -94,14 +93,17 @@ class QuorumServices:
                 return
 
     def info(self, node: int) -> votequorum.Info | None:
-        """Votes of a node; None unless votequorum runs. ClusterError."""
+        """Return the vote information of a node, or None without votequorum."""
         if self.votes is None:
             return None
         with naming(f"Unable to get node {node} info: "):
             return self.votes.ask(votequorum.encode_getinfo(node), votequorum.decode_getinfo_reply)
 
     def _name(self, node: int, addresses: "Addresses") -> str:
-        """Its name in the nodelist in place of its first address, unless numbers are wanted."""
+        """Return the display name of a node.
+
+        Its nodelist name takes the place of the first address.
+        """
         with naming(f"Unable to get node address for nodeid {node}: "):
             found = node_addresses(self.cfg, node)
         known = None if addresses.numeric else node_name(self._keys, node)
@@ -112,14 +114,14 @@ class QuorumServices:
 
 
 class Addresses:
-    """How addresses are shown: as numbers or by the resolver's names, the first or every one."""
+    """Address display options: numeric or resolved, and the first address or all of them."""
 
     def __init__(self, *, numeric: bool = False, every: bool = False) -> None:
         self.numeric = numeric
         self.every = every
 
     def show(self, address: str) -> str:
-        """One address; a number also when the resolver fails."""
+        """Format an address, falling back to the numeric form if it cannot be resolved."""
         if not self.numeric:
             with suppress(OSError):
                 return socket.getnameinfo((address, 0), 0)[0]
@@ -128,7 +130,7 @@ class Addresses:
 
 @contextmanager
 def _needing(text: str) -> Iterator[None]:
-    """The line for a connection that is refused inside."""
+    """Convert a ClusterError raised inside the block to a UsageError with the given text."""
     try:
         yield
     except ClusterError as error:

@@ -1,7 +1,7 @@
-"""corosync-quorumtool: quorum, votes and members; changes of votes.
+"""`corosync-quorumtool`: show quorum, votes and members, or change votes.
 
-Corosync:    tools/corosync-quorumtool.c; man page corosync-quorumtool(8).
-Invariants:  the status is 0 only in a quorate partition (-s), or when an order was carried out.
+With `-s`, the exit status is 0 only in a quorate partition. With a command that changes votes, it
+is 0 only if the change was made. See tools/corosync-quorumtool.c and corosync-quorumtool(8).
 """
 
 import argparse
@@ -56,15 +56,15 @@ _ORDERS: Final[dict[str, Callable[[Node], Any] | None]] = {
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "quorumtool",
-        "Show quorum, votes and members, or change votes. Options, output and exit status are "
-        "those of corosync-quorumtool(8), with one difference: if the daemon does not tell the "
-        "votes or the address of a member, nothing is shown and the status is 1.",
+        "Show quorum, votes and members, or change votes. Options, output and exit status match "
+        "corosync-quorumtool(8), except that the tool prints nothing and exits with 1 if the "
+        "daemon does not report the votes or address of a member.",
         {
-            0: "done; for -s: this node is in a quorate partition",
-            1: "something failed",
+            0: "success; for -s, this node is in a quorate partition",
+            1: "the operation failed",
             EXIT_NOT_QUORATE: "-s: this partition is not quorate",
         },
         "status",
@@ -73,8 +73,8 @@ def parser() -> CommandParser:
     for flag, action, text in (
         ("-s", "status", "show quorum, votes and members (default)"),
         ("-l", "nodes", "show members"),
-        ("-m", "monitor", "show all after each change"),
-        ("-f", "unregister", "remove the quorum device from this node; it may lose quorum"),
+        ("-m", "monitor", "show the status after every change"),
+        ("-f", "unregister", "unregister the quorum device from this node, which may lose quorum"),
         ("-V", "version", "print the version"),
     ):
         add(flag, dest="action", action="store_const", const=action, help=text)
@@ -82,13 +82,19 @@ def parser() -> CommandParser:
         help="change the expected votes of the cluster")  # fmt: skip
     add("-v", dest="votes", action=Choose, const="vote", type=_VOTES, metavar="VOTES",
         help="change the votes of a node")  # fmt: skip
-    add("-n", dest="node", type=_NODE, metavar="NODEID", help="with -v: of this node, not of ours")
+    add(
+        "-n",
+        dest="node",
+        type=_NODE,
+        metavar="NODEID",
+        help="with -v: node to change (default: the local node)",
+    )
     add("-a", dest="every", action="store_true", help="show all addresses of each node")
-    add("-i", dest="numeric", action="store_true", help="show addresses, not names")
-    add("-p", dest="parsable", action="store_true", help="always show the column Qdevice")
-    add("-H", dest="hexadecimal", action="store_true", help="show node ids in hexadecimal")
+    add("-i", dest="numeric", action="store_true", help="show addresses instead of names")
+    add("-p", dest="parsable", action="store_true", help="always show the Qdevice column")
+    add("-H", dest="hexadecimal", action="store_true", help="show node IDs in hexadecimal")
     add("-o", dest="order", metavar="ORDER", default="a",
-        help="order of the nodes: a address (default), i node id, n name")  # fmt: skip
+        help="sort nodes by address (a, the default), node ID (i) or name (n)")  # fmt: skip
     add_shared(parser)
     return parser
 
@@ -97,7 +103,7 @@ def parser() -> CommandParser:
 
 
 def describe(view: QuorumView, given: argparse.Namespace) -> Iterator[str]:
-    """All that -s shows, line by line."""
+    """Yield the lines of the `-s` output."""
     own = view.own
     yield from _heading("Quorum information")
     yield _row("Date", time.ctime())
@@ -120,7 +126,7 @@ def describe(view: QuorumView, given: argparse.Namespace) -> Iterator[str]:
 
 
 def describe_nodes(view: QuorumView, given: argparse.Namespace) -> Iterator[str]:
-    """The table of members."""
+    """Yield the lines of the membership table."""
     has_votes = view.own is not None
     devices = [node.info for node in view.nodes if node.info and _has_device(node.info)]
     has_column = has_votes and (bool(devices) or given.parsable)
@@ -139,13 +145,13 @@ def describe_nodes(view: QuorumView, given: argparse.Namespace) -> Iterator[str]
 
 
 def in_order(nodes: Sequence[Node], order: str) -> list[Node]:
-    """As -o says; by address is how the daemon lists them."""
+    """Sort nodes for the `-o` option. The daemon already lists them by address."""
     key = _ORDERS[order]
     return list(nodes) if key is None else sorted(nodes, key=key)
 
 
 def flag_names(info: votequorum.Info) -> list[str]:
-    """What holds for a node."""
+    """Return the names of the votequorum flags that are set for a node."""
     return [name for flag, name in _FLAGS.items() if info.flags & flag]
 
 
@@ -180,7 +186,7 @@ def _device_state(info: votequorum.Info) -> str:
 
 
 def _device_row(info: votequorum.Info, own: votequorum.Info, given: argparse.Namespace) -> str:
-    """The device, with the votes that it gives to this node."""
+    """Format the quorum device's row, with the votes that it casts for the local node."""
     casts = bool(own.flags & InfoFlag.QDEVICE_CAST_VOTE)
     votes = info.device_votes if casts else 0
     name = info.device_name.decode(errors="replace")
@@ -189,7 +195,7 @@ def _device_row(info: votequorum.Info, own: votequorum.Info, given: argparse.Nam
 
 
 def plain(view: QuorumView, order: str) -> dict[str, Any]:
-    """For JSON."""
+    """Convert a view for JSON output."""
     own = view.own
     names = ("expected_votes", "highest_expected", "total_votes", "quorum")
     votes = own and {name: getattr(own, name) for name in names} | {"flags": flag_names(own)}
@@ -213,7 +219,7 @@ def plain(view: QuorumView, order: str) -> dict[str, Any]:
 
 
 def _show(given: argparse.Namespace, services: QuorumServices) -> int:
-    """-s, -l and -m."""
+    """Run the `-s`, `-l` or `-m` action and return the exit status."""
     addresses = Addresses(numeric=given.numeric, every=given.every)
     follow = given.action == "monitor"
     status = 0
@@ -252,7 +258,7 @@ _CHANGES: Final = {"expect": _expect, "vote": _vote, "unregister": _unregister}
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Do what the arguments say."""
+    """Run the selected action and return the exit status."""
     given = parser().parse_args(arguments)
     if given.action == "version":
         print(f"corosync-quorumtool version: {VERSION} (Unisono)")
@@ -265,7 +271,7 @@ def run(arguments: Sequence[str]) -> int:
             if change is None:
                 return _show(given, services)
             if services.votes is None:
-                return fail(f"The quorum provider is not {VOTES_PROVIDER}: there are no votes")
+                return fail(f"Cannot change votes: quorum.provider is not {VOTES_PROVIDER}")
             change(given, services.votes, services.local)
     except UnisonoError as error:
         return fail(str(error), as_json=given.json)

@@ -1,7 +1,7 @@
-"""corosync-blackbox: let the daemon write its blackbox, and print it.
+"""`corosync-blackbox`: ask the daemon for a blackbox dump and print it.
 
-Corosync:    tools/corosync-blackbox.sh; man page corosync-blackbox(8).
-Invariants:  an old dump is printed when no new one can be had, but the status is 1.
+If the daemon cannot write a new dump, the previous one is printed and the exit status is 1. See
+tools/corosync-blackbox.sh and corosync-blackbox(8).
 """
 
 import time
@@ -22,19 +22,22 @@ ORDERS: Final = ("runtime.blackbox.dump_state", "runtime.blackbox.dump_flight_da
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "corosync-blackbox",
-        "Let the daemon write its blackbox, and print it, as corosync-blackbox(8) does. Status and "
-        "complaints are different: the original ends with 0 whatever happens.",
-        {0: "a new dump is printed", 1: "there is no new dump; the last one is printed if any"},
+        "Ask the daemon to write a blackbox dump, and print it. Unlike corosync-blackbox(8), "
+        "which always exits with 0, this tool reports failures.",
+        {
+            0: "a new dump was printed",
+            1: "no new dump was written; the previous one was printed if it exists",
+        },
     )
     add_shared(parser)
     return parser
 
 
 def _order_dump(instance: str | None) -> int:
-    """Ask for a dump; the exit status."""
+    """Trigger a dump through CMAP and return the exit status."""
     now = str(int(time.time())).encode()
     try:
         with KeyMap(instance) as keys:
@@ -46,7 +49,7 @@ def _order_dump(instance: str | None) -> int:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Order a dump and print it."""
+    """Request a dump, print it and return the exit status."""
     given = parser().parse_args(arguments)
     status = _order_dump(given.instance)
     path = (find_instance(given.instance) or state_directory()) / "fdata"

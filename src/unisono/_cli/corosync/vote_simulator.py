@@ -1,7 +1,7 @@
-"""corosync-vqsim: who would be quorate after which split.
+"""`corosync-vqsim`: simulate the effect of network partitions on quorum.
 
-Corosync:    vqsim/; man page corosync-vqsim(8).
-Must not:    imports the simulator: it is reached by exec.
+The simulator is started with exec and must not be imported here. See Corosync's vqsim/ directory
+and corosync-vqsim(8).
 """
 
 import os
@@ -17,15 +17,19 @@ MODULE: Final = "unisono.testing._simulator.quorum_commands"
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = tool_parser(
         "corosync-vqsim",
-        "Simulate a cluster with the votes and quorum options of a configuration file, and obey "
-        "the commands of corosync-vqsim(8) from standard input: up, down, split, move, join, "
-        "autofence, show. Differences: the nodes form real rings, so that messages and departures "
-        "count as in a real cluster; time passes only by `wait SECONDS`; nodes have to be in the "
-        "nodelist; there are no quorum devices.",
-        {0: "all commands were carried out", 1: "the file is invalid, or a command was refused"},
+        "Simulate a cluster with the votes and quorum options of a configuration file. The "
+        "commands of corosync-vqsim(8) are read from standard input: up, down, split, move, "
+        "join, autofence and show. Unlike in the original, the nodes form real rings, so "
+        "messages and departures have the same effect as in a real cluster; time advances only "
+        "with `wait SECONDS`; nodes must be in the nodelist; and quorum devices are not "
+        "supported.",
+        {
+            0: "all commands were executed",
+            1: "the configuration is invalid, or a command was rejected",
+        },
     )
     add = parser.add_argument
     add("-c", dest="config", metavar="FILE", default=CONFIGURATION, help="configuration file")
@@ -36,7 +40,7 @@ def parser() -> CommandParser:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Become the simulator."""
+    """Replace this process with the simulator."""
     given = parser().parse_args(arguments)
     form = "json" if given.json else "text"
     os.execv(sys.executable, [sys.executable, "-m", MODULE, given.config, given.output, form])

@@ -1,6 +1,5 @@
-"""`unisono metrics`: a daemon's numbers for Prometheus, once or over HTTP.
+"""`unisono metrics`: export a daemon's metrics in the Prometheus or OpenMetrics text format.
 
-Interface:   the text formats of Prometheus and OpenMetrics; HTTP/1.1, one GET for each connection.
-Invariants:  this is a process of its own, a client like any other: whoever scrapes it, and however
-             often, reaches the daemon at a bounded pace and never the ring.
+The exporter is an ordinary client in a separate process. It rate-limits its status queries, so
+scrapes cannot overload the daemon, and they never cause ring traffic.
 """

@@ -1,4 +1,4 @@
-"""`unisono metrics`: arguments, the text once, or the server until a signal."""
+"""Entry point of `unisono metrics`."""
 
 import asyncio
 import os
@@ -14,23 +14,27 @@ from unisono._linux.notify import Notifier
 from unisono._runtime.cli_arguments import CommandParser, add_instance
 
 STATUS_FAILED: Final = 1
-_MISSING: Final = f"needs one more package: {sys.executable} -m pip install prometheus-client"
+_MISSING: Final = (
+    f"the prometheus-client package is required: {sys.executable} -m pip install prometheus-client"
+)
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "metrics",
-        "Export the metrics of the daemon for Prometheus: once on standard output, or over HTTP "
+        "Export the daemon's metrics for Prometheus. Print them once, or serve them over HTTP "
         "until SIGTERM or Ctrl-C.",
         {
-            0: "printed, or served until it was stopped",
-            STATUS_FAILED: "the daemon does not answer (a server goes on and exports unisono_up 0)",
+            0: "the metrics were printed, or the server was stopped",
+            STATUS_FAILED: "the daemon did not respond (with --listen, unisono_up is 0 instead)",
         },
     )
     add_instance(parser)
     parser.add_argument(
-        "--fenced", action="store_true", help="of unisono-fenced in place of unisonod"
+        "--fenced",
+        action="store_true",
+        help="export the metrics of unisono-fenced instead of unisonod",
     )
     parser.add_argument(
         "--listen",
@@ -45,7 +49,7 @@ def _tell(text: str) -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Print or serve: 0, or 1 with the reason in words."""
+    """Print or serve the metrics and return the exit status."""
     given = parser().parse_args(arguments)
     try:
         import prometheus_client  # noqa: F401  this is the question: is it there?
@@ -82,7 +86,7 @@ async def _print_once(instance: Path | None, *, is_fenced: bool) -> int:
 
 
 async def _serve(instance: Path | None, listener: Listener, *, is_fenced: bool) -> None:
-    """Serve until SIGTERM or SIGINT."""
+    """Serve the metrics over HTTP until SIGTERM or SIGINT arrives."""
     from unisono._cli.http_server import Server
     from unisono._cli.metrics.scrape import PATH, serve_scrapes
     from unisono._cli.metrics.status_cache import StatusCache, measure_fenced

@@ -1,4 +1,4 @@
-"""Scrapes: what GET /metrics answers, and that there is nothing else."""
+"""The HTTP handler for Prometheus scrapes."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
@@ -6,16 +6,16 @@ from typing import Final, TypeAlias
 from unisono._cli.http_server import Handler, Refused, Request, Response
 
 Page: TypeAlias = Callable[[str], Awaitable[tuple[bytes, str]]]
-"""Text and Content-Type for an Accept header."""
+"""A function that takes an Accept header and returns the response body and its content type."""
 PATH: Final = "/metrics"
 
 
 def serve_scrapes(page: Page) -> Handler:
-    """The handler for a server of `page` alone."""
+    """Return a handler that serves `page` at /metrics and responds with 404 elsewhere."""
 
     async def answer(request: Request) -> Response:
         if request.path != PATH:
-            raise Refused(404, f"there is only {PATH}")
+            raise Refused(404, f"not found: metrics are served at {PATH}")
         return Response(*await page(request.accept))
 
     return answer

@@ -1,7 +1,7 @@
-"""Status cache: what the daemon says of itself, asked for at a bounded pace for all who scrape.
+"""A cache that limits how often scrapes query the daemon.
 
-Invariants:  one question at a time, and a pause after its answer; whoever comes in between gets the
-             answer that there is. A silent daemon is told of once, until it speaks again.
+At most one query is in flight, and its result is reused for a short time. An outage is logged once
+when it starts and once when it ends.
 """
 
 import asyncio
@@ -19,11 +19,11 @@ from unisono._client.metrics.metric_table import measure_silence, measure_status
 from unisono._client.metrics.metrics import Measured
 
 Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
-"""The metrics of the daemon of an instance. UnisonoError."""
+"""A function that fetches the metrics of the daemon in an instance directory."""
 
 
 async def measure_daemon(instance: Path | None) -> list[Measured]:
-    """The daemon's metrics now. UnisonoError when there is none, or it takes too long."""
+    """Fetch the metrics of unisonod. Raises UnisonoError if it is unreachable or times out."""
     seconds = METRICS_ANSWER_SECONDS_MAX
     try:
         async with (
@@ -37,7 +37,7 @@ async def measure_daemon(instance: Path | None) -> list[Measured]:
 
 
 async def measure_fenced(instance: Path | None) -> list[Measured]:
-    """The same of unisono-fenced, which tells its status to whoever connects."""
+    """Fetch the metrics of unisono-fenced, which sends its status to every client that connects."""
     endpoint, loop = fenced_endpoint(instance), asyncio.get_running_loop()
     data = b""
     try:
@@ -57,11 +57,11 @@ async def measure_fenced(instance: Path | None) -> list[Measured]:
     try:
         return measure_status(json.loads(data))
     except ValueError:
-        raise WireError(f"{endpoint} does not tell a status") from None
+        raise WireError(f"invalid response from {endpoint.path}: expected a JSON status") from None
 
 
 class StatusCache:
-    """Asks one daemon, within a task group of its owner's."""
+    """The most recent metrics of one daemon. Queries run in the caller's task group."""
 
     __slots__ = (
         "_answered_at", "_instance", "_is_silent", "_loop", "_measure", "_question", "_tasks",
@@ -75,9 +75,13 @@ class StatusCache:
         tell: Callable[[str], None],
         measure: Measure | None = None,
     ) -> None:
-        """`tell` hears, in words, when the daemon falls silent and when it answers again.
+        """Create an empty cache.
 
-        `measure` asks another daemon than unisonod.
+        Args:
+            instance: The daemon's instance directory, or None for the default.
+            tasks: The task group in which to run queries.
+            log: Called with a message when the daemon stops or resumes responding.
+            measure: The function that fetches the metrics. By default, unisonod is queried.
         """
         self._measure = measure
         self._instance = instance
@@ -89,15 +93,15 @@ class StatusCache:
         self._is_silent = False
 
     async def answer(self) -> list[Measured]:
-        """The daemon's metrics, a moment old at most; those of silence when it does not answer."""
+        """Return recent metrics, or only `unisono_up 0` if the daemon does not respond."""
         question = self._question
         if question is None or (question.done() and self._may_ask()):
             question = self._question = self._tasks.create_task(self._ask())
-        # Who asked first may be ended; the others still wait for the same answer.
+        # Cancelling one caller must not cancel the query that other callers are waiting for.
         return await asyncio.shield(question)
 
     def close(self) -> None:
-        """Wait for no answer any more."""
+        """Cancel the query in flight, if there is one."""
         if self._question is not None:
             self._question.cancel()
 
@@ -107,14 +111,14 @@ class StatusCache:
     async def _ask(self) -> list[Measured]:
         try:
             measured = await (self._measure or measure_daemon)(self._instance)
-        except (UnisonoError, OSError) as reason:  # OSError: no descriptor is left to ask with
+        except (UnisonoError, OSError) as reason:  # OSError: out of file descriptors
             if not self._is_silent:
-                self._tell(f"no answer: {reason}")
+                self._tell(f"cannot query the daemon: {reason}")
             self._is_silent = True
             return measure_silence()
         else:
             if self._is_silent:
-                self._tell("the daemon answers again")
+                self._tell("the daemon is responding again")
             self._is_silent = False
             return measured
         finally:

@@ -1,5 +1,5 @@
-"""A cluster as one sees it change: in a browser (`unisono view`), in a terminal (`status --watch`).
+"""Live views of a cluster: `unisono view` in a browser and `unisono status --watch` in a terminal.
 
-Interface:   `history` turns replies of the daemon into a picture; page and terminal only draw it.
-Invariants:  read-only, a client like any other; what is not known is shown as not known.
+`History` turns successive status responses into a `Snapshot`, which the two front ends render. Both
+are read-only clients, and they show missing information as unknown instead of guessing.
 """

@@ -1,8 +1,7 @@
-"""History: what a daemon's replies, one after the other, say has happened.
+"""Detection of cluster events by comparing successive status responses.
 
-Interface:   `take` a reply or `lose` the daemon, then look at `picture`.
-Invariants:  pure: the time is passed in. Bounded. Between two replies only those changes are seen
-             that last, or that a counter tells of.
+This module does no I/O and keeps a bounded history; the caller supplies the time. A change between
+two responses is detected only if it persists or if it increments a counter.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from unisono._cli.watch.read_status import read_daemon
 if TYPE_CHECKING:
     from unisono._base.status import Status
 
-NOT_ASKED: Final = "not asked yet"
+NOT_ASKED: Final = "waiting for the first response"
 RATE_REPLIES: Final = 5
-"""Rates are taken over so many replies: one alone would make them jump."""
+"""Number of responses over which rates are averaged, to smooth them."""
 ALWAYS_SHOWN: Final = {
     "messages cpg": "CPG messages delivered",
     "messages batches": "message blocks delivered",
@@ -32,20 +31,20 @@ ALWAYS_SHOWN: Final = {
     "transport bytes sent": "bytes sent",
     "transport bytes received": "bytes received",
 }
-"""Rates that are there even while they are 0."""
+"""Display labels of the rates that are shown even when they are zero."""
 NEVER_SHOWN: Final = frozenset(
     {"transport reads", "transport received", "transport sent", "transport batches sent"}
 )
-"""How packets are read and written, which the bytes say, too."""
+"""Packet I/O counters that are hidden because the byte rates convey the same information."""
 
 
 class Moment(NamedTuple):
-    """Now, by two clocks."""
+    """A point in time on both the wall clock and the monotonic clock."""
 
     wall: float
-    """Seconds since 1970, for people."""
+    """Seconds since the Unix epoch, for display."""
     steady: float
-    """Seconds of a clock that nobody sets, for rates."""
+    """Seconds on the monotonic clock, for rates."""
 
 
 class _Reply(NamedTuple):
@@ -55,7 +54,7 @@ class _Reply(NamedTuple):
 
 
 class History:
-    """Of one daemon."""
+    """The recent status responses and events of one daemon."""
 
     __slots__ = ("_events", "_last", "_now", "_replies", "_since", "_trouble")
 
@@ -64,13 +63,14 @@ class History:
         self._now = now
         self._trouble = NOT_ASKED
         self._last: _Reply | None = None
-        """The newest reply ever: what changed while the daemon was silent is found by it."""
+        """The latest response. It is kept during an outage to detect what changed in the meantime.
+        """
         self._replies: deque[_Reply] = deque(maxlen=RATE_REPLIES)
-        """Of one process, without an interruption."""
+        """Consecutive responses from one incarnation of the daemon."""
         self._events: deque[Event] = deque(maxlen=WATCH_EVENTS_MAX)
 
     def take(self, status: Status, now: Moment) -> None:
-        """The daemon replied."""
+        """Record a status response and add an event for each change."""
         self._now = now
         reply = _Reply(now.steady, status, read_daemon(status))
         if self._last is None:
@@ -82,16 +82,16 @@ class History:
         self._replies.append(reply)
 
     def lose(self, reason: str, now: Moment) -> None:
-        """The daemon did not reply."""
+        """Record a failed attempt to query the daemon."""
         self._now = now
         if self._trouble in {"", NOT_ASKED}:
-            self._add("daemon", False, f"no reply from the daemon: {reason}")
+            self._add("daemon", False, f"no response from the daemon: {reason}")
         self._trouble = reason
         self._replies.clear()
 
     @property
     def picture(self) -> Picture:
-        """What is known now."""
+        """The current state of the cluster, as far as it is known."""
         known = self._last if not self._trouble else None
         return Picture(
             time=self._now.wall,
@@ -110,7 +110,7 @@ class History:
         always = {text: grown.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
         return always | {name: rate for name, rate in grown.items() if name not in NEVER_SHOWN}
 
-    # -- what has changed ------------------------------------------------------------------------
+    # -- change detection --------------------------------------------------------------------------
 
     def _add(self, kind: str, is_good: bool | None, text: str) -> None:
         self._events.append(Event(self._now.wall, kind, is_good, text))
@@ -119,9 +119,9 @@ class History:
         is_restarted = _pid(before.status) != _pid(after.status)
         if is_restarted:
             self._replies.clear()
-            self._add("daemon", None, "the daemon was started again")
+            self._add("daemon", None, "the daemon was restarted")
         elif self._trouble:
-            self._add("daemon", True, "the daemon replies again")
+            self._add("daemon", True, "the daemon is responding again")
         for is_good, text in _member_changes(before.daemon, after.daemon):
             self._add("members", is_good, text)
         if before.daemon.quorate != after.daemon.quorate:
@@ -137,7 +137,7 @@ def _pid(status: Status) -> object:
 
 def _beginning(daemon: Daemon) -> str:
     quorum = "quorate" if daemon.quorate else "NOT quorate"
-    return f"watching began: members {_member_names(daemon)}, {quorum}"
+    return f"started watching: members {_member_names(daemon)}, {quorum}"
 
 
 def _member_ids(daemon: Daemon) -> list[int]:
@@ -157,7 +157,7 @@ def _member_changes(before: Daemon, after: Daemon) -> Iterator[tuple[bool | None
     if joined:
         yield True, f"{_named(joined)} joined; {now}"
     if not (left or joined) and before.ring != after.ring:
-        yield None, f"a new ring, {after.ring}, with the same members"
+        yield None, f"new ring {after.ring} with the same members"
 
 
 def _named(nodes: list[int]) -> str:
@@ -165,7 +165,7 @@ def _named(nodes: list[int]) -> str:
 
 
 def _link_states(status: Status) -> dict[tuple[int, int], tuple[bool, int]]:
-    """Whether each link is up and how often that has changed, by node and link."""
+    """Return the state and transition count of each link, keyed by node ID and link number."""
     peers = status.get("daemon", {}).get("transport", {}).get("peers", ())
     return {
         (peer["node"], link["link"]): (link["up"], link["changes"])

@@ -1,8 +1,7 @@
-"""The page of `unisono view` over HTTP: five files, one of which is the picture of now.
+"""The HTTP handler of `unisono view`, which serves the static files and the current snapshot.
 
-Interface:   GET /TOKEN/ and what the page asks for below it.
-Invariants:  read-only. Whoever does not know the token gets nothing. Names other than localhost are
-             refused, since a page elsewhere could have its own name lead here (DNS rebinding).
+All paths start with a secret token, and requests without it are rejected. So are requests whose
+Host header is not a loopback name, which prevents DNS rebinding attacks.
 """
 
 import ipaddress
@@ -23,7 +22,7 @@ _FILES: Final = {
     "watch.css": ("_cli/watch/page/watch.css", "text/css; charset=utf-8"),
     "watch.js": ("_cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
 }
-"""By their names below the token: place in the package, and type."""
+"""The resource path and content type of each static file, by URL path below the token."""
 PICTURE: Final = "picture.json"
 _POLICY: Final = (
     "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
@@ -39,7 +38,7 @@ _HEADERS: Final = (
 
 
 def serve_page(token: str, look: Callable[[], Picture]) -> Handler:
-    """The handler for a server of the page at `/token/`; `look` gives the picture of now."""
+    """Return a handler that serves the page at `/<token>/`, with data from `get_snapshot`."""
     folder = files("unisono")
     contents = {
         f"/{token}/{name}": Response(folder.joinpath(place).read_bytes(), kind, _HEADERS)
@@ -48,22 +47,22 @@ def serve_page(token: str, look: Callable[[], Picture]) -> Handler:
 
     async def answer(request: Request) -> Response:
         if not is_loopback(request.host):
-            raise Refused(403, "use the address that unisono view has printed")
+            raise Refused(403, "host not allowed: use the URL that `unisono view` printed")
         start = f"/{token}/"
         given = request.path[: len(start)]
         if not compare_digest(given.encode("latin-1"), start.encode()):
-            raise Refused(404, "use the address that unisono view has printed")
+            raise Refused(404, "invalid token: use the URL that `unisono view` printed")
         if request.path == start + PICTURE:
             return _picture(look())
         if request.path not in contents:
-            raise Refused(404, "there is no such file")
+            raise Refused(404, "file not found")
         return contents[request.path]
 
     return answer
 
 
 def is_loopback(host: str) -> bool:
-    """Whether a Host header names this machine by `localhost` or a loopback address."""
+    """Return True if a Host header is `localhost` or a loopback address."""
     name, colon, port = host.rpartition(":")
     if not colon or not port.isdecimal():
         name = host

@@ -1,4 +1,4 @@
-"""Picture: what is shown of a cluster at one moment; None stands for what is not known."""
+"""The data that the live views display. None means that a value is unknown."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -9,31 +9,31 @@ MISSING: Final = "not a member"
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A link from this node to another one."""
+    """A link from the local node to a peer."""
 
     number: int
     state: str
-    """`up`, `down`, or `one way`: packets come over it and ours are not answered."""
+    """`up`, `down`, or `one way` if packets arrive but outgoing packets go unanswered."""
     latency_ms: float | None
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A configured node, or a member that the configuration does not name."""
+    """A node that is configured, a member of the ring, or both."""
 
     node_id: int
     is_local: bool
     is_member: bool
     addresses: tuple[str, ...]
     links: tuple[Link, ...] | None
-    """None for the local node, and with a transport that does not measure them."""
+    """The links to this node, or None if it is local or the transport does not monitor links."""
     note: str
-    """Why there are no links, if that is known."""
+    """The reason why there are no links, if known."""
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A process group; `processes` are the first of `size`, each as node:pid."""
+    """A process group with `size` members, of which `processes` lists the first as `node:pid`."""
 
     name: str
     size: int
@@ -42,19 +42,19 @@ class Group:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change that was seen at `time`, in seconds since 1970."""
+    """A change in the cluster, observed at `time` (seconds since the Unix epoch)."""
 
     time: float
     kind: str
-    """`members`, `quorum`, `link` or `daemon`."""
+    """The category: `members`, `quorum`, `link` or `daemon`."""
     is_good: bool | None
-    """None for what is neither good nor bad."""
+    """True for a recovery, False for a failure, and None for a neutral event."""
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class Daemon:
-    """What the last reply said."""
+    """A summary of the daemon's latest status response."""
 
     node_id: int
     cluster: str
@@ -74,16 +74,16 @@ class Daemon:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """Everything that is shown."""
+    """Everything that a live view displays at one point in time."""
 
     time: float
-    """When it was made, in seconds since 1970."""
+    """The time of the last update, in seconds since the Unix epoch."""
     since: float
-    """When watching began: what happened before is not known."""
+    """The time at which watching started. Earlier events are unknown."""
     trouble: str
-    """Why the daemon is not known, empty when it is."""
+    """The reason why `daemon` is None, or an empty string if the daemon is responding."""
     daemon: Daemon | None
     rates: dict[str, float] | None
-    """Per second; None until there are two replies to compare."""
+    """Rates per second, or None until there are two responses to compare."""
     events: tuple[Event, ...]
-    """The latest first."""
+    """Recent events, newest first."""

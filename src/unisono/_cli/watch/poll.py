@@ -1,7 +1,4 @@
-"""Polling: asks one daemon for its status again and again, and keeps the history.
-
-Invariants:  one connection and one question at a time; a daemon that is gone is looked for again.
-"""
+"""Periodic status queries for the live views, with automatic reconnection."""
 
 from __future__ import annotations
 
@@ -21,12 +18,12 @@ if TYPE_CHECKING:
 
 
 def now() -> Moment:
-    """By both clocks."""
+    """Return the current wall-clock and monotonic time."""
     return Moment(time.time(), time.monotonic())
 
 
 async def poll(instance: Path | None, history: History, seconds: float) -> AsyncIterator[None]:
-    """Yields after each reply, and after each failure, with `seconds` between them; never ends."""
+    """Query the daemon every `seconds` forever, and yield after each update of `history`."""
     while True:
         try:
             async with aio.connect(
@@ -36,7 +33,7 @@ async def poll(instance: Path | None, history: History, seconds: float) -> Async
                     history.take(await _ask(node), now())
                     yield
                     await asyncio.sleep(seconds)
-        except (UnisonoError, OSError) as reason:  # OSError: no descriptor is left to ask with
+        except (UnisonoError, OSError) as reason:  # OSError: out of file descriptors
             history.lose(str(reason), now())
             yield
         await asyncio.sleep(seconds)
@@ -47,5 +44,5 @@ async def _ask(node: aio.Node) -> Status:
         async with asyncio.timeout(WATCH_ANSWER_SECONDS_MAX):
             return cast("Status", await node.status())
     except TimeoutError:
-        text = f"it runs and has not replied for {WATCH_ANSWER_SECONDS_MAX} s"
+        text = f"status request timed out after {WATCH_ANSWER_SECONDS_MAX} s"
         raise ClusterError(CsError.TIMEOUT, text) from None

@@ -1,6 +1,6 @@
-"""One reply of the daemon as what is shown of it.
+"""Conversion of a status response into the summary that the live views display.
 
-Invariants:  pure; a key that an older or newer daemon does not have is no error.
+Missing keys are tolerated, because the daemon may run a different version.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def read_daemon(status: Status) -> Daemon:
-    """What `status` says."""
+    """Extract the displayed fields from a status response."""
     daemon = status.get("daemon", {})
     groups = status.get("groups", {})
     shown = sorted(groups)[:WATCH_GROUPS_MAX]
@@ -72,8 +72,8 @@ def _nodes(status: Status) -> Iterator[Node]:
 
 def _links(peer: PeerStatus) -> tuple[tuple[Link, ...], str]:
     if peer.get("gone"):
-        return (), "its daemon has ended"
-    if not peer.get("session", True):  # knet has none
+        return (), "its daemon has exited"
+    if not peer.get("session", True):  # knet has no sessions
         return (), "no connection"
     return tuple(map(_link, peer["links"])), ""
 
@@ -85,13 +85,13 @@ def _link(link: LinkStatus) -> Link:
 
 
 def _warnings(daemon: DaemonStatus) -> Iterator[str]:
-    """What needs somebody's attention, though the cluster may work."""
+    """Yield warnings about conditions that need attention even if the cluster is working."""
     transport = daemon.get("transport", {})
     if left_out := transport.get("left_out"):
         nodes = " ".join(map(str, left_out))
-        yield f"no ring with node {nodes}: not all nodes hear each other"
+        yield f"node {nodes} excluded from the ring: partial connectivity"
     if daemon.get("ring_slowed"):
-        yield "the cluster is slowed down: a local client reads slower than messages come"
+        yield "the cluster is throttled: a local client is not keeping up with incoming messages"
     if trouble := daemon.get("ring_seq_trouble"):
         yield trouble
     yield from map(complaint_text, transport.get("complaints", ()))

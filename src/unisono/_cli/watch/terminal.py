@@ -1,7 +1,7 @@
-"""`unisono status --watch`: the picture in a terminal, drawn by the library `rich`.
+"""The terminal front end of `unisono status --watch`, rendered with rich.
 
-Invariants:  texts from the cluster are neither markup nor control characters. Without a terminal
-             there is one picture as plain text for each interval.
+Text from the cluster is never interpreted as markup or control characters. If the output is not a
+terminal, each update is printed as plain text.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from unisono._runtime.printable import printable
 GOOD: Final = "green"
 BAD: Final = "bold red"
 SOFT: Final = "dim"
-NOT_KNOWN: Final = "not known"
+NOT_KNOWN: Final = "unknown"
 GROUPS_SHOWN_MAX: Final = 8
-"""So that the events below stay on the screen."""
+"""Maximum number of groups to list, so that the events below them stay on screen."""
 EVENTS_SHOWN_MAX: Final = 10
 
 
 def watch(instance: Path | None, seconds: float) -> int:
-    """Until Ctrl-C or SIGTERM."""
+    """Show the live view until interrupted, and return the exit status."""
     with suppress(asyncio.CancelledError):
         asyncio.run(_watch(instance, seconds, Console(highlight=False)))
     return EXIT_INTERRUPTED
@@ -55,14 +55,14 @@ async def _watch(instance: Path | None, seconds: float, console: Console) -> Non
 
 
 def plain(picture: Picture, console: Console) -> str:
-    """The picture as lines of text, without colours."""
+    """Render a snapshot as plain text."""
     with console.capture() as capture:
         console.print(render(picture))
     return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n"
 
 
 def render(picture: Picture) -> RenderableType:
-    """The whole picture, the most important first: what does not fit is cut at the end."""
+    """Render a snapshot. The most important parts come first, since the screen crops the rest."""
     return Group(*_parts(picture))
 
 
@@ -80,7 +80,7 @@ def _parts(picture: Picture) -> Iterator[RenderableType]:
     yield _rates(picture.rates) if picture.rates is not None else Text(f"  {NOT_KNOWN}", SOFT)
     yield Text("\ngroups", "bold")
     yield _groups(daemon) if daemon else Text(f"  {NOT_KNOWN}", SOFT)
-    yield Text("\nwhat happened last", "bold")
+    yield Text("\nrecent events", "bold")
     yield _events(picture.events)
 
 
@@ -88,7 +88,7 @@ def _headline(picture: Picture) -> Text:
     daemon = picture.daemon
     line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(picture.time)), SOFT)
     if daemon is None:
-        return line.append("the state of the cluster is not known", BAD)
+        return line.append("cluster state unknown", BAD)
     line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
     verdict, style = ("quorate", GOOD) if daemon.quorate else ("NO QUORUM", BAD)
     line.append("  ").append(verdict, style)
@@ -103,7 +103,7 @@ def _facts(daemon: Daemon) -> str:
 
 
 def _table(*styles: str) -> Table:
-    """Columns without lines between them."""
+    """Create a borderless table with one column per style."""
     table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
     for style in styles:
         table.add_column(style=style, overflow="fold")
@@ -119,9 +119,9 @@ def _nodes(nodes: tuple[Node, ...]) -> Table:
 
 
 def _links(node: Node) -> Text:
-    """One line for each link, or why there is none."""
+    """Format one line per link, or the reason why there are no links."""
     if node.is_local:
-        return Text("seen from here", SOFT)
+        return Text("local node", SOFT)
     if not node.links:
         return Text(node.note or f"links {NOT_KNOWN}", SOFT)
     lines = []
@@ -133,7 +133,7 @@ def _links(node: Node) -> Text:
 
 
 def _rates(rates: dict[str, float]) -> Table:
-    """Two of them in a line."""
+    """Lay out the rates in a table, two per row."""
     table = Table(box=None, show_header=False, padding=(0, 1), pad_edge=True)
     for _ in range(2):
         table.add_column()

@@ -1,4 +1,4 @@
-"""`unisono view`: the cluster on a page in a browser, for as long as the command runs."""
+"""`unisono view`: serve a live view of the cluster to a web browser."""
 
 import asyncio
 import secrets
@@ -18,26 +18,27 @@ POLL_SECONDS: Final = 1.0
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "view",
-        "Show the cluster as the daemon of this machine sees it on a page in a browser: nodes, "
-        "links, quorum, groups, rates and what happened last. The page is there until Ctrl-C or "
-        "SIGTERM, on this machine only, and only for who knows the address that is printed.",
-        {0: "served until it was stopped", EXIT_FAILED: "the address cannot be used"},
+        "Serve a web page with the local daemon's view of the cluster: nodes, links, quorum, "
+        "groups, rates and recent events. The page is available until Ctrl-C or SIGTERM, only "
+        "from this host, and only at the secret URL that is printed.",
+        {0: "the server was stopped", EXIT_FAILED: "cannot listen on the address"},
     )
     add_instance(parser)
     parser.add_argument(
         "--listen",
         metavar="ADDRESS",
         default="127.0.0.1:0",
-        help="127.0.0.1:PORT, [::1]:PORT or unix:PATH (default: 127.0.0.1 and a free port)",
+        help="listen on 127.0.0.1:PORT, [::1]:PORT or unix:PATH (default: a free port on "
+        "127.0.0.1)",
     )
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Serve until a signal: 0, or 1 with the reason in words."""
+    """Serve the page until a signal arrives, and return the exit status."""
     given = parser().parse_args(arguments)
     try:
         find_instance(given.instance)

@@ -1,7 +1,7 @@
-"""Exposition: measured families as text, written by the `prometheus_client` library.
+"""Encoding of metrics as text, using `prometheus_client`.
 
-Invariants:  the reader chooses the format, as the library offers it; what it cannot make sense of
-             gets the format that every reader knows.
+The format is negotiated with the Accept header. A malformed header gets the classic Prometheus text
+format.
 """
 
 import re
@@ -19,7 +19,7 @@ _NUMBER: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,4}){0,2}")
 
 
 class _Collected(Collector):
-    """What the library asks for families."""
+    """A `prometheus_client` collector for metrics that have already been measured."""
 
     def __init__(self, measured: Sequence[Measured]) -> None:
         self._measured = measured
@@ -37,8 +37,8 @@ class _Collected(Collector):
 
 
 def expose(measured: Sequence[Measured], accept: str = "") -> tuple[bytes, str]:
-    """The text, and its Content-Type; `accept` is the header of that name."""
-    # The library compares version numbers without looking whether they are any.
+    """Encode metrics in the format that `accept` requests; return the body and its content type."""
+    # prometheus_client compares version parameters without checking that they are numeric.
     is_sound = all(_NUMBER.fullmatch(number.strip()) for number in _VERSIONS.findall(accept))
     encode, content_type = choose_encoder(accept if is_sound else "")
     return encode(_Collected(measured)), content_type

@@ -1,7 +1,7 @@
-"""The table of metrics: each name with its kind, its meaning, its place in the status, its labels.
+"""Definitions of all exported metrics: name, type, help text, path in the status, and labels.
 
-Invariants:  a name is used for ever or never again; seconds and bytes are the units; labels have
-             few values, and who brings them is the daemon's configuration or its source.
+A metric name is never reused with a different meaning. Units are seconds and bytes. Label values
+come only from the daemon's configuration or source code, which keeps their cardinality low.
 """
 
 from collections.abc import Mapping
@@ -26,9 +26,9 @@ from unisono._client.metrics.metrics import (
 )
 
 RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery", "left")
-"""`State` of the package totem, which a user's process does not load."""
+"""The values of Totem's `State`, duplicated because clients must not import the engine."""
 SYNC_STATES: Final = ("waiting", "building", "running", "finished")
-"""`SyncState` of the package services."""
+"""The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
 
 
 def _counter(name: str, source: str, meaning: str, *labels: str, zeros: Labels = ()) -> Family:
@@ -40,24 +40,24 @@ def _gauge(name: str, source: str, meaning: str, *labels: str, reading: Reading 
 
 
 UP: Final = Family(
-    "unisono_up", Kind.GAUGE, "1 if the daemon answered, 0 if not.", "", (),
+    "unisono_up", Kind.GAUGE, "1 if the daemon responded, 0 otherwise.", "", (),
     number,
 )  # fmt: skip
-"""The only one that is not in the status: to have one is to be up."""
+"""The only metric without a path in the status. It is 1 whenever a status was received."""
 
 _DAEMON: Final = (
     _gauge("uptime_seconds", "daemon.uptime_seconds", "Time since the daemon started."),
-    _gauge("build_info", "daemon.version", "1, with the version.", "version", reading=word),
-    _gauge("node_id", "node_id", "Id of this node."),
+    _gauge("build_info", "daemon.version", "Always 1; the label holds the daemon's version.", "version", reading=word),
+    _gauge("node_id", "node_id", "ID of the local node."),
     _gauge("clients", "daemon.clients.*", "Connected local clients.", "service"),
     _gauge(
         "clients_paused", "daemon.clients_paused",
-        "1 while clients are not read: the send queue is full, or the ring changes.", reading=flag,
+        "1 while reading from clients is paused by a full send queue or a membership change.", reading=flag,
     ),
     _gauge("groups", "groups", "Process groups with at least one member.", reading=amount),
     _counter(
         "deliveries", "messages.{cpg,batches}",
-        "CPG messages, and batches of stream clients, delivered in order.", "kind",
+        "Delivered CPG messages and stream client batches.", "kind",
     ),
 )  # fmt: skip
 
@@ -74,28 +74,28 @@ _RING_EVENTS: Final = (
 
 _RING: Final = (
     _gauge(
-        "ring_state", "daemon.state", "1 for the state that the ring is in.", "state",
+        "ring_state", "daemon.state", "1 for the current ring state, 0 for the others.", "state",
         reading=one_of(*RING_STATES),
     ),
-    _gauge("ring_sequence", "ring.seq", "Sequence of the ring; it grows with each change."),
+    _gauge("ring_sequence", "ring.seq", "Ring sequence number, which increases with every membership change."),
     _gauge(
         "ring_representative", "ring.rep",
-        "Id of the node that the ring is named after; it differs between partitions.",
+        "ID of the ring's representative, which differs between partitions.",
     ),
-    _gauge("ring_all_unisono", "all_unisono", "1 when every member is Unisono.", reading=flag),
-    _gauge("members", "members", "Nodes of the ring, this one included.", reading=amount),
-    _gauge("quorate", "quorate", "1 when this partition has the quorum.", reading=flag),
+    _gauge("ring_all_unisono", "all_unisono", "1 if every member runs Unisono.", reading=flag),
+    _gauge("members", "members", "Nodes in the ring, including the local node.", reading=amount),
+    _gauge("quorate", "quorate", "1 if this partition has quorum.", reading=flag),
     _gauge(
         "votes", "votes.{expected,total,quorum}",
-        "Votes: expected in the whole cluster, total in this partition, needed for the quorum.",
+        "Votes expected in the cluster, present in this partition, and required for quorum.",
         "kind",
     ),
     _gauge(
-        "sync_state", "sync.state", "1 for the state of the last synchronisation.", "state",
+        "sync_state", "sync.state", "1 for the current state of service synchronisation, 0 for the others.", "state",
         reading=one_of(*SYNC_STATES),
     ),
-    _counter("sync_aborted", "sync.aborted", "Synchronisations that another change interrupted."),
-    _counter("ring_token_visits", "daemon.ring_counters.token_visits", "Visits of the token."),
+    _counter("sync_aborted", "sync.aborted", "Synchronisations interrupted by another membership change."),
+    _counter("ring_token_visits", "daemon.ring_counters.token_visits", "Times the token was received."),
     _counter(
         "ring_messages_sent", "daemon.ring_counters.messages_sent", "Ring messages sent."
     ),
@@ -105,27 +105,27 @@ _RING: Final = (
     ),
     _counter(
         "ring_retransmitted", "daemon.ring_counters.retransmitted",
-        "Ring messages sent again because some node asked for them.",
+        "Ring messages retransmitted at another node's request.",
     ),
     _counter(
         "ring_retransmits_requested", "daemon.ring_counters.requested",
-        "Ring messages that were missing here and requested.",
+        "Missing ring messages whose retransmission this node requested.",
     ),
     _counter(
         "ring_events", f"daemon.ring_counters.{{{','.join(_RING_EVENTS)}}}",
-        "How often that happened while rings formed, broke and looked for each other.", "event",
+        "Events of the membership protocol.", "event",
     ),
     _gauge(
         "send_queue_ratio", "daemon.queue_level",
-        "How full the send queue is; from 0.75 on clients are not read.",
+        "Fill level of the send queue; reading from clients pauses at 0.75.",
     ),
     _gauge(
         "multicasts_refused", "daemon.multicasts_refused",
-        "Messages that the ring has refused and that wait until it takes them.",
+        "Messages waiting for the ring to accept them.",
     ),
     _gauge(
         "ring_slowed", "daemon.ring_slowed",
-        "1 while the ring is held back because a local client does not read.", reading=flag,
+        "1 while the ring is throttled because a local client is not reading.", reading=flag,
     ),
 )  # fmt: skip
 
@@ -136,32 +136,32 @@ def _transport(name: str, key: str, meaning: str) -> Family:
 
 _TRANSPORT: Final = (
     _gauge(
-        "transport_info", "daemon.transport.kind", "1, with the kind of transport.", "transport",
+        "transport_info", "daemon.transport.kind", "Always 1; the label holds the transport in use.", "transport",
         reading=word,
     ),
-    _transport("reads", "reads", "Reads of a socket that returned data."),
+    _transport("reads", "reads", "Socket reads that returned data."),
     _transport("received", "received", "Datagrams received."),
-    _transport("received_bytes", "bytes_received", "Bytes of these."),
-    _transport("receive_errors", "receive_errors", "Reads that failed."),
-    _transport("unlisted", "unlisted", "Reads from addresses that are not in the node list."),
+    _transport("received_bytes", "bytes_received", "Bytes received."),
+    _transport("receive_errors", "receive_errors", "Failed socket reads."),
+    _transport("unlisted", "unlisted", "Reads from addresses that are not in the nodelist."),
     _transport("discarded", "discarded", "Datagrams discarded after the daemon was suspended."),
     _transport("sent", "sent", "Datagrams sent."),
-    _transport("sent_bytes", "bytes_sent", "Bytes of these."),
-    _transport("batches_sent", "batches_sent", "Sends of several datagrams in one call."),
+    _transport("sent_bytes", "bytes_sent", "Bytes sent."),
+    _transport("batches_sent", "batches_sent", "System calls that sent several datagrams."),
     _transport("send_dropped", "send_dropped", "Datagrams dropped because the buffers were full."),
     _transport("send_errors", "send_errors", "Datagrams that could not be sent."),
     _transport("too_large", "too_large", "Datagrams too large for the network device."),
     _transport(
-        "port_probes", "port_probes", "Keepalive probes (empty datagrams) of peers without TCP."
+        "port_probes", "port_probes", "Keepalive probes (empty datagrams) of peers that have no TCP connection."
     ),
-    _transport("port_closed", "port_closed", "Reports that the daemon of a peer has ended."),
+    _transport("port_closed", "port_closed", "Reports that a peer's daemon has exited."),
     _counter(
         "transport_dropped", "daemon.transport.dropped.*",
-        "Packets dropped on receipt, and frames without a peer (no_peer).", "reason",
+        "Dropped incoming packets, and outgoing frames that had no connected peer (no_peer).", "reason",
     ),
     _gauge(
         "transport_complaints", "daemon.transport.complaints",
-        "Sources whose packets could not be read in the last minute (Invalid digest).",
+        "Sources that sent unreadable packets during the last minute (Invalid digest).",
         reading=amount,
     ),
 )  # fmt: skip
@@ -171,107 +171,107 @@ _LINK: Final = f"{_PEER}.links[link]"
 
 _PEERS: Final = (
     _gauge(
-        "peer_session", f"{_PEER}.session", "1 when there is a session.", "node", reading=presence
+        "peer_session", f"{_PEER}.session", "1 if a session with the peer is established.", "node", reading=presence
     ),
     _gauge(
-        "peer_gone", f"{_PEER}.gone", "1 when the peer's daemon is known to have ended.", "node",
+        "peer_gone", f"{_PEER}.gone", "1 if the peer's daemon is known to have exited.", "node",
         reading=flag,
     ),
     _counter(
         "peer_frames", f"{_PEER}.frames.{{delivered,spoiled,lost}}",
-        "Frames of a peer: delivered, spoiled by forged pieces, lost with a piece on its way.",
+        "Frames from the peer: delivered, spoiled by a forged fragment, or lost with a fragment.",
         "node", "outcome",
     ),
     _counter(
         "peer_packets_dropped",
         f"{_PEER}.frames.{{pieces,malformed,foreign,unknown,forged,replayed}}",
-        "Packets in a peer's name that were dropped.", "node", "reason",
+        "Dropped packets that claimed to come from the peer.", "node", "reason",
     ),
-    _gauge("link_up", f"{_LINK}.up", "1 when the link is up.", "node", "link", reading=flag),
+    _gauge("link_up", f"{_LINK}.up", "1 if the link is up.", "node", "link", reading=flag),
     _gauge(
         "link_one_way", f"{_LINK}.one_way",
-        "1 when the link works in one direction only.", "node", "link",
+        "1 if the link works in only one direction.", "node", "link",
         reading=flag,
     ),
     _gauge(
-        "link_latency_seconds", f"{_LINK}.latency_us", "Round trip over the link, smoothed.",
+        "link_latency_seconds", f"{_LINK}.latency_us", "Smoothed round-trip time of the link.",
         "node", "link", reading=microseconds,
     ),
-    _gauge("link_mtu_bytes", f"{_LINK}.mtu", "MTU of the path.", "node", "link"),
+    _gauge("link_mtu_bytes", f"{_LINK}.mtu", "Path MTU of the link.", "node", "link"),
     _counter(
-        "link_pings_lost", f"{_LINK}.losses", "Pings that were not answered.", "node", "link"
+        "link_pings_lost", f"{_LINK}.losses", "Unanswered pings.", "node", "link"
     ),
     _counter(
-        "link_changes", f"{_LINK}.changes", "Times that the link went up or down.", "node", "link"
+        "link_changes", f"{_LINK}.changes", "Times the link went up or down.", "node", "link"
     ),
 )  # fmt: skip
 
 _RECORDS: Final = (
-    _gauge("recorder_on", "daemon.recorder.on", "1 when the blackbox runs.", reading=flag),
-    _gauge("recorder_bytes", "daemon.recorder.bytes", "Memory of the blackbox."),
+    _gauge("recorder_on", "daemon.recorder.on", "1 if the blackbox is recording.", reading=flag),
+    _gauge("recorder_bytes", "daemon.recorder.bytes", "Memory used by the blackbox."),
     _counter(
         "recorder_missed", "daemon.recorder.missed", "Events that could not be recorded."
     ),
     _gauge(
         "recorder_dumper_alive", "daemon.recorder.dumper",
-        "1 when the helper process that writes a dump is running.", reading=presence,
+        "1 if the crash dump helper process is running.", reading=presence,
     ),
     _counter(
         "log_lines_lost", "daemon.log_lines_lost.*",
-        "Log lines that were too many or could not be written.", "target",
+        "Log lines dropped because of overload or write errors.", "target",
     ),
     _counter(
-        "log_events", "daemon.log_events.*", "Events by name, as in JSON log lines.", "event",
+        "log_events", "daemon.log_events.*", "Logged events, by the name used in JSON log lines.", "event",
         zeros=tuple(event.name.lower() for event in sorted(LogEvent)),
     ),
 )  # fmt: skip
 
 _FENCING: Final = (
     _counter(
-        "fencing_requests", "fencing.requests.*.*", "Requests that were answered.", "action",
+        "fencing_requests", "fencing.requests.*.*", "Answered fencing requests.", "action",
         "outcome",
     ),
-    _counter("fencing_seconds", "fencing.seconds.*", "Time that they took, in all.", "action"),
+    _counter("fencing_seconds", "fencing.seconds.*", "Total time spent on answered requests.", "action"),
     _counter(
         "fencing_dropped", "fencing.dropped.*",
-        "Requests that were not answered; `repeated` is usual.", "reason",
+        "Unanswered requests; the reason `repeated` is normal.", "reason",
     ),
-    _gauge("fencing_sessions", "fencing.sessions", "Agents that are being served."),
-    _gauge("fencing_listeners", "fencing.listeners", "Listeners of the configuration."),
+    _gauge("fencing_sessions", "fencing.sessions", "Agents currently being served."),
+    _gauge("fencing_listeners", "fencing.listeners", "Configured listeners."),
     _gauge(
-        "fencing_hypervisor_up", "fencing.hypervisors.*", "1 when the hypervisor answers.",
+        "fencing_hypervisor_up", "fencing.hypervisors.*", "1 if the hypervisor is responding.",
         "hypervisor", reading=flag,
     ),
     _gauge(
         "fencing_cluster_answers", "fencing.cluster.answers",
-        "1 when this host, in cluster mode, answers requests.", reading=flag,
+        "1 if this host is answering requests in cluster mode.", reading=flag,
     ),
-    _gauge("fencing_cluster_hosts", "fencing.cluster.hosts", "Hosts of the cluster mode."),
+    _gauge("fencing_cluster_hosts", "fencing.cluster.hosts", "Hosts present in cluster mode."),
     _gauge(
         "fencing_cluster_hosts_lost", "fencing.cluster.hosts_lost",
-        "Hosts that may run machines and do not answer.",
+        "Unresponsive hosts that may still be running VMs.",
     ),
 )  # fmt: skip
 
 SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
-    "The daemon": (UP, *_DAEMON),
-    "The ring": _RING,
-    "The transport": _TRANSPORT,
+    "Daemon": (UP, *_DAEMON),
+    "Ring": _RING,
+    "Transport": _TRANSPORT,
     "Peers and links (`transport: ust` and `knet`)": _PEERS,
     "Records": _RECORDS,
-    "The host daemon for fencing (`unisono metrics --fenced`)": _FENCING,
+    "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
 }
-"""Every family, in the order of the reference page."""
+"""All metric families, grouped and ordered as on the reference page."""
 
 FAMILIES: Final = tuple(family for part in SECTIONS.values() for family in part if family.source)
-"""Those that come from the status."""
+"""The metric families that are derived from the status."""
 
 
 def measure_status(status: Mapping[str, object]) -> list[Measured]:
-    """All metrics of a daemon that has said `status`. WireError."""
+    """Return the metrics for a daemon's status. Raises WireError if the status is malformed."""
     return [Measured(UP, [Sample((), 1.0)]), *measure(FAMILIES, status)]
 
 
 def measure_silence() -> list[Measured]:
-    """All metrics of a daemon that did not answer."""
+    """Return the metrics for a daemon that did not respond, which is only `unisono_up 0`."""
     return [Measured(UP, [Sample((), 0.0)])]

@@ -1,9 +1,8 @@
-"""Metrics: a daemon's status as numbers with names, for whoever watches many daemons at once.
+"""Extraction of metric samples from a daemon's status, driven by a table of paths.
 
-Interface:   the status of the stream protocol; names, units and kinds as Prometheus wants them.
-Invariants:  what the status has beside the table is left out, what it lacks gives no sample; all
-             that can be wrong with a status is a WireError that names the place.
-Must not:    sockets, the clock, or the text that Prometheus reads (exposition).
+Unknown keys are ignored and missing keys produce no sample, so the daemon may run a different
+version. Any other defect raises a WireError that names the path. This module does no I/O;
+`exposition` encodes the samples.
 """
 
 import math
@@ -19,28 +18,31 @@ _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
 
 
 class Kind(Enum):
-    """What a number does."""
+    """The Prometheus type of a metric."""
 
     COUNTER = "counter"
-    """It grows until the daemon ends."""
+    """A value that only increases until the daemon restarts."""
     GAUGE = "gauge"
 
 
 class Sample(NamedTuple):
-    """One number, and the values of its family's labels."""
+    """One value of a metric, with its label values."""
 
     labels: Labels
     value: float
 
 
 Reading: TypeAlias = Callable[[object, str], Iterable[Sample]]
-"""Makes samples (with labels of its own, or none) of what stands at a place; WireError."""
+"""A function that converts a status value and its path to samples, or raises WireError."""
 
 
 class Family(NamedTuple):
-    """Numbers of one name. `labels`: one for each step of `source` that stands for many, and one
-    more where the reading adds one. Steps: `name`; `name[key]`, a list of objects, each called by
-    its `key`; `*`, everything there is; `{a,b}`, these.
+    """The definition of a metric family.
+
+    `source` is a dotted path into the status. Each step is one of `name`, `name[key]` (a list of
+    objects, identified by their `key`), `*` (every member) or `{a,b}` (the listed members).
+    `labels` has one name for each step that matches several values, plus one if the converter adds
+    a label.
     """
 
     name: str
@@ -50,81 +52,85 @@ class Family(NamedTuple):
     labels: Labels
     reading: Reading
     zeros: Labels = ()
-    """Values of its one label that are 0 when they are absent, and not unknown."""
+    """Label values that are exported as 0, instead of being omitted, when they are absent."""
 
 
 class Measured(NamedTuple):
-    """A family and its numbers now."""
+    """A metric family and its current samples."""
 
     family: Family
     samples: list[Sample]
 
 
 def measure(families: Iterable[Family], status: Mapping[str, object]) -> list[Measured]:
-    """The families of which the status says something, in the order of the table. WireError."""
+    """Return the families that have samples in `status`, in their given order.
+
+    Raises:
+        WireError: If the status is malformed.
+    """
     measured = [Measured(family, _samples(family, status)) for family in families]
     return [each for each in measured if each.samples]
 
 
 def find(source: str, status: Mapping[str, object]) -> Iterator[tuple[Labels, object]]:
-    """Everything in a status that a source names, with its labels. WireError."""
+    """Yield the labels and value of every match of the path `source` in a status."""
     for labels, value, _place in _walk(status, source.split("."), (), "status"):
         yield labels, value
 
 
-# -- readings --------------------------------------------------------------------------------------
+# -- converters ------------------------------------------------------------------------------------
 
 
 def number(value: object, place: str) -> Iterable[Sample]:
-    """A number as it is."""
+    """Export a number unchanged."""
     return (Sample((), _number(value, place)),)
 
 
 def flag(value: object, place: str) -> Iterable[Sample]:
-    """1 for true, 0 for false."""
+    """Export a boolean as 1 or 0."""
     if not isinstance(value, bool):
         raise _wrong(place, "true or false", value)
     return (Sample((), float(value)),)
 
 
 def presence(value: object, place: str) -> Iterable[Sample]:
-    """1 when something is named: a text that is not empty, a number that is not 0."""
+    """Export 1 for a non-empty string or a non-zero integer, and 0 otherwise."""
     if isinstance(value, bool) or not isinstance(value, str | int):
-        raise _wrong(place, "a text or a whole number", value)
+        raise _wrong(place, "a string or an integer", value)
     return (Sample((), float(bool(value))),)
 
 
 def amount(value: object, place: str) -> Iterable[Sample]:
-    """How many there are in a list or an object."""
+    """Export the length of a list or an object."""
     if not isinstance(value, list | Mapping):
         raise _wrong(place, "a list or an object", value)
     return (Sample((), float(len(value))),)
 
 
 def word(value: object, place: str) -> Iterable[Sample]:
-    """1 with the text as the label."""
+    """Export a string as the label of a sample with the value 1."""
     return (Sample((_text(value, place),), 1.0),)
 
 
 def microseconds(value: object, place: str) -> Iterable[Sample]:
-    """Seconds out of microseconds; none while nothing is measured, which is 0."""
+    """Convert microseconds to seconds. Zero means "not measured yet" and produces no sample."""
     measured = _number(value, place)
     return (Sample((), measured / 1_000_000),) if measured else ()
 
 
 def one_of(*words: str) -> Reading:
-    """1 with the text as the label, 0 with each other one that there could be."""
+    """Return a converter that exports one sample per state: 1 for the current one, 0 otherwise."""
 
     def reading(value: object, place: str) -> Iterable[Sample]:
         said = _text(value, place)
         yield from (Sample((each,), float(each == said)) for each in words)
-        if said not in words:  # of a daemon that is newer than this table
+        if said not in words:  # a state added by a newer daemon
             yield Sample((said,), 1.0)
 
     return reading
 
 
-# -- inside ----------------------------------------------------------------------------------------
+# -- path traversal --------------------------------------------------------------------------------
 
 
 def _samples(family: Family, status: Mapping[str, object]) -> list[Sample]:
@@ -135,10 +141,10 @@ def _samples(family: Family, status: Mapping[str, object]) -> list[Sample]:
             if family.kind is Kind.COUNTER and size < 0:
                 raise _wrong(place, "a count", value)
             if key in samples:
-                # Two samples of one name: who scrapes would throw everything away.
-                raise WireError(f"{place}: {' '.join(key)} is there twice")
+                # Prometheus would reject the whole scrape if it contained a duplicate sample.
+                raise WireError(f"{place}: duplicate sample for labels {' '.join(key)}")
             if len(samples) >= METRIC_SAMPLES_MAX:
-                raise WireError(f"{place}: more than {METRIC_SAMPLES_MAX} of these")
+                raise WireError(f"{place}: too many samples (maximum {METRIC_SAMPLES_MAX})")
             samples[key] = size
     if family.zeros and _holds(status, family.source):
         for name in family.zeros:
@@ -147,14 +153,14 @@ def _samples(family: Family, status: Mapping[str, object]) -> list[Sample]:
 
 
 def _holds(status: Mapping[str, object], source: str) -> bool:
-    """Whether the object is there whose members the source names."""
+    """Return True if the status contains the parent object of the path `source`."""
     return any(True for _ in find(source.rpartition(".")[0], status))
 
 
 def _walk(
     value: object, steps: Sequence[str], labels: Labels, place: str
 ) -> Iterator[tuple[Labels, object, str]]:
-    if value is None:  # known to be unknown
+    if value is None:  # null means that the daemon does not know the value
         return
     if not steps:
         yield labels, value, place
@@ -181,7 +187,7 @@ def _walk(
 
 
 def _entries(value: object, key: str, place: str) -> Iterator[tuple[str, Mapping[str, object]]]:
-    """The objects of a list, each with what `key` says of it."""
+    """Yield each object of a list together with the value of its `key` as a label."""
     if not isinstance(value, list):
         raise _wrong(place, "a list", value)
     for entry in value:
@@ -200,12 +206,12 @@ def _number(value: object, place: str) -> float:
     except OverflowError:
         size = math.inf
     if not math.isfinite(size):
-        raise WireError(f"{place}: this number is too large")
+        raise WireError(f"{place}: expected a finite number, found {size}")
     return size
 
 
 def _text(value: object, place: str) -> str:
-    """A text that no terminal, no encoding and no parser is upset by."""
+    """Validate a string, replacing control characters and lone surrogates with `?`."""
     if not isinstance(value, str):
         raise _wrong(place, "a text", value)
     return value.encode("utf-8", "replace").decode().translate(_UNPRINTABLE)

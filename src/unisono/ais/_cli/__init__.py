@@ -1,1 +1,1 @@
-"""`unisono ais`: shared objects, their owners and rights, and the audit log."""
+"""`unisono ais`: inspect AIS objects, their permissions and the audit log."""

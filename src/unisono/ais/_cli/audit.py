@@ -1,4 +1,4 @@
-"""Lines of the audit log, from the journal or a log file."""
+"""Reading and parsing of the AIS audit log, from a file or the systemd journal."""
 
 import re
 import subprocess
@@ -12,27 +12,27 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
 
 LOG_FILE: Final = Path("/var/log/unisono-aisd/audit.log")
-"""Where the how-to puts it; without it the journal is read."""
+"""The location that the manual recommends. If this file does not exist, the journal is read."""
 UNIT: Final = "_SYSTEMD_UNIT=unisono-aisd.service"
-"""What the journal itself knows of a line; the name before a line is whatever its writer says."""
+"""The journal filter. It uses a trusted field, since any process can forge a syslog identifier."""
 _LINE: Final = re.compile(r"ais-audit (ver=1 .*)")
 _ESCAPE: Final = re.compile(r"\\x([0-9a-f]{2})")
 _NUMBER: Final = re.compile(r"-?\d+")
 _NAMES: Final = ("obj", "user", "why", "op")
-"""Fields that are text, also when they look like numbers."""
+"""Fields that are kept as strings even if they look like numbers."""
 
 
 def read_audit(
     file: Path | None, lines: int, *, is_followed: bool = False, only_denied: bool = False
 ) -> Iterator[dict[str, Any]]:
-    """The last lines, and then what comes, if that is wanted."""
+    """Yield the last `lines` audit records, or all existing and future ones if `follow` is set."""
     found = (each for each in map(parse_line, _read(file, is_followed)) if each)
     wanted = (each for each in found if not only_denied or each.get("res") == "deny")
     yield from wanted if is_followed else deque(wanted, maxlen=max(0, lines))
 
 
 def parse_line(line: str) -> dict[str, Any] | None:
-    """What the line says, by field; None if it is no line of the audit log."""
+    """Parse an audit log line into its fields. Return None for any other line."""
     match = _LINE.search(line)
     if match is None:
         return None
@@ -61,13 +61,18 @@ def _read(file: Path | None, is_followed: bool) -> Iterator[str]:
     try:
         reading = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace")
     except OSError as reason:
-        raise UsageError(f"cannot run {command[0]}: {reason.strerror}; name the log file") from None
+        raise UsageError(
+            f"cannot run {command[0]}: {reason.strerror}; specify the log file as an argument"
+        ) from None
     with reading:
         assert reading.stdout is not None
         try:
             yield from reading.stdout
-        except BaseException:  # nobody wants to read on
+        except BaseException:  # including GeneratorExit, when the caller stops reading
             reading.terminate()
             raise
     if reading.returncode > 0:
-        raise UsageError(f"{command[0]} could not read the log: name the log file")
+        raise UsageError(
+            f"cannot read the audit log: {command[0]} exited with status "
+            f"{reading.returncode}; specify a readable log file"
+        )

@@ -1,4 +1,4 @@
-"""`unisono ais`: the arguments, and what is printed."""
+"""Entry point and output formatting of `unisono ais`."""
 
 import argparse
 import json
@@ -17,35 +17,42 @@ from unisono.ais._cli.objects import OPERATIONS, list_objects, may
 EXIT_DENIED: Final = 3
 AUDIT_LINES: Final = 20
 ACTIONS: Final = {
-    "list": "show objects with their owners and rights; NAME: only those whose names begin so",
-    "may": "USER OPERATION OBJECT: say whether a user may do something, and why",
-    "audit": "show who created, changed or was denied what, from a log FILE; by default from "
-    f"{LOG_FILE}, or the journal without it",
+    "list": "[PREFIX]: list objects with their owners and permissions",
+    "may": "USER OPERATION OBJECT: check whether a user may perform an operation, and explain why",
+    "audit": f"[FILE]: show the audit log (default: {LOG_FILE} if it exists, otherwise the journal)",
 }
 
 
 def parser() -> CommandParser:
-    """The arguments."""
+    """Build the argument parser."""
     parser = CommandParser(
         "ais",
-        "Checkpoints, event channels, message queues and locks that programs of several nodes "
-        "share: whose they are, and who may use them.",
-        {0: "done; may: allowed", EXIT_FAILED: "failed", EXIT_DENIED: "may: not allowed"},
+        "Inspect the owners and permissions of the checkpoints, event channels, message queues "
+        "and locks that are shared across the cluster.",
+        {
+            0: "success; for `may`, the operation is allowed",
+            EXIT_FAILED: "failed",
+            EXIT_DENIED: "for `may`, the operation is denied",
+        },
     )
-    meanings = "; ".join(f"{action}: {about}" for action, about in ACTIONS.items())
+    meanings = "; ".join(f"{action} {about}" for action, about in ACTIONS.items())
     parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=meanings)
     parser.add_argument(
-        "what", metavar="ARGUMENT", nargs="*", help=f"operations are {', '.join(OPERATIONS)}"
+        "what",
+        metavar="ARGUMENT",
+        nargs="*",
+        help=f"arguments of the action; OPERATION is one of {', '.join(OPERATIONS)}",
     )
     parser.add_argument(
         "--admin", action="store_true",
-        help="as root: all objects, whatever their policies say; the audit log tells it",
+        help="include all objects regardless of their policies (root only; recorded in the "
+            "audit log)",
     )  # fmt: skip
-    parser.add_argument("--denied", action="store_true", help="audit: only what was refused")
-    parser.add_argument("--follow", action="store_true", help="audit: go on with what comes")
+    parser.add_argument("--denied", action="store_true", help="audit: show only denied operations")
+    parser.add_argument("--follow", action="store_true", help="audit: keep printing new records")
     parser.add_argument(
         "--lines", type=int, default=AUDIT_LINES, metavar="COUNT",
-        help=f"audit: how many (default: {AUDIT_LINES})",
+        help=f"audit: number of records to show (default: {AUDIT_LINES})",
     )  # fmt: skip
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     add_instance(parser)
@@ -53,14 +60,16 @@ def parser() -> CommandParser:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Ask the daemon of this node, or read its log."""
+    """Run the selected action and return the exit status."""
     arguments_parser = parser()
     given = arguments_parser.parse_intermixed_args(arguments)
     wanted = {"list": (0, 1), "may": (3, 3), "audit": (0, 1)}[given.action]
     if not wanted[0] <= len(given.what) <= wanted[1]:
         arguments_parser.error(ACTIONS[given.action])
     if given.action == "may" and given.what[1] not in OPERATIONS:
-        arguments_parser.error(f"{given.what[1]!r} is none of {', '.join(OPERATIONS)}")
+        arguments_parser.error(
+            f"unknown operation {given.what[1]!r}: expected one of {', '.join(OPERATIONS)}"
+        )
     try:
         return _ACTIONS[given.action](given)
     except UnisonoError as error:
@@ -74,7 +83,7 @@ def _list(given: argparse.Namespace) -> int:
         print(json.dumps(found, indent=2))
         return 0
     if not found:
-        print("There are no objects whose status you may see.")
+        print("No objects are visible to this user.")
         return 0
     _print_table(found)
     return 0
@@ -117,7 +126,7 @@ def _audit(given: argparse.Namespace) -> int:
 
 
 def _sentence(line: Mapping[str, Any]) -> str:
-    """One line for people."""
+    """Format an audit record as one line of text."""
     who = f"uid {line.get('uid')} on node {line.get('onode')}"
     verdict = "denied" if line.get("res") == "deny" else "allowed"
     what = " ".join(str(line[key]) for key in ("op", "kind", "obj") if key in line)

@@ -1,4 +1,4 @@
-"""Objects of the cluster, and what a user may do with them, as values for people and JSON."""
+"""Queries for AIS objects and access decisions, with JSON-compatible results."""
 
 import os
 import pwd
@@ -22,13 +22,13 @@ OPERATIONS: Final = {
     "status": (tuple(Kind), Right.STATUS),
     "manage": (tuple(Kind), Right.MANAGE),
 }
-"""What users do: with which kinds of objects, and the rights that it takes."""
+"""The object types that each operation applies to, and the permissions that it requires."""
 
 
 def list_objects(
     session: blocking.Session, prefix: str, *, as_admin: bool = False
 ) -> list[dict[str, Any]]:
-    """Those that the caller may see, by kind and name."""
+    """Return the visible objects whose names start with `prefix`, sorted by type and name."""
     return [
         {
             "kind": kind.name.lower(),
@@ -59,7 +59,12 @@ def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[
 def may(
     session: blocking.Session, user: str, operation: str, name: str, *, as_admin: bool = False
 ) -> list[dict[str, Any]]:
-    """Verdicts about all objects of this name that the operation is for. ClusterError NOT_EXIST."""
+    """Return the access decision for each object called `name` that `operation` applies to.
+
+    Raises:
+        ClusterError: With code NOT_EXIST, if there is no such object.
+        UsageError: If the user does not exist on this node.
+    """
     kinds, rights = OPERATIONS[operation]
     who = _principal(user, session.node_id)
     verdicts = []
@@ -76,23 +81,24 @@ def may(
     if not verdicts:
         what = " or ".join(kind.name.lower() for kind in kinds)
         raise ClusterError(
-            CsError.NOT_EXIST, f"there is no {what} {name!r}: `unisono ais list` shows all"
+            CsError.NOT_EXIST,
+            f"no {what} named {name!r}; run `unisono ais list` to see the existing objects",
         )
     return verdicts
 
 
 def _principal(user: str, node: int) -> Principal:
-    """The user as this node's daemon would describe him."""
+    """Look up a user by name or UID, and return the credentials that the local daemon would see."""
     try:
         known = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
-        raise UsageError(f"there is no user {user!r} on this node") from None
+        raise UsageError(f"unknown user {user!r} on this node") from None
     groups = tuple(sorted(os.getgrouplist(known.pw_name, known.pw_gid)))
     return Principal(node, known.pw_uid, known.pw_gid, realm=ANY, groups=groups)
 
 
 def _user(who: Principal) -> str:
-    """A user's name, where this node can know it."""
+    """Return the user name of a principal, or its UID if the name cannot be resolved locally."""
     if who.user:
         return _text(who.user)
     try:
