@@ -1,4 +1,4 @@
-"""docs/reference/properties.md from the checkers: what each judges, and the planted bugs it caught.
+"""Generate docs/reference/properties.md from the checkers and the mutation results.
 
 Usage: python -m tools.generate_properties [--check]
 """
@@ -17,22 +17,23 @@ HEAD = """\
 <!-- Written by tools/generate_properties.py from the checkers; do not edit. -->
 # Properties
 
-What the simulator demands of every run. A checker sees the merged trace of all nodes, never the
-inside of a machine, and ends the run with the first violation. P1 to P23 are the guarantees of
-extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal: *Extended Virtual Synchrony*,
-ICDCS 1994) and of the ring that provides them (Amir et al.: *The Totem Single-Ring Ordering and
-Membership Protocol*, ACM TOCS 1995), the others those of the services above it and of the secure
-transport below it.
+The simulator checks these properties in every run. Each checker sees only the merged trace of all
+nodes, not their internal state, and the first violation ends the run.
 
-The checkers are in `src/unisono/testing/_simulator/checkers`. To end a run is also the right of
-four that need no file: an exception that escapes a machine, a livelock, a client that gets a wrong
-answer, and a message whose short way through the ring does not do the same as the long one.
+P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal:
+*Extended Virtual Synchrony*, ICDCS 1994) and of the ring that implements it (Amir et al.: *The Totem
+Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
+services and the secure transport.
+
+The checkers are in `src/unisono/testing/_simulator/checkers`. A run also fails if a state machine
+raises an exception, the simulation livelocks, a client receives an unexpected error, or the ring's
+fast path behaves differently from its general path.
 
 """
 
 
 def caught() -> dict[str, list[str]]:
-    """The planted bugs by the name of the checker that noticed them; empty when nobody looked."""
+    """Return the mutants that each checker caught, or an empty dict if there are no results."""
     if not CAUGHT.exists():
         return {}
     bugs: dict[str, list[str]] = {}
@@ -42,13 +43,13 @@ def caught() -> dict[str, list[str]]:
 
 
 def rank(number: str) -> tuple[bool, int, str]:
-    """Numbered properties first, by number."""
+    """Return a sort key that puts numbered properties first, in numerical order."""
     found = re.fullmatch(r"P(\d+)", number)
     return (found is None, int(found[1]) if found else 0, number)
 
 
 def rows(checkers: list[Checker]) -> list[list[str]]:
-    """Number, property, checker; then its bugs, once anybody has looked for any."""
+    """Return one table row per property: ID, description, checker and mutants caught."""
     bugs = caught()
     table = []
     for checker in checkers:
@@ -63,10 +64,10 @@ def rows(checkers: list[Checker]) -> list[list[str]]:
 
 
 def page() -> str:
-    """The whole page."""
-    head = ["", "property", "checker"]
+    """Return the text of the page."""
+    head = ["ID", "Property", "Checker"]
     if caught():
-        head.append("planted bugs that it caught (at seed)")
+        head.append("Mutants caught (seed)")
     table = [head, ["---"] * len(head), *rows(all_checkers())]
     return HEAD + "".join(f"| {' | '.join(row)} |\n" for row in table)
 

@@ -96,7 +96,7 @@ def test_function_when_meant_for_a_thread_then_called_at_once(loop: VirtualLoop)
 
 def test_socket_when_asked_for_then_refused(loop: VirtualLoop) -> None:
     one, other = socket.socketpair()
-    with one, other, pytest.raises(UsageError, match="no sockets"):
+    with one, other, pytest.raises(UsageError, match="real sockets"):
         loop.add_reader(one, lambda: None)
 
 

@@ -1,9 +1,8 @@
-"""The daemon's end of every simulated socket of one node.
+"""The daemon's side of the simulated client sockets on one node.
 
-Interface:   frames with the streams, requests and effects with the simulated daemon; trace records.
-Corosync:    the daemon's IPC servers; corosync exec/ipc_glue.c.
-Invariants:  what a client wrote before its end is read before its end; a daemon that dies takes
-             every connection with it; one process is in a group once.
+It stands in for the daemon's IPC servers (Corosync's exec/ipc_glue.c), and records client activity
+in the trace. Data that a client wrote is read before its disconnection is noticed, all connections
+close when the daemon exits, and a process can join each group only once.
 """
 
 from collections.abc import Callable
@@ -34,28 +33,29 @@ from unisono.testing.simulated_socket import Direction, SimulatedSocket
 
 
 class Connection:
-    """One connection as the daemon sees it."""
+    """The daemon's side of one client connection."""
 
     def __init__(self, server: "SimulatedIpcServer", number: ClientId, pid: Pid) -> None:
         self.number = number
         self.pid = pid
         self.member = trace.Member(server.node.node, pid)
         self.group: bytes | None = None
-        """The group that was asked for, until it is left."""
+        """The group that the client has joined or asked to join, or None once it has left."""
         self.has_hung_up = False
         self._server = server
         self._is_member = False
         self._is_quorate = False
         self._uncommitted: set[int] = set()
-        """Own safe messages that have not come back."""
+        """The keys of this client's safe messages that have not been delivered back to it."""
         self._asked_members: set[int] = set()
-        """Questions for members: their answers name processes."""
+        """The IDs of pending membership queries, whose responses contain process IDs to translate.
+        """
         self.stream: SimulatedSocket
 
-    # -- from the program --------------------------------------------------------------------------
+    # -- from the client ---------------------------------------------------------------------------
 
     def request(self, frame: bytes) -> None:
-        """A frame has arrived; the daemon reads it when it reads clients."""
+        """Queue a frame from the client, for the daemon to read once it accepts requests."""
         server, size = self._server, len(frame)
         if not server.knows(self):
             return
@@ -93,7 +93,7 @@ class Connection:
         server.node.offer(Waiting(ClientRequest(self.number, memoryview(frame)), taken))
 
     def hang_up(self) -> None:
-        """The program's end is closed; the daemon reads what came before, then the end."""
+        """Handle the client closing its socket. The daemon reads any earlier frames first."""
         if self._server.knows(self):
             self.has_hung_up = True
             gone = ClientGone(self.number)
@@ -102,7 +102,7 @@ class Connection:
     # -- from the daemon ---------------------------------------------------------------------------
 
     def tell(self, frame: memoryview) -> None:
-        """A frame for the program: note it for the checkers, take the labels off."""
+        """Record a frame in the trace, strip its labels and send it to the client."""
         content = stream_protocol.decode_to_client(frame)
         data = bytes(frame)
         if isinstance(content, stream_protocol.Batch):
@@ -157,7 +157,7 @@ class Connection:
         )
 
     def end(self, *, died: bool) -> None:
-        """It is no member any more."""
+        """Record that the client is no longer a member of its group."""
         if self.group is not None:
             server, group, self.group = self._server, self.group, None
             server.add(trace.ClientEnded(*server.moment, self.member, group, died))
@@ -168,7 +168,7 @@ def _with_reasons(members: list[stream_protocol.Member]) -> tuple[tuple[trace.Me
 
 
 class SimulatedIpcServer:
-    """All connections of one node."""
+    """The simulated IPC server of one node."""
 
     def __init__(
         self, node: SimulatedNode, labels: Labels, draw_arrival_ns: Callable[[], int]
@@ -185,7 +185,7 @@ class SimulatedIpcServer:
     # -- for processes -----------------------------------------------------------------------------
 
     def connect(self, pid: Pid) -> SimulatedSocket:
-        """A new connection of the process `pid`; there must be a daemon."""
+        """Open a connection for process `pid`. The daemon must be running."""
         at = self.node.world.scheduler.at
         ordinal = self._ordinals[pid] = self._ordinals.get(pid, -1) + 1
         connection = Connection(self, ClientId(next(self._numbers)), connection_pid(pid, ordinal))
@@ -205,19 +205,19 @@ class SimulatedIpcServer:
 
     @property
     def moment(self) -> tuple[int, trace.Process]:
-        """Now, and the life of the daemon: how every record begins."""
+        """The current time and daemon incarnation, which are the first two fields of a record."""
         return self.node.world.scheduler.now, self.node.who
 
     def add(self, record: trace.Record) -> None:
-        """One record for the checkers."""
+        """Append a record to the trace."""
         self.node.world.trace.add(record)
 
     def knows(self, connection: Connection) -> bool:
-        """Whether the daemon that took this connection still has it."""
+        """Return True if the daemon that accepted the connection still has it open."""
         return connection.number in self._connections
 
     def is_inside(self, connection: Connection, group: bytes) -> bool:
-        """Whether another connection of the same process is in the group, or about to be."""
+        """Return True if the same process has joined, or is joining, `group` on another connection."""
         pid = true_pid(connection.pid)
         return any(
             other is not connection
@@ -228,14 +228,14 @@ class SimulatedIpcServer:
         )
 
     def forget(self, connection: Connection) -> None:
-        """The connection is over."""
+        """Remove a closed connection."""
         self._connections.pop(connection.number, None)
         connection.end(died=True)
 
     # -- for the daemon ----------------------------------------------------------------------------
 
     def carry(self, effect: Reply | Notify | Disconnect) -> None:
-        """An effect of the engine for a client; for one that is gone it is nothing."""
+        """Deliver an effect to its client, or drop it if the client has disconnected."""
         connection = self._connections.get(effect.client)
         if connection is None:
             return
@@ -258,14 +258,14 @@ class SimulatedIpcServer:
         self.node.tell(ClientGone(connection.number))
 
     def daemon_gone(self) -> None:
-        """The daemon died: so do its connections."""
+        """Close all connections because the daemon has exited."""
         guests, self._connections = self._connections, {}
         for connection in guests.values():
             connection.end(died=True)
             connection.stream.end()
 
     def queues(self) -> list[Queue]:
-        """What each program has not read."""
+        """Return the read progress of each client."""
         return [
             Unread(number, connection.stream.unwanted_bytes, connection.stream.read_bytes)
             for number, connection in self._connections.items()

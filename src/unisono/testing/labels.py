@@ -1,9 +1,8 @@
-"""Labels: what the checkers need to tell messages and joins apart, put on and taken off unseen.
+"""Hidden labels that let the checkers tell messages and group members apart.
 
-Interface:   frames (wire.stream_protocol) between the client library's core and the services.
-Invariants:  every message carries a number of its own, so that equal contents are not one message;
-             every connection has a process id of its own, so that who joins again is somebody new.
-             Programs see neither.
+Between the client library and the services, each message is prefixed with a serial number, so that
+identical payloads are distinct. Each connection also gets its own process ID, so that a process
+that rejoins counts as a new member. Both are removed before the application sees them.
 """
 
 from collections.abc import Sequence
@@ -17,11 +16,11 @@ from unisono._base.wire.batch import decode_batch, encode_batch
 
 _NUMBER: Final = Struct("<Q")
 CONNECTION_STEP: Final = 100_000
-"""Added to a process id for each further connection of the process."""
+"""The amount added to a process ID for each additional connection of that process."""
 
 
 class Labels:
-    """The numbers of one run."""
+    """The source of message serial numbers for one run."""
 
     __slots__ = ("_numbers",)
 
@@ -29,7 +28,7 @@ class Labels:
         self._numbers = count(1)
 
     def put(self, frame: stream_protocol.Send) -> tuple[bytes, list[bytes]]:
-        """The SEND with numbered messages, and these messages."""
+        """Label the messages in a SEND frame. Return the new frame and the labelled payloads."""
         payloads = [
             _NUMBER.pack(next(self._numbers)) + payload for payload in decode_batch(frame.batch)
         ]
@@ -37,7 +36,7 @@ class Labels:
 
 
 def take(frame: stream_protocol.Batch, payloads: Sequence[memoryview]) -> bytes:
-    """The BATCH with the messages as they were sent."""
+    """Return the BATCH frame with its labels removed."""
     batch = encode_batch([payload[_NUMBER.size :] for payload in payloads])
     return stream_protocol.encode_batch_frame(
         frame.node_id, true_pid(frame.pid), batch, frame.transitional
@@ -45,18 +44,18 @@ def take(frame: stream_protocol.Batch, payloads: Sequence[memoryview]) -> bytes:
 
 
 def connection_pid(pid: int, ordinal: int) -> Pid:
-    """The process id under which the engine knows a process's connection number `ordinal`."""
+    """Return the process ID that the engine sees for a process's `ordinal`-th connection."""
     assert pid < CONNECTION_STEP
     return Pid(ordinal * CONNECTION_STEP + pid)
 
 
 def true_pid(pid: int) -> Pid:
-    """The process id that programs see."""
+    """Return the process ID that applications see for a connection's process ID."""
     return Pid(pid % CONNECTION_STEP)
 
 
 def true_view(view: stream_protocol.View) -> stream_protocol.View:
-    """The view with the process ids that programs see, sorted as the engine sorts."""
+    """Return the view with application-visible process IDs, sorted as the engine sorts them."""
     return stream_protocol.View(
         _true(view.members), _true(view.joined), _true(view.left), view.quorate
     )

@@ -1,7 +1,7 @@
-"""Connected stream sockets of which both ends are in the test: of an AIS daemon and its programs.
+"""Simulated socket pairs that connect an AIS daemon to its clients.
 
-Interface:   `connect` makes both ends; they have the calls of a non-blocking socket.
-See also:    unix(7): each direction in order and a little late, and a limit to what nobody reads.
+Both ends behave like non-blocking unix(7) stream sockets: data arrives in order after a short
+delay, and the amount of unread data is limited.
 """
 
 import socket
@@ -15,11 +15,11 @@ from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, Watched
 
 _UCRED: Final = Struct("=iII")
 DESCRIPTOR: Final = 1 << 20
-"""No descriptor: only the virtual loop can watch it."""
+"""A fake file descriptor. Only the virtual loop can watch these sockets."""
 
 
 class LocalSocket(Watched):
-    """One end."""
+    """One end of a simulated socket pair."""
 
     def __init__(self, out: Direction, who: Credentials) -> None:
         super().__init__(out)
@@ -27,32 +27,32 @@ class LocalSocket(Watched):
         self._out = out
         self._who = _UCRED.pack(who.pid, who.uid, who.gid)
 
-    # -- a socket's calls --------------------------------------------------------------------------
+    # -- socket interface --------------------------------------------------------------------------
 
     def fileno(self) -> int:
-        """Negative when it is closed."""
+        """Return a fake file descriptor, or -1 if the socket is closed."""
         return -1 if self.is_closed else DESCRIPTOR
 
     def setblocking(self, _flag: bool) -> None:
-        """It never blocks."""
+        """Do nothing, since the socket is always non-blocking."""
 
     def recv(self, size: int) -> bytes:
-        """What has arrived with one write; nothing at the end."""
+        """Return up to `size` bytes of the peer's next write, or b"" at end of stream."""
         data = bytes(self._take(size))
         if data:
             self.peer.was_read(len(data))
         return data
 
     def recvmsg(self, size: int, _ancillary: int, _flags: int = 0) -> tuple[Any, ...]:
-        """The same, with the writer's credentials."""
+        """Receive data as `recv` does, with the peer's credentials as ancillary data."""
         data = self.recv(size)
         who = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, self.peer._who)
         return data, [who] if data else [], 0, None
 
     def send(self, data: Buffer, _flags: int = 0) -> int:
-        """Send what finds space."""
+        """Send as much of `data` as fits in the buffer, and return the number of bytes sent."""
         if self._is_ended or self.is_closed:
-            raise BrokenPipeError("the other end is closed")
+            raise BrokenPipeError("cannot send: the simulated socket or its peer is closed")
         space = SOCKET_BYTES - self._unread_bytes
         if space <= 0:
             raise BlockingIOError
@@ -62,11 +62,11 @@ class LocalSocket(Watched):
         return len(sent)
 
     def sendmsg(self, pieces: Iterable[Buffer], _ancillary: Any = (), _flags: int = 0) -> int:
-        """The same of several."""
+        """Send the concatenation of `pieces`, and return the number of bytes sent."""
         return self.send(b"".join(pieces))
 
     def close(self) -> None:
-        """What was written still arrives."""
+        """Close the socket. Data that was already sent still reaches the peer."""
         self._on_readable = self._on_room = None
         if not self.is_closed:
             self.is_closed = True
@@ -75,7 +75,7 @@ class LocalSocket(Watched):
     # -- for the process ---------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """The process is dead: it reads and writes no more."""
+        """Close the socket for a killed process, discarding unread data and waking its reader."""
         self._arrived.clear()
         self._is_ended = True
         on_readable = self._on_readable
@@ -87,7 +87,7 @@ class LocalSocket(Watched):
 def connect(
     program: Credentials, daemon: Credentials, make_direction: Callable[[], Direction]
 ) -> tuple[LocalSocket, LocalSocket]:
-    """The program's end and the daemon's."""
+    """Return a connected pair of sockets: the client's end and the daemon's end."""
     ends = LocalSocket(make_direction(), program), LocalSocket(make_direction(), daemon)
     ends[0].peer, ends[1].peer = ends[1], ends[0]
     return ends

@@ -1,8 +1,8 @@
-"""An asyncio loop in virtual time: when no task can go on, time jumps to whatever comes next.
+"""An asyncio event loop that runs in virtual time.
 
-Invariants:  the scheduler's clock is the loop's; tasks and futures hash by their ordinal, so that
-             a set of them is iterated alike in every run.
-Must not:    sleeps, polls a descriptor, starts a thread.
+When no task is runnable, the scheduler's clock jumps to the next event. The loop never sleeps,
+polls a file descriptor or starts a thread. Tasks and futures hash by creation order, so that sets
+of them iterate identically in every run.
 """
 
 from __future__ import annotations
@@ -34,23 +34,38 @@ _Ts = TypeVarTuple("_Ts")
 task_owner: Final[ContextVar[WeakSet[asyncio.Task[Any]] | None]] = ContextVar(
     "unisono_task_owner", default=None
 )
-"""The tasks of the simulated process that runs: they end with it."""
+"""The task set of the current simulated process. Its tasks are cancelled when it is killed."""
 LEAP_NS_MAX: Final = SECOND
-"""Longest jump between two looks at what else the loop may have to do (an interrupt, say)."""
+"""The longest time jump before the loop checks for other work, such as a keyboard interrupt."""
 TURNS_PER_MS: Final = 100
-"""Turns of the loop that may find work at one instant; a program that spins spends time, too."""
+"""The number of busy loop iterations per virtual millisecond, so that spinning advances time."""
 
 PLEAS_MAX: Final = 3
-"""How often tasks are cancelled that go on waiting after the end."""
-_NO_DESCRIPTORS: Final = "no sockets or pipes in virtual time: give the test a stand-in"
+"""The number of times that remaining tasks are cancelled after the run has ended."""
+_NO_DESCRIPTORS: Final = (
+    "real sockets and pipes are not supported in virtual time: use a test double"
+)
 
 
 class Deadlock(Exception):
-    """The run does not end: nothing can happen any more, or too much virtual time has passed."""
+    """Raised by `Cluster.run` when the test can make no progress or exceeds its virtual time limit.
+
+    The exception's notes show where each of the test's tasks was waiting.
+
+    Example:
+        >>> from unisono.testing import Cluster, Deadlock
+        >>> async def main():
+        ...     await asyncio.Event().wait()  # never set
+        >>> try:
+        ...     await asyncio.to_thread(Cluster(1).run, main(), hours=0.01)
+        ... except Deadlock:
+        ...     print("the test hung")
+        the test hung
+    """
 
 
 def place_of(task: asyncio.Task[Any]) -> str:
-    """The innermost line of the user's own code at which it waits; empty if it has none."""
+    """Return the innermost "file:line" of user code at which `task` waits, or "" if none."""
     place = ""
     waiting: object = task.get_coro()
     while isinstance(waiting, CoroutineType):
@@ -62,7 +77,7 @@ def place_of(task: asyncio.Task[Any]) -> str:
 
 
 class _Task(asyncio.Task[Any]):
-    """A task that hashes by its ordinal."""
+    """A task that hashes by creation order."""
 
     def __init__(
         self,
@@ -79,7 +94,7 @@ class _Task(asyncio.Task[Any]):
 
 
 class _Future(asyncio.Future[Any]):
-    """A future that hashes by its ordinal."""
+    """A future that hashes by creation order."""
 
     def __init__(self, *, ordinal: int, loop: asyncio.AbstractEventLoop) -> None:
         self._ordinal = ordinal
@@ -90,31 +105,31 @@ class _Future(asyncio.Future[Any]):
 
 
 class _AutojumpSelector(SelectSelector):
-    """A selector of nothing: to wait is to let the scheduler run."""
+    """A selector that advances virtual time instead of waiting for I/O."""
 
     def __init__(self, leap: Callable[[float | None], None]) -> None:
         super().__init__()
         self._leap = leap
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> SelectorKey:
-        """Only the loop's own pipe, which is the first to come."""
+        """Register the loop's self-pipe, which comes first, and reject any other descriptor."""
         if self.get_map():
             raise UsageError(_NO_DESCRIPTORS)
         return super().register(fileobj, events, data)
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
-        """Let virtual time pass; no descriptor ever becomes ready."""
+        """Advance virtual time. No descriptor ever becomes ready."""
         self._leap(timeout)
         return []
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Runs over `scheduler`'s time, up to `end_ns`; Deadlock beyond."""
+    """An event loop driven by `scheduler`. It raises Deadlock once time passes `end_ns`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.end_ns = 0
         self.is_over = False
-        """The simulated world has stopped; only the tasks' last turns are left."""
+        """Whether the simulation has stopped, leaving only the tasks' clean-up to run."""
         self._scheduler = scheduler
         self._woken = False
         self._turns = 0
@@ -123,10 +138,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(_AutojumpSelector(self._leap))
         self.set_task_factory(self._make_task)
 
-    # -- for asyncio -------------------------------------------------------------------------------
+    # -- event loop interface ----------------------------------------------------------------------
 
     def time(self) -> float:
-        """Virtual seconds."""
+        """Return the virtual time in seconds."""
         return self._scheduler.now / SECOND
 
     def call_soon(
@@ -135,12 +150,12 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         *args: *_Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """As any loop; and time stops until it is done."""
+        """Schedule a callback, and stop virtual time from advancing until it has run."""
         self._woken = True
         return super().call_soon(callback, *args, context=context)
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future that hashes by its ordinal."""
+        """Return a future that hashes by creation order."""
         return _Future(ordinal=next(self._ordinals), loop=self)
 
     def run_in_executor(
@@ -149,11 +164,11 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         func: Callable[[Unpack[_Ts]], _T],
         *args: *_Ts,
     ) -> asyncio.Future[_T]:
-        """Call `func` at once: threads would bring their own order of events."""
+        """Call `func` inline, because threads would make the run non-deterministic."""
         future = self.create_future()
         try:
             future.set_result(func(*args))
-        except Exception as error:  # noqa: BLE001  # whatever it raises belongs to who awaits
+        except Exception as error:  # noqa: BLE001  # The awaiting task receives the exception.
             future.set_exception(error)
         return future
 
@@ -171,29 +186,29 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def add_reader(
         self, fd: FileDescriptorLike, callback: Callable[[Unpack[_Ts]], Any], *args: *_Ts
     ) -> None:
-        """Watch a simulated socket for what arrives."""
+        """Call `callback` whenever the simulated socket `fd` is readable."""
         _simulated(fd).watch_input(partial(copy_context().run, callback, *args))
 
     def remove_reader(self, fd: FileDescriptorLike) -> bool:
-        """Do not watch it any more."""
+        """Stop watching the simulated socket `fd` for readability."""
         _simulated(fd).watch_input(None)
         return True
 
     def add_writer(
         self, fd: FileDescriptorLike, callback: Callable[[Unpack[_Ts]], Any], *args: *_Ts
     ) -> None:
-        """Watch a simulated socket for space."""
+        """Call `callback` whenever the simulated socket `fd` is writable."""
         _simulated(fd).watch_room(partial(copy_context().run, callback, *args))
 
     def remove_writer(self, fd: FileDescriptorLike) -> bool:
-        """Do not watch it any more."""
+        """Stop watching the simulated socket `fd` for writability."""
         _simulated(fd).watch_room(None)
         return True
 
     # -- time --------------------------------------------------------------------------------------
 
     def _leap(self, timeout: float | None) -> None:
-        """Nothing is ready for `timeout` seconds, unless the world makes it so before."""
+        """Advance virtual time by up to `timeout` seconds, in place of blocking in select."""
         scheduler = self._scheduler
         self._woken = False
         if timeout is not None and timeout <= 0:
@@ -205,25 +220,28 @@ class VirtualLoop(asyncio.SelectorEventLoop):
             self._plead()
             return
         if timeout is None and (self.is_over or not scheduler.waiting):
-            raise Deadlock("nothing can happen any more: every task waits for another")
+            raise Deadlock("deadlock: all tasks are blocked and no event is scheduled")
         if scheduler.now >= self.end_ns and not self.is_over:
             seconds = self.end_ns // SECOND
-            raise Deadlock(f"no end after {seconds} virtual seconds; `run(..., hours=N)` sets more")
+            raise Deadlock(
+                f"the test is still running after {seconds} virtual seconds: raise the limit "
+                "with `run(..., hours=N)`"
+            )
         self._pass(LEAP_NS_MAX if timeout is None else min(ceil(timeout * SECOND), LEAP_NS_MAX))
 
     def _plead(self) -> None:
-        """Cancel again what did not end when it was told to: nothing else will wake it."""
+        """Cancel the tasks that survived an earlier cancellation, since nothing else can wake them."""
         self._pleas += 1
         for task in sorted(asyncio.all_tasks(self), key=hash):
             task.cancel()
 
     def _pass(self, duration_ns: int) -> None:
-        """Let so much time pass, less if something becomes ready."""
+        """Advance virtual time by `duration_ns`, stopping early if a callback becomes ready."""
         scheduler = self._scheduler
         if self.is_over:
             scheduler.now = Nanos(scheduler.now + duration_ns)
             return
-        # The scheduler's bound is one for a whole run; here it serves for one leap.
+        # Reset the call counter, so that the scheduler's limit applies per jump, not per run.
         scheduler.calls = 0
         scheduler.run_until(scheduler.now + duration_ns, lambda: self._woken)
 

@@ -1,8 +1,7 @@
-"""The program's end of a simulated socket: what the client library reads, writes and watches.
+"""The client's end of a simulated connection to the daemon.
 
-Interface:   a non-blocking socket's calls to the client library; frames and bytes to the server.
-See also:    unix(7) stream sockets, and a loop that looks at them.
-Invariants:  each direction in order and a little late; who does not read is told so to the writer.
+It behaves like a non-blocking unix(7) stream socket under an event loop: data arrives in order
+after a short delay, and a reader that falls behind exerts backpressure on the writer.
 """
 
 from collections import deque
@@ -14,11 +13,11 @@ from unisono._base.wire.stream_protocol import split_frames
 from unisono._client.aio.watched_socket import Watcher
 
 SOCKET_BYTES: Final = 212_992
-"""What a socket takes before writes are refused: net.core.wmem_default of Linux."""
+"""The socket's buffer size, equal to Linux's default net.core.wmem_default."""
 
 
 class Direction:
-    """One direction: what enters leaves in order, after a delay."""
+    """One direction of a connection: a FIFO channel with a random delay."""
 
     __slots__ = ("_at", "_draw_arrival_ns", "_free_at")
 
@@ -28,47 +27,47 @@ class Direction:
         self._free_at = 0
 
     def pass_on(self, call: Callable[..., None], *arguments: Any) -> None:
-        """Let `call(*arguments)` happen at the other end."""
+        """Schedule `call(*arguments)` to run at the other end, after all earlier calls."""
         self._free_at = max(self._free_at, self._draw_arrival_ns())
         self._at(self._free_at, call, *arguments)
 
 
 class Watched:
-    """One end of a stream, as a loop can watch it."""
+    """One end of a simulated stream, which the virtual loop can watch for readiness."""
 
     def __init__(self, turns: Direction) -> None:
-        """`turns`: a loop looks in a later turn, in order with what passes there."""
+        """Create the socket. Readiness callbacks are queued on `events`, in order with its data."""
         self.is_closed = False
-        """This end is closed, by itself or because the process was killed."""
+        """Whether this end has been closed, explicitly or because its process was killed."""
         self._turns = turns
         self._arrived: deque[memoryview] = deque()
         self._is_ended = False
-        """The other end is closed, and all that it wrote has arrived."""
+        """Whether the peer has closed its end and all of its data has arrived."""
         self._unread_bytes = 0
-        """Sent, and the other end has not read it."""
+        """The number of bytes sent that the peer has not read."""
         self._on_readable: Watcher = None
         self._on_room: Watcher = None
 
     def watch_input(self, call: Watcher) -> None:
-        """Call it whenever something has arrived, until told otherwise."""
+        """Set the callback to run while the socket is readable, or remove it if None."""
         self._on_readable = call
         if call is not None and (self._arrived or self._is_ended):
             self._turns.pass_on(self._look)
 
     def watch_room(self, call: Watcher) -> None:
-        """Call it whenever there is space to write, until told otherwise."""
+        """Set the callback to run when the socket is writable, or remove it if None."""
         self._on_room = call
         if call is not None and self._has_room():
             self._turns.pass_on(self._look)
 
     def was_read(self, size: int) -> None:
-        """The other end has read so many bytes."""
+        """Free buffer space after the peer has read `size` bytes."""
         self._unread_bytes -= size
         if self._on_room is not None and self._has_room():
             self._turns.pass_on(self._look)
 
     def arrive(self, data: bytes | None) -> None:
-        """From the other end; None: its end."""
+        """Receive data from the peer. None signals end of stream."""
         if self.is_closed:
             return
         if data is None:
@@ -78,7 +77,7 @@ class Watched:
         self._look()
 
     def _take(self, size: int) -> memoryview:
-        """What has arrived with one write, at most so much; nothing at the end."""
+        """Return up to `size` bytes of the peer's next write, or an empty view at end of stream."""
         if not self._arrived:
             if self._is_ended:
                 return memoryview(b"")
@@ -89,11 +88,11 @@ class Watched:
         return data[:size]
 
     def _has_room(self) -> bool:
-        """Whether a loop would say so: as soon as three quarters are free, or nobody reads."""
+        """Return True if three quarters of the buffer are free or the peer has closed."""
         return self._is_ended or self._unread_bytes * 4 <= SOCKET_BYTES
 
     def _look(self) -> None:
-        """Call who watches, as long as there is something for them."""
+        """Run the readiness callbacks that are due."""
         while self._on_readable is not None and (self._arrived or self._is_ended):
             self._on_readable()
         if self._on_room is not None and self._has_room():
@@ -101,7 +100,7 @@ class Watched:
 
 
 class SimulatedSocket(Watched):
-    """A connected stream. `to_daemon(frame)` and `hang_up()` are called at the daemon's end."""
+    """A client's socket. `to_daemon(frame)` and `hang_up()` are called at the daemon's end."""
 
     def __init__(
         self,
@@ -112,19 +111,19 @@ class SimulatedSocket(Watched):
     ) -> None:
         super().__init__(back)
         self.unwanted_bytes = 0
-        """Bytes that the daemon has written and the program does not read."""
+        """The number of bytes that the daemon has written and the client has not read."""
         self.read_bytes = 0
-        """Bytes that the program has read."""
+        """The number of bytes that the client has read."""
         self._there = there
         self._back = back
         self._to_daemon = to_daemon
         self._hang_up = hang_up
         self._rest = b""
 
-    # -- what the client library calls -------------------------------------------------------------
+    # -- socket interface --------------------------------------------------------------------------
 
     def recv_into(self, buffer: memoryview, /) -> int:
-        """Read what has arrived with one write of the daemon; 0 at the end."""
+        """Read from the daemon's next write into `buffer`. Return the byte count, or 0 at EOF."""
         data = self._take(len(buffer))
         count = len(data)
         buffer[:count] = data
@@ -133,7 +132,7 @@ class SimulatedSocket(Watched):
         return count
 
     def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
-        """Send what finds space; frames leave as soon as they are whole."""
+        """Send as much as fits in the buffer. Each frame is forwarded once it is complete."""
         if self._is_ended:
             raise BrokenPipeError("the daemon has closed the connection")
         space = SOCKET_BYTES - self._unread_bytes
@@ -142,7 +141,7 @@ class SimulatedSocket(Watched):
         data = b"".join(pieces)[:space]
         stream = self._rest + data
         frames, used = split_frames(memoryview(stream))
-        # The daemon reads the beginning of a frame at once: it takes no space.
+        # The daemon reads a partial frame immediately, so it occupies no buffer space.
         self._rest = stream[used:]
         for frame in frames:
             self._unread_bytes += len(frame)
@@ -150,7 +149,7 @@ class SimulatedSocket(Watched):
         return len(data)
 
     def close(self) -> None:
-        """End the connection; what was written still arrives."""
+        """Close the socket. Data that was already sent still reaches the daemon."""
         self._on_readable = self._on_room = None
         if not self.is_closed:
             self.is_closed = True
@@ -158,12 +157,12 @@ class SimulatedSocket(Watched):
             self._there.pass_on(self._hang_up)
 
     def disown(self) -> None:
-        """A fork of the program that simulates: there is nothing to give up."""
+        """Do nothing: a forked child has no real descriptor to release."""
 
     # -- for the process ---------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """The process is dead: to the daemon as by `close`, on this side the end at once."""
+        """Close the socket for a killed process, whose reader sees end of stream immediately."""
         if not self.is_closed:
             self.is_closed = self._is_ended = True
             self._arrived.clear()
@@ -174,11 +173,11 @@ class SimulatedSocket(Watched):
     # -- from the daemon ---------------------------------------------------------------------------
 
     def send(self, data: bytes) -> None:
-        """The daemon writes."""
+        """Send data from the daemon to the client."""
         if not self.is_closed:
             self.unwanted_bytes += len(data)
             self._back.pass_on(self.arrive, data)
 
     def end(self) -> None:
-        """The daemon closes, or is gone: what it wrote before still arrives."""
+        """Close the daemon's end. Data that it already sent still reaches the client."""
         self._back.pass_on(self.arrive, None)

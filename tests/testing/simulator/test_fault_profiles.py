@@ -61,7 +61,7 @@ def test_draw_fault_profile_when_named_then_is_that_one_and_the_dice_fall_as_oft
     draw_fault_profile(two)
     assert one.random() == two.random()
     with pytest.raises(
-        FaultProfileError, match="mild: no such profile; there are assault, byzantine, calm"
+        FaultProfileError, match="unknown profile 'mild': expected one of assault, byzantine, calm"
     ):
         draw_fault_profile(one, "mild")
 
@@ -87,27 +87,31 @@ def test_read_fault_profile_when_good_then_has_what_it_says_and_the_usual_beside
 @in_one_test(
     ("good", "bad", "text"),
     [
-        ("weight = 2", "weight = -1", "test.toml: weight: -1; allowed: a whole number from 0"),
-        ("weight = 2", "weight = true", "test.toml: weight: True; allowed"),
-        ("weight = 2", "", "test.toml: weight: absent; allowed"),
-        ("weight = 2", "heaviness = 2", "test.toml: weight: absent"),
-        ("weight = 2", "weight = 2\ncolour = 1", "test.toml: colour: unknown; allowed: cluster, "),
+        (
+            "weight = 2",
+            "weight = -1",
+            "test.toml: weight: expected an integer from 0 to 1000, got -1",
+        ),
+        ("weight = 2", "weight = true", "test.toml: weight: .* got True"),
+        ("weight = 2", "", "test.toml: weight: .* got no value"),
+        ("weight = 2", "heaviness = 2", "test.toml: weight: .* got no value"),
+        ("weight = 2", "weight = 2\ncolour = 1", "test.toml: colour: unknown key; .* cluster, "),
         ("weight = 2", "weight = ", "test.toml: "),
-        ("[1, 3]", "[3, 1]", "test.toml: cluster.nodes: .* the smaller first"),
+        ("[1, 3]", "[3, 1]", "test.toml: cluster.nodes: .* ascending order"),
         ("[1, 3]", "[1, 65]", "test.toml: cluster.nodes: .* from 1 to 64"),
-        ("[1, 3]", "[1, 2, 3]", "test.toml: cluster.nodes: .* two whole numbers"),
+        ("[1, 3]", "[1, 2, 3]", "test.toml: cluster.nodes: .* two integers"),
         ("[1, 3]", "[1, 2.0]", "test.toml: cluster.nodes"),
         ("[200]", "[]", "test.toml: cluster.token_ms"),
         ("[200]", "[20]", "test.toml: cluster.token_ms: .* from 100 to 10000"),
-        ("rain = 1", "hail = 1", "test.toml: generators.hail: unknown; allowed: partition, "),
-        ("rain = 1", "rain = 0", "test.toml: generators.rain: 0; allowed: .* from 1"),
+        ("rain = 1", "hail = 1", "test.toml: generators.hail: unknown key; expected one of part"),
+        ("rain = 1", "rain = 0", "test.toml: generators.rain: .* from 1 .* got 0"),
         ("[1]", "[1.5]", "test.toml: messages.safe_shares: .* from 0.0 to 1.0"),
-        ("[1]", "[1]\nnear_faults = 2", "test.toml: messages.near_faults: 2"),
+        ("[1]", "[1]\nnear_faults = 2", "test.toml: messages.near_faults: .* got 2"),
         ("[1]", "[1]\nsizes = ['huge']", "test.toml: messages.sizes: .* a list of word, line"),
-        ("[1]", "[1]\nsize = 1", "test.toml: messages.size: unknown; allowed: bursts, "),
-        ("doze = 1", "sing = 1", "test.toml: clients.verbs.sing: unknown; allowed: open, "),
+        ("[1]", "[1]\nsize = 1", "test.toml: messages.size: unknown key; .* bursts, "),
+        ("doze = 1", "sing = 1", "test.toml: clients.verbs.sing: unknown key; .* open, "),
         ("[window]", "window = 1\n[other]", "test.toml"),
-        ('summary = "A test."', 'summary = ""', "test.toml: summary: ; allowed: a text"),
+        ('summary = "A test."', 'summary = ""', "test.toml: summary: expected a non-empty string"),
     ],
 )
 def test_read_fault_profile_when_wrong_then_names_file_key_and_what_is_allowed(

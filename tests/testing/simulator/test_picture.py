@@ -175,7 +175,9 @@ def test_page_when_there_is_too_much_then_it_is_small_and_says_what_is_missing()
     page = render(recorder, Verdict())
     assert len(page.encode()) < PAGE_BYTES_MAX
     notes = recorder.document(Verdict())["notes"]
-    sends, views = (re.fullmatch(r"the first ([\d,]+) (.*) not drawn", notes[n]) for n in (1, 0))
+    sends, views = (
+        re.fullmatch(r"the first ([\d,]+) (.*) are not shown", notes[n]) for n in (1, 0)
+    )
     assert sends
     assert views
     assert (sends[2], views[2]) == ("sends and deliveries", "views, faults and starts")

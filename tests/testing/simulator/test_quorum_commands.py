@@ -89,7 +89,7 @@ def test_inquorate_nodes_when_autofence_is_on_then_they_quit() -> None:
 def test_node_when_it_is_down_already_then_it_cannot_quit() -> None:
     commands = QuorumCommands(configuration(1, 1, 1), "f")
     commands.do("down 3")
-    with pytest.raises(Refused, match="node 3 does not run"):
+    with pytest.raises(Refused, match="node 3 is not running"):
         commands.do("down 3")
 
 

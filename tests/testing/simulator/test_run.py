@@ -158,7 +158,7 @@ def test_run_when_thousands_of_seeds_then_no_property_is_broken(
         str(SEEDS),
     ]
     done = subprocess.run(command, capture_output=True, text=True)
-    failed = [line for line in done.stdout.splitlines() if "FAILED" in line or "again:" in line]
+    failed = [line for line in done.stdout.splitlines() if "FAILED" in line or "reproduce" in line]
     assert done.returncode == 0, "\n".join(failed) + done.stderr
     assert f"{SEEDS} seeds, 0 failed" in done.stdout
     record_property("seeds", SEEDS)
@@ -210,7 +210,7 @@ def test_main_when_many_seeds_then_the_speed_is_told(capsys: pytest.CaptureFixtu
     *seeds, speed, verdict = capsys.readouterr().out.splitlines()
     assert [line.split()[2] for line in seeds] == ["calm", "calm"]
     assert "events/s" in speed
-    assert "simulated hours a minute" in speed
+    assert "simulated hours per minute" in speed
     assert verdict == "2 seeds, 0 failed"
 
 
@@ -245,7 +245,7 @@ def test_main_when_a_seed_fails_then_says_how_to_repeat_it_and_exits_1(
     assert main(["--seed", "4", "--nodes", "3", "--commit", "abc"]) == 1
     printed = capsys.readouterr().out
     assert "FAILED" in printed
-    assert "again: unisono-sim --seed 4 --nodes 3 --trace   (commit abc)" in printed
+    assert "reproduce with: unisono-sim --seed 4 --nodes 3 --trace   (commit abc)" in printed
 
 
 @pytest.mark.long

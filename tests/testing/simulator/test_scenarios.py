@@ -53,7 +53,7 @@ def test_script_when_the_output_differs_then_the_real_one_is_returned() -> None:
 
 
 def test_script_when_a_command_is_unknown_then_says_so() -> None:
-    with pytest.raises(ScriptError, match="no such command: fly 1"):
+    with pytest.raises(ScriptError, match="unknown command 'fly'"):
         run_script("nodes 1\nfly 1\n----\n")
 
 

@@ -22,7 +22,7 @@ def services(*more: str) -> Script:
 
 
 def test_verb_always_has_a_manual() -> None:
-    assert all((handler.__doc__ or "").startswith("`") for handler in VERBS.values())
+    assert all(f"Usage: `{name}" in (handler.__doc__ or "") for name, handler in VERBS.items())
 
 
 def test_nodes_when_said_again_then_what_was_before_is_forgotten(script: Script) -> None:
@@ -39,7 +39,7 @@ def test_until_when_the_state_comes_then_the_node_is_in_it(script: Script) -> No
 
 
 def test_until_when_the_state_never_comes_then_says_so(script: Script) -> None:
-    with pytest.raises(ScriptError, match="node 1 never came to recovery"):
+    with pytest.raises(ScriptError, match="node 1 did not reach state recovery"):
         script.run(["until 1 recovery"])
 
 
@@ -53,7 +53,9 @@ def test_together_when_cut_then_tells_who_is_with_whom(script: Script) -> None:
     script.run(["cut 1,2 | 3", "settle"])
     assert script.run(["together"]) == "1,2: together\n3: alone"
     script.run(["kill 2"])
-    assert script.run(["together"]) == ("1: in 1.d with 1,2, who are not\n2: down\n3: alone")
+    assert script.run(["together"]) == (
+        "1: in 1.d with 1,2, not all of which are in it\n2: down\n3: alone"
+    )
 
 
 def test_order_when_one_was_away_then_its_count_is_another_line(script: Script) -> None:

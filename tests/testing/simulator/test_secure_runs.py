@@ -147,9 +147,7 @@ def test_draw_plan_when_nothing_is_asked_for_then_every_fourth_seed_is_secure() 
 
 def test_draw_plan_when_a_profile_is_of_the_secure_stack_then_no_other_is_drawn() -> None:
     assert draw_plan(Request(1, profile="secure_attacks")).stack == SECURE
-    with pytest.raises(
-        FaultProfileError, match="secure_attacks: only with the stack secure, not ring"
-    ):
+    with pytest.raises(FaultProfileError, match="secure_attacks requires stack secure, got ring"):
         draw_plan(Request(1, stack="ring", profile="secure_attacks"))
     drawn = {draw_plan(Request(seed, stack="clear")).profile for seed in range(300)}
     assert not drawn & {"secure_attacks", "links", "keys", "assault"}

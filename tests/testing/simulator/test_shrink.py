@@ -93,7 +93,7 @@ def test_failing_seed_when_shrunk_then_is_smaller_and_its_scenario_repeats_the_f
     assert told[-1].endswith(describe(small))
 
     text = write_scenario(small, again, origin=f"--seed {plan.seed} --stack ring")
-    assert text.startswith(f"# Cut down from --seed {plan.seed} --stack ring. It came to: ")
+    assert text.startswith(f"# Shrunk from --seed {plan.seed} --stack ring. Result: ")
     assert run_script(text) == text
     assert f"\nverdict: {again.text}\n" in text
     lines = [line for line in text.splitlines() if line.startswith(("plan", "at "))]
@@ -111,7 +111,7 @@ def test_scenario_of_a_plan_when_the_bug_is_gone_then_its_verdict_is_ok() -> Non
         patch.setattr(Ring, "hear_foreign", lambda *_: None)
         broken = run_plan(plan)
         text = write_scenario(plan, broken)
-    assert "It came to: liveness" in text
+    assert "Result: liveness" in text
     mended = run_script(text)
     assert mended != text
     assert mended.endswith("\nverdict: ok\n")
@@ -159,7 +159,7 @@ def test_words_when_they_say_no_plan_then_the_script_is_wrong(line: str) -> None
 
 
 def test_value_when_it_has_blanks_then_it_cannot_be_said() -> None:
-    with pytest.raises(PlanError, match="one word"):
+    with pytest.raises(PlanError, match="whitespace"):
         write_plan(small_plan(faults=(fault(1, "kill", "a b"),)))
 
 
@@ -167,7 +167,7 @@ def test_value_when_it_has_blanks_then_it_cannot_be_said() -> None:
 
 
 def test_shrink_when_the_plan_fails_otherwise_then_refuses() -> None:
-    with pytest.raises(ValueError, match="not at all"):
+    with pytest.raises(ValueError, match="got no violation"):
         shrink(small_plan(), "liveness")
 
 

@@ -1,10 +1,8 @@
-"""Attacker: a third host that hears every link and may send to every port, but has no key.
+"""A Dolev-Yao attacker that sees every link and can send to every port, but has no keys.
 
-Interface:   `listen`, `replay`, `flood`, `forge`; `redirect`, `spoil` and `withhold` act on what
-             passes.
-Corosync:    the attacks of docs/explanation/security.md; Dolev and Yao's adversary.
-Invariants:  what it sends, it has heard or made up; its dice are its own, so that the network's
-             fall as they would without it.
+It implements the attacks described in docs/explanation/security.md, using only packets that it has
+captured or made up. It has its own random number generator, so its presence does not alter the
+network's random choices.
 """
 
 from collections import deque
@@ -23,13 +21,13 @@ from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.secure_options import SimulatedKeys
 
 HEARD_MAX: Final = 512
-"""Packets of each type that it remembers."""
+"""The number of captured packets kept for each packet type."""
 SENT_MAX: Final = 20_000
-"""Packets that it sends in one run."""
+"""The maximum number of packets that the attacker sends in one run."""
 WITHHELD_NS_MAX: Final = 15 * SECOND
-"""Longer than a former session, or a former sender key, is read."""
+"""The longest delay of a withheld packet, which exceeds the lifetime of a superseded key."""
 QUICK_NS: Final = 200_000
-"""It is as near to a victim as the peers are, and may be nearer."""
+"""The attacker's usual maximum latency, low enough to race the victim's real peers."""
 FORGERIES: Final = ("noise", "magic", "flip", "cut", "piece", "claim", "handshake")
 _TYPES: Final = {int(kind): kind for kind in PacketType}
 _HANDSHAKES: Final = frozenset({PacketType.HELLO, PacketType.ANSWER, PacketType.COOKIE})
@@ -38,7 +36,7 @@ _PIECES: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
 
 
 class Attacker:
-    """Beside one cluster."""
+    """An on-path attacker for one simulated cluster."""
 
     def __init__(
         self,
@@ -59,30 +57,30 @@ class Attacker:
         self._redirects = 0.0
         self._spoils = 0.0
         self._withholds = 0.0
-        # Handshakes are few, and all the more worth to be kept: it knows them from the beginning.
+        # Handshakes are rare and valuable to an attacker, so capture them from the start.
         fabric.listeners.append(self._hear)
 
     def listen(self) -> None:
-        """Remember all that is sent from now on."""
+        """Start capturing packets of all types."""
         self._listens = True
 
     def rest(self) -> None:
-        """Do nothing more; what it has heard it keeps."""
+        """Stop attacking, but keep the captured packets."""
         self._rests = True
         self._redirects = self._spoils = self._withholds = 0.0
 
     def redirect(self, share: float) -> None:
-        """Let a share of the frames arrive at other nodes, too, as soon as they are sent."""
+        """Copy the given fraction of frames to a node other than their destination."""
         self.listen()
         self._redirects = share
 
     def spoil(self, share: float) -> None:
-        """Follow a share of the pieces of frames with others that look like them."""
+        """Follow the given fraction of frame fragments with a forged lookalike."""
         self.listen()
         self._spoils = share
 
     def withhold(self, share: float) -> None:
-        """Take a share of the packets of sessions, and bring them seconds later."""
+        """Intercept the given fraction of session packets and deliver them seconds later."""
         self._withholds = share
         self._fabric.thief = self._take
 
@@ -117,13 +115,14 @@ class Attacker:
         if self._spoils and packet[3] & _PIECES and random.random() < self._spoils:
             self._send(target, self._other_piece(packet), source, link)
 
-    # -- what it does when it is told -------------------------------------------------------------
+    # -- on-demand attacks -------------------------------------------------------------------------
 
     def replay(self, target: NodeId, choice: int, count: int, way: int, kind: str = "") -> None:
-        """Send `count` packets that were heard once, one after the other from the `choice`th on.
+        """Send `count` consecutive captured packets to `target`, starting at index `choice`.
 
-        `way` picks the address that they seem to come from: the genuine one, that of another link,
-        another node's, or nobody's. `kind` is a packet type, or "" for any.
+        `spoofing` selects the source address: 0 for the original one, 1 for the sender's address on
+        a random link, 2 for a random node's and 3 for an unknown host's. `kind` names a packet
+        type, or is "" for all types.
         """
         heard = self._of(kind)
         for step in range(min(count, len(heard))):
@@ -131,13 +130,13 @@ class Attacker:
             self._send(target, packet, source, link, way)
 
     def flood(self, target: NodeId, count: int, pause_ns: int) -> None:
-        """Send recorded HELLOs, one each `pause_ns`."""
+        """Send `count` captured HELLO packets, one every `pause_ns`."""
         if count > 0 and not self._rests:
             self.replay(target, count, 1, self._random.randrange(4), "hello")
             self._scheduler.after(pause_ns, self.flood, target, count - 1, pause_ns)
 
     def forge(self, target: NodeId, how: str, choice: int) -> None:
-        """Send one packet that nobody made: one of FORGERIES."""
+        """Send one forged packet, built with one of the techniques in `FORGERIES`."""
         heard = self._of("")
         if heard:
             packet, source, link = heard[choice % len(heard)]
@@ -165,7 +164,8 @@ class Attacker:
             case "piece":
                 return self._other_piece(packet)
             case "claim":
-                # The genuine header with a counter far ahead, to move a window.
+                # Keep the real header but advance its counter, in an attempt to move the replay
+                # window.
                 ahead = int.from_bytes(packet[16:24], "big") + random.choice((1, 1 << 20, 1 << 62))
                 return packet[:16] + (ahead & (1 << 64) - 1).to_bytes(8, "big") + packet[24:]
             case _:
@@ -182,7 +182,7 @@ class Attacker:
         return self._random.randbytes(size)
 
     def _other_piece(self, packet: bytes) -> bytes:
-        """The headers as they were, and as many other bytes behind them."""
+        """Return a fragment with the same headers and length but a random payload."""
         return packet[:_LEAD] + self._noise(max(0, len(packet) - _LEAD))
 
     def _send(self, target: NodeId, packet: bytes, source: NodeId, link: int, way: int = 0) -> None:

@@ -1,9 +1,7 @@
-"""Attacks: everything that befalls the secure transport alone, as fault generators.
+"""Fault generators that apply only to the secure transport.
 
-Interface:   `ATTACKS`: names and fault generators; `is_harmless(fault)`.
-Corosync:    the threats and failure modes of docs/explanation/security.md.
-Invariants:  whoever has no key may replay, forge, flood and drop handshakes: none of that may
-             change a view.
+They cover the threats and failure modes in docs/explanation/security.md. An attacker without keys
+may replay, forge and flood packets and drop handshakes; none of this may cause a view change.
 """
 
 from random import Random
@@ -25,18 +23,18 @@ LINKS_DRAWN: Final = 3
 HANDSHAKES: Final = ("hello", "answer", "cookie")
 LONG: Final = 5.0
 LATER: Final = 20.0
-"""Time-outs after which what was recorded may still come again."""
+"""The maximum delay before a captured packet is replayed, in token timeouts."""
 NEXT_KEY: Final = 2
 FOREIGN_KEY: Final = 9
 _ALWAYS_HARMLESS: Final = frozenset(
     {"eavesdrop", "replay", "flood", "forge_packets", "redirect", "spoil", "hint", "rekey",
      "snapshot"}
 )  # fmt: skip
-"""Rotations are changes of keys while all run."""
+"""Verbs that must not cause a view change. `rekey` qualifies only for live key rotation."""
 
 
 def is_harmless(fault: Fault) -> bool:
-    """Whether no view may change for it, once a ring was formed without faults."""
+    """Return True if the fault must not cause a view change on an established ring."""
     if fault.verb in ("sieve", "unsieve"):
         return fault.arguments[0] in HANDSHAKES
     if fault.verb == "rekey":
@@ -63,7 +61,7 @@ def _link(random: Random) -> int:
 
 
 def _link_cut(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """One link is down for all, for one node, between two, or in one direction."""
+    """Cut one link for all nodes, for one node, or in one direction between two nodes."""
     source, target = two(random, window)
     ends = random.choice([(0, 0), (source, 0), (source, target)])
     return _pair(window, random, begin, ("cut_link", "join_link"), (_link(random), *ends))
@@ -78,7 +76,7 @@ def _link_flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _link_rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """One link loses, doubles, reorders or delays."""
+    """Make one link drop, duplicate, reorder or delay packets."""
     worse = {
         "loss": (0.05, 0.3, 0.9),
         "reorder": (0.1, 0.5),
@@ -98,7 +96,7 @@ def _link_rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _narrow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """The path of a link carries less than it did, for a while."""
+    """Temporarily reduce the path MTU of one link."""
     link, max_payload = _link(random), random.randint(SECURE_PAYLOAD_BYTES_MIN, 1_471)
     return [
         Fault(begin, "narrow", (link, max_payload)),
@@ -112,7 +110,7 @@ def _interface(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     return [Fault(begin, "limit_path", (node, _link(random), max_payload))]
 
 
-# -- what is lost ---------------------------------------------------------------------------------
+# -- packet loss -----------------------------------------------------------------------------------
 
 
 def _sieved(random: Random, window: FaultWindow, begin: int, kind: str) -> list[Fault]:
@@ -123,25 +121,25 @@ def _sieved(random: Random, window: FaultWindow, begin: int, kind: str) -> list[
 
 
 def _packet_sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Sessions, or frames, do not pass."""
+    """Drop session packets or group frames."""
     return _sieved(random, window, begin, random.choice(("pair", "group")))
 
 
 def _handshake_sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Handshakes do not pass."""
+    """Drop handshake packets of one type."""
     return _sieved(random, window, begin, random.choice(HANDSHAKES))
 
 
 def _drought(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """No HELLO, or no ANSWER, arrives any more: sessions grow old."""
+    """Drop all HELLO or all ANSWER packets from now on, so that sessions cannot be renewed."""
     return [Fault(begin, "sieve", (random.choice(HANDSHAKES[:2]), 0, 0, 1.0))]
 
 
-# -- keys and memory ------------------------------------------------------------------------------
+# -- keys and snapshots ----------------------------------------------------------------------------
 
 
 def _rotation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Every node gets the next key, uses it, forgets the old one; some are late with each step."""
+    """Rotate the authkey in up to three steps (add, activate, retire), with some nodes lagging."""
     steps = [(1, NEXT_KEY, 0), (NEXT_KEY, 0, 1), (NEXT_KEY, 0, 0)]
     faults = []
     for keys in steps[: random.randint(1, len(steps))]:
@@ -154,7 +152,7 @@ def _rotation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _half_rotation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Some nodes use the next key, others do not know it, and one of either starts anew."""
+    """Restart a node in the middle of a rotation, when only some nodes know the new key."""
     faults = []
     for node in window.nodes:
         keys = random.choice([(1, 0, 0), (1, NEXT_KEY, 0), (NEXT_KEY, 0, 1)])
@@ -170,7 +168,7 @@ def _half_rotation(random: Random, window: FaultWindow, begin: int) -> list[Faul
 
 
 def _other_key(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A node starts with another authkey, and later with the right one."""
+    """Restart a node with the wrong authkey, and later with the correct one."""
     node = random.choice(window.nodes)
     again = begin + duration(random, window, 1.0)
     back = again + duration(random, window, LONG)
@@ -185,7 +183,7 @@ def _other_key(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _roll_back(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A machine goes on from a snapshot: it sees that it stood still, or its clock hides it."""
+    """Restore a node from a snapshot, with or without the node noticing the jump in time."""
     node = random.choice(window.nodes)
     noticed = random.random() < 0.7
     return [
@@ -195,7 +193,7 @@ def _roll_back(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _restart_at_once(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A daemon is back before its peers have noticed that it was gone."""
+    """Restart a daemon before its peers have detected the crash."""
     node = random.choice(window.nodes)
     return [
         Fault(begin, "kill", (node,)),
@@ -218,12 +216,12 @@ def _replayed(random: Random, window: FaultWindow, begin: int, times: int) -> li
 
 
 def _replay(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """What was heard comes again, at once and later."""
+    """Replay captured packets after short and long delays."""
     return _replayed(random, window, begin, random.randint(1, 12))
 
 
 def _late_replay(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """What was heard comes again minutes later, when sessions and perhaps keys are others."""
+    """Replay captured packets at any later time, when sessions and keys may have changed."""
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 6)):
         time = random.randrange(begin, max(window.length_ns, begin + 1))
@@ -235,7 +233,7 @@ def _late_replay(random: Random, window: FaultWindow, begin: int) -> list[Fault]
 
 
 def _replay_to_newborn(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """What a daemon has read in one life comes again in the next."""
+    """Restart a daemon and replay packets captured before the restart to it."""
     node = random.choice(window.nodes)
     death = begin + duration(random, window)
     birth = death + duration(random, window, 1.0)
@@ -252,7 +250,7 @@ def _replay_to_newborn(random: Random, window: FaultWindow, begin: int) -> list[
 
 
 def _forgery(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Packets that nobody made."""
+    """Send bursts of forged packets."""
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 12)):
         time = begin + duration(random, window, LONG)
@@ -263,7 +261,7 @@ def _forgery(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _redirect(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Frames for one node arrive at another."""
+    """Copy frames to nodes for which they were not intended."""
     return [
         Fault(begin, "redirect", (random.choice((0.05, 0.5, 1.0)),)),
         Fault(begin + duration(random, window, LONG), "redirect", (0.0,)),
@@ -271,7 +269,7 @@ def _redirect(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _spoil(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Whoever sends a frame in pieces is followed by somebody who sends others like them."""
+    """Inject forged fragments alongside the real fragments of a frame."""
     return [
         Fault(begin, "spoil", (random.choice((0.05, 0.5, 1.0)),)),
         Fault(begin + duration(random, window, LONG), "spoil", (0.0,)),
@@ -279,7 +277,7 @@ def _spoil(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _withhold(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """What is said in sessions comes late; keys change meanwhile, and old frames come again."""
+    """Delay session packets while keys change, then replay old frames."""
     end = begin + duration(random, window, LATER)
     faults = [
         Fault(begin, "eavesdrop"),
@@ -298,14 +296,14 @@ def _withhold(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _flood(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Recorded HELLOs by the hundred, so that cookies are asked of everybody."""
+    """Flood a node with captured HELLO packets, forcing it to demand cookies."""
     pause = int(MS * spread(random, 0.2, 10))
     count = min(2_000, duration(random, window, LONG) // pause)
     return [Fault(begin, "flood", (random.choice(window.nodes), count, pause))]
 
 
 def _hints(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Somebody says of nodes that live that their ports are closed."""
+    """Forge port-unreachable errors about nodes that are running."""
     faults = []
     for _ in range(random.randint(1, 30)):
         target, about = two(random, window)

@@ -1,8 +1,7 @@
-"""Clients: simulated processes in closed groups, over libqb and over the stream protocol.
+"""Simulated CPG clients that use either the libqb protocol or the stream protocol.
 
-Interface:   CPG messages (wire.ipc.cpg) and frames (wire.stream_protocol), as real clients do.
-Corosync:    corosync lib/cpg.c; our own client library.
-Invariants:  one group a client; a client sends only while it is a member, and dies with its daemon.
+They exchange the same messages as Corosync's lib/cpg.c and our own client library. Each client
+joins one group, sends only while it is a member, and exits when its daemon does.
 """
 
 import contextlib
@@ -53,7 +52,7 @@ READER_BOUNDS: Final = Bounds(
     awake_bytes=1,
     asleep_ns=1_000 * MS,
 )
-"""Far below those of the daemon, because runs are short."""
+"""Slow-reader limits, far below the daemon's defaults so that short runs reach them."""
 
 
 def engine_settings(
@@ -64,7 +63,7 @@ def engine_settings(
     votequorum: bool,
     config_version: int = 0,
 ) -> Settings:
-    """The settings of one daemon, equal at all nodes but for its own id."""
+    """Return one daemon's settings, which differ between nodes only in the node ID."""
     return Settings(
         node_id=node,
         nodes=tuple(NodeSettings(each, f"node{each}", (f"10.0.0.{each}",)) for each in nodes),
@@ -76,7 +75,7 @@ def engine_settings(
 
 
 class SimulatedClient:
-    """One client process; `member` is its name in its group."""
+    """A simulated client process. `member` is its identity in its group."""
 
     def __init__(
         self,
@@ -97,13 +96,13 @@ class SimulatedClient:
         self.read_bytes = 0
         self._server = server
         self._uncommitted: set[int] = set()
-        """Own safe messages that have not come back."""
+        """The keys of this client's safe messages that have not been delivered back to it."""
         self._is_quorate = False
         self._pieces: dict[trace.Member, list[bytes]] = {}
         self._unsent: deque[tuple[list[bytes], bool]] = deque()
 
     def open(self) -> None:
-        """Connect and join."""
+        """Connect to the daemon and join the group."""
         credentials = Credentials(Pid(self.member.pid), 0, 0)
         service = Service.STREAM if self.is_stream else Service.CPG
         self._server.ask(ClientConnected(self.number, service, credentials))
@@ -114,7 +113,7 @@ class SimulatedClient:
             self._request(cpg.encode_join(self.group, self.member.pid))
 
     def send(self, payloads: list[bytes], *, safe: bool) -> None:
-        """Send to the group: one batch over the stream protocol, one request each over libqb."""
+        """Send payloads to the group, as one stream batch or as one libqb request each."""
         if self.leaving:
             return
         if not self.joined or self.dozing:
@@ -128,13 +127,13 @@ class SimulatedClient:
                 self._request(cpg.encode_mcast(payload, guarantee), [payload], safe)
 
     def doze(self, nanoseconds: int) -> None:
-        """Do not read for so long; what the daemon writes meanwhile stays in the socket."""
+        """Stop reading for the given time, letting the daemon's output pile up in the socket."""
         if not self.dozing:
             self.dozing = True
             self._server.call_later(nanoseconds, self.wake)
 
     def wake(self) -> None:
-        """Read what has come, and go on; the dead do not wake."""
+        """Resume reading and send any queued messages, unless the client has exited."""
         if not self.dozing or self.number not in self._server.clients:
             return
         self.dozing = False
@@ -143,7 +142,7 @@ class SimulatedClient:
         self._send_unsent()
 
     def leave(self) -> None:
-        """Leave the group, then go."""
+        """Leave the group. The client exits once it sees the resulting view."""
         if self.joined and not self.leaving:
             self.leaving = True
             if self.is_stream:
@@ -164,17 +163,21 @@ class SimulatedClient:
     # -- from the daemon --------------------------------------------------------------------------
 
     def reply(self, message: memoryview) -> None:
-        """The answer to a JOIN or a LEAVE must be OK; WELCOME needs nothing."""
+        """Check that the daemon's reply reports success. Raises Violation otherwise."""
         if self.is_stream:
             frame = stream_protocol.decode_to_client(message)
             error = frame.error if isinstance(frame, stream_protocol.Reply) else CsError.OK
         else:
             error = decode_status(message)
         if error != CsError.OK:
-            raise Violation("client replies", self._server.now, f"client {self.member}: {error}")
+            raise Violation(
+                "client replies",
+                self._server.now,
+                f"request of client {self.member} failed with {error}",
+            )
 
     def notify(self, message: memoryview) -> None:
-        """A delivery or a change of the group."""
+        """Handle a message delivery or a membership change."""
         if self.is_stream:
             self._notify_stream(message)
         else:
@@ -183,7 +186,8 @@ class SimulatedClient:
     def _notify_stream(self, message: memoryview) -> None:
         match stream_protocol.decode_to_client(message):
             case stream_protocol.Batch(node_id, pid, batch, transitional):
-                with contextlib.suppress(WireError):  # as the library does, at every member alike
+                # Like the client library, drop malformed batches.
+                with contextlib.suppress(WireError):
                     for payload in decode_batch(batch):
                         self._delivered(trace.Member(node_id, pid), payload)
                         self._committed(key_of(self.group, payload), transitional)
@@ -253,7 +257,7 @@ def _with_reasons(
 
 
 class Unread(NamedTuple):
-    """What one client has not read, and what it has."""
+    """The number of bytes that a client has yet to read, and the number it has read."""
 
     client: ClientId
     output_bytes: int
@@ -261,7 +265,7 @@ class Unread(NamedTuple):
 
 
 class SimulatedIpc:
-    """All client processes of one node."""
+    """The IPC layer and all simulated clients of one node."""
 
     def __init__(self, node: SimulatedNode) -> None:
         self._node = node
@@ -273,13 +277,13 @@ class SimulatedIpc:
 
     @property
     def now(self) -> int:
-        """Virtual time."""
+        """The current virtual time, in nanoseconds."""
         return self._node.world.scheduler.now
 
     # -- for the workload -------------------------------------------------------------------------
 
     def open(self, group: bytes, *, is_stream: bool) -> SimulatedClient | None:
-        """Start a client that joins `group`, if a daemon runs."""
+        """Start a client that joins `group`. Return None if the daemon is not running."""
         if not self._node.running:
             return None
         member = trace.Member(self._node.node, next(self._pids))
@@ -290,17 +294,17 @@ class SimulatedIpc:
         return client
 
     def pick(self, choice: int) -> SimulatedClient | None:
-        """One of the clients, by any number."""
+        """Return the client at index `choice` modulo the number of clients, or None if none."""
         clients = list(self.clients.values())
         return clients[choice % len(clients)] if clients else None
 
     def die(self, client: SimulatedClient) -> None:
-        """SIGKILL for the client: what the daemon has not read is lost."""
+        """Kill a client, discarding any of its requests that the daemon has not read."""
         self._node.withdraw(client.number)
         self.end(client, died=True)
 
     def do(self, action: ClientAction, mint: Mint) -> None:
-        """One step of a plan."""
+        """Execute one client action from a plan."""
         client = self.pick(action.choice)
         if action.verb == "open":
             self.open(action.group, is_stream=action.is_stream)
@@ -318,7 +322,7 @@ class SimulatedIpc:
             self.die(client)
 
     def wake_all(self) -> None:
-        """Everybody reads again."""
+        """Make all stalled clients resume reading."""
         for client in list(self.clients.values()):
             if client.dozing:
                 client.wake()
@@ -328,11 +332,11 @@ class SimulatedIpc:
     def ask(
         self, request: ClientConnected | ClientRequest, taken: Callable[[], None] | None = None
     ) -> None:
-        """Write a request for the daemon."""
+        """Queue a request for the daemon. `on_read` is called when the daemon reads it."""
         self._node.offer(Waiting(request, taken))
 
     def end(self, client: SimulatedClient, *, died: bool) -> None:
-        """The process is gone; the daemon hears of it."""
+        """Remove a client that has exited, and notify the daemon."""
         if self.clients.pop(client.number, None) is not None:
             self._add(
                 trace.ClientEnded(self.now, self._node.who, client.member, client.group, died)
@@ -340,17 +344,17 @@ class SimulatedIpc:
             self._node.tell(ClientGone(client.number))
 
     def sent(self, client: SimulatedClient, key: int, safe: bool) -> None:
-        """The daemon read a message."""
+        """Record that the daemon has read a client's message."""
         who = self._node.who
         self._add(trace.GroupSent(self.now, who, client.member, client.group, key, safe))
 
     def delivered(self, client: SimulatedClient, sender: trace.Member, key: int) -> None:
-        """A client got a message."""
+        """Record that a client has received a message."""
         who = self._node.who
         self._add(trace.GroupDelivered(self.now, who, client.member, client.group, sender, key))
 
     def committed(self, client: SimulatedClient, key: int, doubt: str) -> None:
-        """A client knows what became of an own message."""
+        """Record the outcome of a client's safe message."""
         who = self._node.who
         self._add(trace.GroupCommitted(self.now, who, client.member, client.group, key, doubt))
 
@@ -361,33 +365,36 @@ class SimulatedIpc:
         joined: tuple[tuple[trace.Member, int], ...],
         left: tuple[tuple[trace.Member, int], ...],
     ) -> None:
-        """A client got a view."""
+        """Record that a client has received a view."""
         who, member, group = self._node.who, client.member, client.group
         self._add(trace.GroupViewed(self.now, who, member, group, members, joined, left))
 
     def call_later(self, nanoseconds: int, call: Callable[[], None]) -> None:
-        """Ask to be called."""
+        """Schedule `call` to run after the given delay."""
         self._node.world.scheduler.after(nanoseconds, call)
 
     def queues(self) -> list[Queue]:
-        """What each client has not read."""
+        """Return the read progress of each client."""
         return [
             Unread(number, client.unread_bytes, client.read_bytes)
             for number, client in self.clients.items()
         ]
 
     def _overflow(self, number: ClientId) -> None:
-        """The daemon disconnects a client that has stopped reading; others it has to wait for."""
+        """Disconnect a stalled client. Raises Violation if the client was merely slow."""
         client, core = self.clients[number], self._node.core
         if core is not None and number not in core.readers.asleep:
-            text = f"client {client.member} leaves {client.unread_bytes} bytes unread"
-            raise Violation("readers are waited for", self.now, text)
+            text = (
+                f"client {client.member} overflowed with {client.unread_bytes} unread bytes "
+                "before it was considered stalled"
+            )
+            raise Violation("reader backpressure", self.now, text)
         self.die(client)
 
     # -- for the node -----------------------------------------------------------------------------
 
     def carry(self, effect: Reply | Notify | Disconnect) -> None:
-        """An effect of the engine for a client; for one that is gone it is nothing."""
+        """Deliver an effect to its client, or drop it if the client has exited."""
         client = self.clients.get(effect.client)
         if client is None:
             return
@@ -406,10 +413,14 @@ class SimulatedIpc:
             case Disconnect(event=LogEvent.CLIENT_TOO_SLOW):
                 self._overflow(client.number)
             case Disconnect():
-                raise Violation("client replies", self.now, f"disconnected: {effect.reason}")
+                raise Violation(
+                    "client replies",
+                    self.now,
+                    f"the daemon disconnected client {client.member}: {effect.reason}",
+                )
 
     def daemon_gone(self) -> None:
-        """The daemon died: its clients give up."""
+        """Terminate all clients because their daemon has exited."""
         for client in list(self.clients.values()):
             self.end(client, died=True)
 

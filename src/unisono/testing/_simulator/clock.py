@@ -1,9 +1,8 @@
-"""Clock: a node's own monotonic time, which may run fast, slow, leap ahead or stand still.
+"""A node's monotonic clock, which can drift, jump forward or stop.
 
-Interface:   `now` in the node's nanoseconds; `in_world(due)` for the scheduler.
-See also:    CLOCK_MONOTONIC of a machine; the machines get no other time, so that a step of the
-             wall clock cannot reach them.
-Invariants:  never runs backwards; equal to the world's time until something is done to it.
+It models CLOCK_MONOTONIC, the only time source that the state machines see, so wall-clock steps
+cannot affect them. It never runs backwards, and equals the scheduler's global time until a fault is
+injected.
 """
 
 from typing import Final
@@ -15,14 +14,14 @@ MILLION: Final = 1_000_000
 
 
 class NodeClock:
-    """One node's clock."""
+    """The monotonic clock of one node."""
 
     __slots__ = ("_ppm", "_scheduler", "_since", "_skew", "_stopped_at", "is_own")
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self.is_own = False
-        """Whether it may differ from the world's time."""
+        """Whether this clock may differ from global time."""
         self._skew = 0
         self._ppm = 0
         self._since = 0
@@ -30,7 +29,7 @@ class NodeClock:
 
     @property
     def now(self) -> Nanos:
-        """The node's time."""
+        """The current reading of this clock."""
         if not self.is_own:
             return self._scheduler.now
         if self._stopped_at is not None:
@@ -42,14 +41,14 @@ class NodeClock:
         return world + self._skew + (world - self._since) * self._ppm // MILLION
 
     def in_world(self, due: int) -> int:
-        """The world's time at which this clock shows at least `due`."""
+        """Return the global time at which this clock will have reached `due`."""
         ahead = due - self.now
         if ahead <= 0:
             return self._scheduler.now
         return self._scheduler.now + ahead * MILLION // (MILLION + self._ppm) + 1
 
     def drift(self, parts_per_million: int) -> None:
-        """Run that much faster than the world from now on; negative is slower."""
+        """Make the clock run faster than global time by the given rate, or slower if negative."""
         world = self._scheduler.now
         self._skew += (world - self._since) * self._ppm // MILLION
         self._since = world
@@ -57,18 +56,18 @@ class NodeClock:
         self.is_own = True
 
     def leap(self, nanoseconds: int) -> None:
-        """Jump ahead."""
+        """Jump the clock forward."""
         self._skew += max(0, nanoseconds)
         self.is_own = True
 
     def stop(self) -> None:
-        """Stand still until `run`."""
+        """Stop the clock until `run` is called."""
         if self._stopped_at is None:
             self._stopped_at = self.now
             self.is_own = True
 
     def run(self) -> None:
-        """Go on from where it stood still; nothing if it did not."""
+        """Restart a stopped clock from the time at which it stopped."""
         if self._stopped_at is not None:
             self._skew -= self._running() - self._stopped_at
             self._stopped_at = None

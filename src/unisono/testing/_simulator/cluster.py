@@ -1,7 +1,8 @@
-"""A simulated cluster: nodes, network, clock, trace and checkers, with verbs to break it.
+"""A simulated cluster: nodes, network, scheduler, trace and checkers.
 
-Interface:   start, kill, leave, pause, resume, partition, heal, send; run until settled.
-Invariants:  every verb is one record of the trace; `calm` ends all that a verb has begun.
+Its methods start and stop nodes, inject faults and advance virtual time. Each fault is recorded in
+the trace, and `clear_faults` undoes all of them. The fault descriptions enter the trace hash, so
+rewording one changes the digest of every run that uses it.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -25,15 +26,15 @@ from unisono.testing._simulator.scheduler import CALLS_MAX, Scheduler
 from unisono.testing._simulator.stub_services import APPLICATION, StubServices
 
 SETTLE_STEP_NS: Final = 5 * MS
-"""How often a run that waits for the end looks whether it has come."""
+"""The interval at which a run polls for convergence."""
 DATAGRAM_COST_NS: Final = 5_000
-"""What one datagram costs a process that is not slow; a slow one takes a multiple."""
+"""The nominal processing time of one datagram. A slow process takes a multiple of it."""
 TWIN_LIVES: Final = 1_000
-"""A twin counts its lives from here, so that no trace confuses it with its original."""
+"""The offset of a twin's incarnation numbers, which keeps them distinct from the original's."""
 
 
 def ring_settings(token_ms: int) -> RingSettings:
-    """The ring's settings as corosync.conf(5) derives them from `totem.token` (milliseconds)."""
+    """Return ring settings derived from `totem.token`, as described in corosync.conf(5)."""
     retransmit = int(token_ms / 4.2)
     return RingSettings(
         token_timeout_ns=token_ms * MS,
@@ -45,7 +46,7 @@ def ring_settings(token_ms: int) -> RingSettings:
 
 
 class Cluster:
-    """All that a run or a scenario acts upon."""
+    """The simulated cluster on which runs and scenarios operate."""
 
     def __init__(
         self,
@@ -59,7 +60,7 @@ class Cluster:
     ) -> None:
         self.settings = settings
         self.is_byzantine = False
-        """Whether somebody has lied: what was agreed on before may be void."""
+        """Whether a Byzantine fault has been injected, which may void the agreement properties."""
         self.seed = seed
         self.scheduler = Scheduler(self._calls_bound(len(node_ids)))
         self.network = self._make_network(options)
@@ -76,7 +77,7 @@ class Cluster:
         self.world = World(self.scheduler, self.network, self.trace, {}, {}, tuple(node_ids))
         self.mint = Mint()
         self.ipc: dict[NodeId, SimulatedIpc] = {}
-        """The clients of each node, where services stand above the ring."""
+        """The simulated clients of each node. Empty if the nodes run no services."""
         self._make_group = make_group
         self.nodes = {node: self._make_node(node, settings) for node in node_ids}
         self.twins: dict[NodeId, SimulatedNode] = {}
@@ -97,15 +98,15 @@ class Cluster:
 
     @property
     def datagrams_sent(self) -> int:
-        """Datagrams of the ring so far, one for each target."""
+        """The number of ring datagrams sent so far, counting each destination separately."""
         return self.network.sent
 
     @property
     def now(self) -> int:
-        """Virtual time in nanoseconds."""
+        """The current virtual time, in nanoseconds."""
         return self.scheduler.now
 
-    # -- verbs ------------------------------------------------------------------------------------
+    # -- node faults -------------------------------------------------------------------------------
 
     def start(
         self,
@@ -115,10 +116,12 @@ class Cluster:
         stores_back: int = 0,
         at_any_price: bool = False,
     ) -> None:
-        """Start a daemon that does not run; one that runs is spared what it was threatened with.
+        """Start a node's daemon, or cancel its pending crash if it is already running.
 
-        A store is really lost, or an old one found, only where nobody can still have to do with a
-        ring that this node made: there the same ring id would come twice. `at_any_price` it is.
+        `keep_store=False` discards the stored ring sequence, and `stores_back` restores an older
+        one. Both are ignored while another node may still refer to a ring that this node created,
+        because the ring ID could be reused. `force` applies them anyway, which is a Byzantine
+        fault.
         """
         machine = self.nodes[node]
         if machine.running:
@@ -131,73 +134,77 @@ class Cluster:
         machine.start(keep_store=keep_store, stores_back=stores_back)
 
     def _is_remembered(self, node: NodeId) -> bool:
-        """Whether somebody may still act on a ring that `node` made."""
+        """Return True if another node may still act on a ring that `node` created."""
         return self.network.holds_the_past or any(
             other.is_involved_with(node) for other in self.nodes.values()
         )
 
     def kill(self, node: NodeId) -> None:
-        """SIGKILL."""
+        """Kill a node's daemon immediately (SIGKILL)."""
         self.nodes[node].crash()
 
     def kill_within(self, node: NodeId, effects: int) -> None:
-        """SIGKILL after `effects` more effects."""
+        """Kill a node's daemon after it has executed `effects` more effects."""
         if self.nodes[node].running:
             self.nodes[node].crash_after = effects
 
     def kill_in_send(self, node: NodeId, skips: int, choice: int) -> None:
-        """SIGKILL in the middle of a multicast, after `skips` others; `choice` picks the place."""
+        """Kill a daemon partway through a multicast, after letting `skips` others complete.
+
+        `choice` determines which datagrams are still sent.
+        """
         if self.nodes[node].running:
             self.nodes[node].crash_in_send = (skips, choice)
 
     def kill_in_state(self, node: NodeId, state: str, effects: int, within_ns: int) -> None:
-        """SIGKILL `effects` effects after the ring's state is `state` (or sync), if it comes."""
+        """Kill a daemon `effects` effects after it enters `state`, if that happens in time."""
         if self.nodes[node].running:
             self.nodes[node].trap = Trap(state, effects, self.now + within_ns)
 
     def leave(self, node: NodeId) -> None:
-        """A clean end."""
+        """Make a node's daemon leave the ring cleanly and exit."""
         self.nodes[node].leave()
 
     def pause(self, node: NodeId) -> None:
-        """SIGSTOP."""
+        """Suspend a node's daemon (SIGSTOP)."""
         self._fault(f"pause {node}")
         self.nodes[node].pause()
 
     def freeze(self, node: NodeId) -> None:
-        """A virtual machine stops, and its clock with it."""
+        """Suspend a node and stop its clock, as when a virtual machine is paused."""
         self._fault(f"freeze {node}")
         self.nodes[node].pause(clock_too=True)
 
     def resume(self, node: NodeId) -> None:
-        """SIGCONT."""
+        """Resume a paused or frozen node (SIGCONT)."""
         self._fault(f"resume {node}")
         self.nodes[node].resume()
 
     def slow(self, node: NodeId, factor: int) -> None:
-        """Each datagram costs the process `factor` times what it should; 1 is as fast as ever."""
+        """Make a node take `factor` times the nominal time per datagram; 1 restores full speed."""
         self._fault(f"slow {node} x{factor}")
         self.nodes[node].slow_down(DATAGRAM_COST_NS * factor if factor > 1 else 0)
 
     def drift(self, node: NodeId, parts_per_million: int) -> None:
-        """The node's clock runs that much fast."""
+        """Make a node's clock run fast by the given rate, or slow if negative."""
         self._fault(f"drift {node} {parts_per_million:+} ppm")
         self.nodes[node].drift(parts_per_million)
 
     def leap(self, node: NodeId, nanoseconds: int) -> None:
-        """The node's clock jumps ahead."""
+        """Jump a node's clock forward."""
         self._fault(f"leap {node} {nanoseconds / MS:g} ms")
         self.nodes[node].leap(nanoseconds)
 
     def pace(self, node: NodeId, slow: bool) -> None:
-        """A local reader is behind, or no longer."""
+        """Throttle a node's ring as if a local reader were lagging, or stop doing so."""
         self._fault(f"pace {node} {'slow' if slow else 'normal'}")
         self.nodes[node].pace(slow)
 
     def write_files(self, window: int, most: int, broken: int) -> None:
-        """Every file has another window and most messages a visit; that of `broken` is broken.
+        """Write new flow control settings to every node's configuration file.
 
-        Not in the middle of a reload: some would have read the files of before.
+        The file of node `broken` becomes invalid. Do nothing during a reload, since some nodes
+        would already have read the old files.
         """
         if any(machine.is_reloading for machine in self.nodes.values()):
             return
@@ -213,12 +220,16 @@ class Cluster:
             )
 
     def reload(self, node: NodeId) -> None:
-        """SIGHUP: the configuration is read again on the whole ring."""
+        """Send SIGHUP to a daemon, which makes the whole ring reload its configuration."""
         self._fault(f"reload {node}")
         self.nodes[node].hang_up()
 
     def configure(self, node: NodeId, token_ms: int, strangers: Sequence[NodeId]) -> None:
-        """The node's file changes: the next start takes it up. 0 is the cluster's own time-out."""
+        """Change the settings that a node will use at its next start.
+
+        A `token_ms` of 0 selects the cluster's timeout. The nodes in `omitted` are left out of its
+        nodelist.
+        """
         machine = self.nodes[node]
         settings = self._settings_with(token_ms) if token_ms else self.settings
         known = tuple(each for each in self.world.members if each not in strangers)
@@ -237,50 +248,50 @@ class Cluster:
             consensus_ns=times.consensus_ns,
         )
 
-    # -- verbs: the network -----------------------------------------------------------------------
+    # -- network faults ----------------------------------------------------------------------------
 
     def partition(self, sides: Sequence[Sequence[NodeId]]) -> None:
-        """Cut what shares no side: sides apart, with a bridge, or in a ring of cliques."""
+        """Cut all links between nodes that share no side. Sides may overlap."""
         self._fault("cut " + _sides(sides))
         self.network.partition(sides)
 
     def rejoin(self, sides: Sequence[Sequence[NodeId]]) -> None:
-        """End one such partition; what else is cut stays cut."""
+        """Undo one `partition` with the same sides, leaving other cuts in place."""
         self._fault("rejoin " + _sides(sides))
         self.network.join(self.network.links_between(sides))
 
     def cut_one_way(self, source: NodeId, target: NodeId) -> None:
-        """Lose everything from `source` to `target`."""
+        """Drop all datagrams from `source` to `target`."""
         self._fault(f"cut {source} > {target}")
         self.network.cut_one_way(source, target)
 
     def rejoin_one_way(self, source: NodeId, target: NodeId) -> None:
-        """End one such cut."""
+        """Undo one `cut_one_way` between the same nodes."""
         self._fault(f"rejoin {source} > {target}")
         self.network.join([(source, target)])
 
     def heal(self) -> None:
-        """Join the network again, whatever was cut."""
+        """Remove all partitions and cuts."""
         self._fault("heal")
         self.network.heal()
 
     def flap(self, sides: Sequence[Sequence[NodeId]], period_ns: int) -> None:
-        """Cut what shares no side, and join it, in turns."""
+        """Alternately partition and rejoin the sides, switching every `period_ns`."""
         self._fault(f"flap {_sides(sides)} every {period_ns / MS:g} ms")
         self.network.flap(self.network.links_between(sides), period_ns)
 
     def unflap(self, sides: Sequence[Sequence[NodeId]]) -> None:
-        """No longer."""
+        """Stop the flapping between these sides."""
         self._fault(f"unflap {_sides(sides)}")
         self.network.unflap(self.network.links_between(sides))
 
     def clog(self, links: Sequence[Link]) -> None:
-        """Hold what arrives over `links`; (n, n) stands for all links of node n."""
+        """Hold back all datagrams on `links`. The pair (n, n) stands for all links of node n."""
         self._fault(f"clog {_links(links)}")
         self.network.clog(self._all_links(links))
 
     def unclog(self, links: Sequence[Link]) -> None:
-        """Deliver what was held."""
+        """Undo one `clog`, delivering the datagrams that were held back."""
         self._fault(f"unclog {_links(links)}")
         self.network.unclog(self._all_links(links))
 
@@ -291,12 +302,12 @@ class Cluster:
         return every
 
     def sieve(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
-        """Lose a share of one kind of datagram; "" is any kind, 0 any node."""
+        """Drop a fraction of one kind of datagram. "" matches any kind, and 0 any node."""
         self._fault(f"sieve {kind or 'any'} {source} > {target} {loss:g}")
         self.network.add_sieve(self._sieve(kind, source, target, loss))
 
     def unsieve(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
-        """No longer."""
+        """Remove the loss filter that was added with the same arguments."""
         self._fault(f"unsieve {kind or 'any'} {source} > {target} {loss:g}")
         self.network.remove_sieve(self._sieve(kind, source, target, loss))
 
@@ -305,41 +316,44 @@ class Cluster:
         return Sieve(matched, source or None, target or None, loss)
 
     def _find_kind(self, name: str) -> IntEnum | None:
-        """What the network sees of datagrams of this kind; None: nothing."""
+        """Return the packet type that the network sees for this datagram kind, if it sees one."""
         return DatagramKind[name.upper()]
 
     def set_network(self, **named: float) -> None:
-        """Change the network's probabilities and durations."""
+        """Change fields of the `NetworkOptions` of the whole network."""
         self._fault("network " + _named(named))
         self.network.change(**named)
 
     def set_network_of_pair(self, source: NodeId, target: NodeId, **named: float) -> None:
-        """Change those of one link; (n, n) is all of n's; without names it is as the others."""
+        """Override the network options of one link, or reset them if none are given.
+
+        The pair (n, n) stands for all links of node n.
+        """
         self._fault(f"network {_links([(source, target)])} {_named(named)}")
         for link in self._all_links([(source, target)]):
             self.network.change_link(link, **named)
 
-    # -- verbs: lies ------------------------------------------------------------------------------
+    # -- Byzantine faults --------------------------------------------------------------------------
 
     def corrupt(self, share: float) -> None:
-        """Flip bits in a share of the datagrams, or cut them short."""
+        """Corrupt or truncate the given fraction of datagrams."""
         self._lie(f"corrupt {share:g}")
         self.network.change(corrupt=share)
 
     def eavesdrop(self) -> None:
-        """Somebody begins to listen."""
+        """Start capturing datagrams for `echo` and `tamper`."""
         self._fault("eavesdrop")
         self.network.record()
 
     def echo(self, target: NodeId, choice: int) -> None:
-        """The eavesdropper sends `target` what some node sent before."""
+        """Replay a captured datagram to `target`."""
         datagram = self._with_listener(choice)
         if datagram is not None:
             self._lie(f"echo {target}")
             self.nodes[target].arrive(datagram, target)
 
     def tamper(self, target: NodeId, choice: int, word: int, value: int) -> None:
-        """The same, but the `word`th field of four bytes after the header has another value."""
+        """Replay a captured datagram with the 32-bit field at index `word` set to `value`."""
         datagram = self._with_listener(choice)
         if datagram is not None:
             self._lie(f"tamper {target} word {word} = {value:#x}")
@@ -348,7 +362,7 @@ class Cluster:
     def forge(
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
-        """A datagram that nobody sent arrives at `target` (`counterfeits.counterfeit`)."""
+        """Deliver a forged datagram to `target`. See `packet_crafting.counterfeit`."""
         totem = self.nodes[target].totem
         if totem is None:
             return
@@ -362,7 +376,7 @@ class Cluster:
         return recorded[choice % len(recorded)] if recorded else None
 
     def twin(self, node: NodeId) -> None:
-        """A copy of the node's machine, disk and addresses starts beside it."""
+        """Start a clone of a node, with the same ID, storage and addresses."""
         if node in self.twins:
             return
         self._lie(f"twin of {node}")
@@ -375,7 +389,7 @@ class Cluster:
         twin.start()
 
     def end_twin(self, node: NodeId) -> None:
-        """The copy is gone."""
+        """Kill the clone that `twin` started."""
         twin = self.twins.pop(node, None)
         if twin is not None:
             self._fault(f"end of the twin of {node}")
@@ -383,7 +397,7 @@ class Cluster:
             twin.crash()
 
     def _attach(self, *machines: SimulatedNode) -> None:
-        """Let all of them have what is sent to the one address that they share."""
+        """Deliver datagrams for a shared address to each of the given nodes."""
 
         def each(datagram: bytes, source: NodeId) -> None:
             for machine in machines:
@@ -398,25 +412,25 @@ class Cluster:
     # -- messages ---------------------------------------------------------------------------------
 
     def send(self, node: NodeId, size: int, *, safe: bool) -> bytes:
-        """An application on `node` sends `size` unique bytes; returns them."""
+        """Multicast a unique payload of `size` bytes from `node`, and return the payload."""
         payload = self.mint.make(size)
         self.send_payload(node, payload, safe=safe)
         return payload
 
     def send_payload(self, node: NodeId, payload: bytes, *, safe: bool) -> None:
-        """An application on `node` sends these bytes."""
+        """Multicast `payload` from `node` as an application message."""
         guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
         self.nodes[node].offer(Waiting(Multicast(APPLICATION, payload, guarantee)))
 
     # -- time -------------------------------------------------------------------------------------
 
     def run_until(self, time: int) -> None:
-        """Let virtual time pass up to `time`."""
+        """Advance virtual time to `time`."""
         self.scheduler.run_until(time)
 
     @property
     def settled(self) -> bool:
-        """One synced view of all that run, everything delivered everywhere, nothing waiting."""
+        """Whether all running nodes share a synced view and no message is queued or undelivered."""
         return (
             self.liveness.settled
             and self.liveness.level
@@ -425,11 +439,11 @@ class Cluster:
         )
 
     def run_until_settled(self, deadline: int) -> bool:
-        """Let time pass until all is well, at most up to `deadline`; whether all is well."""
+        """Run until the cluster is `settled`. Return False if `deadline` passes first."""
         return self._run_until(deadline, lambda: self.settled)
 
     def run_until_together(self, deadline: int) -> bool:
-        """Let time pass until there is one synced view; whether there is."""
+        """Run until all nodes share a synced view. Return False if `deadline` passes first."""
         return self._run_until(deadline, lambda: self.liveness.settled)
 
     def _run_until(self, deadline: int, is_over: Callable[[], bool]) -> bool:
@@ -438,7 +452,7 @@ class Cluster:
         return is_over()
 
     def calm(self, options: NetworkOptions) -> int:
-        """End every fault, start what is down; returns the moment by which all must be well."""
+        """End all faults, restart stopped nodes, and return the deadline for recovery."""
         for node in list(self.twins):
             self.end_twin(node)
         self.network.calm(options)
@@ -459,13 +473,13 @@ class Cluster:
         return deadline
 
     def recovery_bound(self, options: NetworkOptions) -> int:
-        """Nanoseconds in which a quiet network must come to one view and deliver everything.
+        """Return the time, in nanoseconds, that a fault-free cluster may take to settle.
 
-        Each of four rounds of membership takes at most a token and a consensus time-out; foreign
-        rings find each other once per hold and merge period; then the queues drain. What the faults
-        has sent and not yet delivered may disturb any of this once more when it arrives, so all
-        that counts from the last of it. After lies a ring may wait for messages that do not exist,
-        until fail_recv_const turns of the token are over. Who asked for rings in vain has to wait.
+        The bound allows four membership rounds of one token and one consensus timeout each, one
+        hold and merge period per node for separate rings to discover each other, and time to drain
+        the queues. It counts from the arrival of the last datagram in flight, which can disturb the
+        ring once more. After Byzantine faults, a ring may wait `fail_recv_const` rotations for
+        messages that do not exist. Any remaining join back-off is added as well.
         """
         settings = self.settings
         count = len(self.nodes)
@@ -482,9 +496,10 @@ class Cluster:
         return bound + max(0, self.network.last_arrival - self.now)
 
     def judge_delivery_from_now(self) -> None:
-        """Let what is sent from now on be owed by its senders, where nothing was before.
+        """Check self delivery for all messages sent from now on.
 
-        For runs with lies: what was agreed on before they ended is void, what comes after is not.
+        This is for Byzantine runs, in which delivery is guaranteed only after the faults have
+        ended.
         """
         checker = SelfDelivery()
         checker.attach(self.trace)
@@ -492,7 +507,7 @@ class Cluster:
         self._payers.append(checker)
 
     def conclude(self) -> None:
-        """Let every checker judge the whole run. Raises Violation."""
+        """Run every checker's final checks. Raises Violation if one fails."""
         self.trace.add(trace.Ended(self.now, self.network.delivered))
         for checker in self.checkers:
             checker.conclude(self.now)
@@ -502,7 +517,7 @@ class Cluster:
 
 
 def calls_bound(nodes: int) -> int:
-    """Calls of the scheduler that one run may need: a formation costs the cube of its nodes."""
+    """Return the scheduler call limit for a run. Forming a ring costs O(nodes^3) calls."""
     return CALLS_MAX + 40 * nodes**3
 
 

@@ -1,7 +1,7 @@
-"""Verbs that break things and mend them.
+"""Scenario commands that inject and repair faults.
 
-Interface:   one small handler per verb; its docstring is the verb's manual.
-Invariants:  whatever a verb breaks, `heal`, `start` or `resume` mends.
+Each handler's docstring documents its command. `heal`, `start` or `resume` undoes whatever a
+command breaks.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,11 @@ COUNT_ANY: Final = 1_000_000_000
 
 
 def cut(env: ScenarioEnv, words: list[str]) -> None:
-    """`cut 1,2 | 3`: two or more sides. `cut 1 > 2`: one way only. `cut 1 x 2`: this pair only."""
+    """Partition the network or cut a link.
+
+    Usage: `cut 1,2 | 3` for two or more sides, `cut 1 > 2` for one direction, or `cut 1 x 2` for
+    both directions between two nodes.
+    """
     cluster = env.cluster
     if ">" in words or "x" in words:
         source, target = NodeId(int(words[0])), NodeId(int(words[2]))
@@ -39,13 +43,19 @@ def cut(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def heal(env: ScenarioEnv, words: list[str]) -> None:
-    """`heal`: the network is whole, and no scripted fault is left."""
+    """Remove all network faults and scripted rules.
+
+    Usage: `heal`
+    """
     env.cluster.network.calm(CALM)
     env.tap.rules.clear()
 
 
 def kill(env: ScenarioEnv, words: list[str]) -> None:
-    """`kill N[,N] [after EFFECTS | in STATE]`: SIGKILL, at once, between two effects, or when."""
+    """Kill daemons immediately, after a number of effects, or on entering a state.
+
+    Usage: `kill N[,N] [after EFFECTS | in STATE]`
+    """
     if "in" in words:
         until(env, [words[0], words[2]])
     for machine in env.machines(words[0]):
@@ -56,9 +66,12 @@ def kill(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def start(env: ScenarioEnv, words: list[str]) -> None:
-    """`start N[,N] [lost | old]`: with their stores, without, or with those of a start before.
+    """Start daemons with their stored ring sequence, with none, or with the previous one.
 
-    Who runs goes on running. A store that somebody could still depend on is neither lost nor old.
+    Running daemons are not affected. `lost` and `old` are ignored while another node may still
+    depend on the stored value.
+
+    Usage: `start N[,N] [lost | old]`
     """
     for machine in env.machines(words[0]):
         env.cluster.start(
@@ -67,9 +80,12 @@ def start(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def configure(env: ScenarioEnv, words: list[str]) -> None:
-    """`configure N[,N] token=MS | broken`: what stands in the file, until it is written again.
+    """Rewrite the configuration file of the given nodes.
 
-    `without=M[,M]`: the next start finds a nodelist that lacks these; `without=` has all.
+    `without` omits nodes from the nodelist used at the next start; an empty value restores the full
+    list.
+
+    Usage: `configure N[,N] token=MS | broken | without=[M[,M]]`
     """
     options = named(words[1:])
     if "without" in options:
@@ -85,42 +101,63 @@ def configure(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def reload(env: ScenarioEnv, words: list[str]) -> None:
-    """`reload N[,N]`: SIGHUP to the daemon: the configuration is read again on the whole ring."""
+    """Send SIGHUP to daemons, which makes the whole ring reload its configuration.
+
+    Usage: `reload N[,N]`
+    """
     for machine in env.machines(words[0]):
         machine.hang_up()
 
 
 def leave(env: ScenarioEnv, words: list[str]) -> None:
-    """`leave N[,N]`: a clean goodbye."""
+    """Make daemons leave the ring cleanly.
+
+    Usage: `leave N[,N]`
+    """
     for machine in env.machines(words[0]):
         env.cluster.leave(machine.node)
 
 
 def twin(env: ScenarioEnv, words: list[str]) -> None:
-    """`twin N`: a copy of the machine, with its disk and addresses, starts beside it."""
+    """Start a clone of a node, with the same ID, storage and addresses.
+
+    Usage: `twin N`
+    """
     env.cluster.twin(NodeId(int(words[0])))
 
 
 def untwin(env: ScenarioEnv, words: list[str]) -> None:
-    """`untwin N`: the copy is gone."""
+    """Kill the clone of a node.
+
+    Usage: `untwin N`
+    """
     env.cluster.end_twin(NodeId(int(words[0])))
 
 
 def pause(env: ScenarioEnv, words: list[str]) -> None:
-    """`pause N [in STATE]`: SIGSTOP."""
+    """Suspend a daemon, optionally once it has entered a state.
+
+    Usage: `pause N [in STATE]`
+    """
     if "in" in words:
         until(env, [words[0], words[2]])
     env.cluster.pause(NodeId(int(words[0])))
 
 
 def slow(env: ScenarioEnv, words: list[str]) -> None:
-    """`slow N[,N] FACTOR`: every datagram costs the process that many times what it should."""
+    """Make daemons take FACTOR times the nominal time to process each datagram.
+
+    Usage: `slow N[,N] FACTOR`
+    """
     for machine in env.machines(words[0]):
         env.cluster.slow(machine.node, int(words[1]))
 
 
 def clock(env: ScenarioEnv, words: list[str]) -> None:
-    """`clock N RATE%`: the node's clock runs that much fast. `clock N MS`: it jumps ahead."""
+    """Make a node's clock drift by a percentage, or jump forward by milliseconds.
+
+    Usage: `clock N RATE%` or `clock N MS`
+    """
     node, amount = NodeId(int(words[0])), words[1]
     if amount.endswith("%"):
         env.cluster.drift(node, int(float(amount[:-1]) * PPM_PER_PERCENT))
@@ -129,12 +166,18 @@ def clock(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def resume(env: ScenarioEnv, words: list[str]) -> None:
-    """`resume N`: SIGCONT."""
+    """Resume a suspended daemon.
+
+    Usage: `resume N`
+    """
     env.cluster.resume(NodeId(int(words[0])))
 
 
 def until(env: ScenarioEnv, words: list[str]) -> None:
-    """`until N STATE`: time passes until the node is in that state of the ring, or in `sync`."""
+    """Advance time until a node is in the given ring state, or in `sync`.
+
+    Usage: `until N STATE`
+    """
     node, state = NodeId(int(words[0])), words[1].lower()
     machine, delivery_log = env.cluster.nodes[node], env.delivery_log
 
@@ -146,11 +189,18 @@ def until(env: ScenarioEnv, words: list[str]) -> None:
 
     end = env.cluster.now + UNTIL_NS_MAX
     if not reached() and not env.cluster.scheduler.run_until(end, reached):
-        raise ScriptError(f"node {node} never came to {state}")
+        raise ScriptError(
+            f"node {node} did not reach state {state} within {UNTIL_NS_MAX // SECOND} s"
+        )
 
 
 def drop(env: ScenarioEnv, words: list[str]) -> None:
-    """`drop KIND FROM TO COUNT [over=BYTES]`: `*` is any; KIND as token, mcast, merge, join, ..."""
+    """Drop the next matching datagrams, optionally only those above a size.
+
+    KIND is a datagram type such as token, mcast, merge or join. `*` matches anything.
+
+    Usage: `drop KIND FROM TO COUNT [over=BYTES]`
+    """
     if "over" in named(words):
         rule = _tap_rule(words)
         rule.lost = True
@@ -160,49 +210,69 @@ def drop(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def dup(env: ScenarioEnv, words: list[str]) -> None:
-    """`dup KIND FROM TO COUNT`: a second copy follows a little later."""
+    """Duplicate the next matching datagrams.
+
+    Usage: `dup KIND FROM TO COUNT`
+    """
     env.cluster.network.add_rule(_rule("duplicate", words))
 
 
 def delay(env: ScenarioEnv, words: list[str]) -> None:
-    """`delay KIND FROM TO COUNT MS`: held back while others overtake."""
+    """Delay the next matching datagrams, letting later ones overtake them.
+
+    Usage: `delay KIND FROM TO COUNT MS`
+    """
     env.cluster.network.add_rule(_rule("delay", words, int(float(words[4]) * MS)))
 
 
 def alter(env: ScenarioEnv, words: list[str]) -> None:
-    """`alter KIND FROM TO COUNT FIELD=VALUE...`: they arrive with other contents; see `replay`."""
+    """Modify fields of the next matching datagrams. See `replay` for the field syntax.
+
+    Usage: `alter KIND FROM TO COUNT FIELD=VALUE...`
+    """
     rule = _tap_rule(words)
     rule.fields = named(words)
     env.tap.rules.append(rule)
 
 
 def keep(env: ScenarioEnv, words: list[str]) -> None:
-    """`keep NAME KIND FROM TO`: remember the next such datagram that arrives."""
+    """Capture the next matching datagram under a name, for use with `replay`.
+
+    Usage: `keep NAME KIND FROM TO`
+    """
     rule = _tap_rule([*words[1:], "1"])
     rule.name = words[0]
     env.tap.rules.append(rule)
 
 
 def replay(env: ScenarioEnv, words: list[str]) -> None:
-    """`replay NAME FROM TO [FIELD=VALUE...]`: a kept datagram arrives once more.
+    """Deliver a captured datagram again, optionally with modified fields.
 
-    VALUE is a number, +N or -N; FIELD is named as in the Totem messages, or `size` in bytes.
+    FIELD is the name of a Totem message field, or `size` for the length in bytes. VALUE is a
+    number, or +N or -N for a relative change.
+
+    Usage: `replay NAME FROM TO [FIELD=VALUE...]`
     """
     name, source, target = words[0], NodeId(int(words[1])), NodeId(int(words[2]))
     env.tap.replay(name, target, source, named(words))
 
 
 def forgery(env: ScenarioEnv, words: list[str]) -> None:
-    """`forge TO KIND NAME=NUMBER...`: a datagram that no node sent arrives at TO."""
+    """Deliver a forged datagram to a node.
+
+    Usage: `forge TO KIND NAME=NUMBER...`
+    """
     fields = {name: int(value, 0) for name, value in named(words).items()}
     datagram = forge(words[1], fields)
     env.cluster.nodes[NodeId(int(words[0]))].arrive(datagram, NodeId(fields["sender"]))
 
 
 def network(env: ScenarioEnv, words: list[str]) -> None:
-    """`network [FROM>TO | N] NAME=VALUE...`: options of the network, a link, or a node's links.
+    """Set options for the whole network, one link, or all links of a node.
 
-    Names as in `NetworkOptions`; `latency=MS` is its `delay_min_ns`.
+    NAME is a field of `NetworkOptions`. `latency=MS` is shorthand for `delay_min_ns`.
+
+    Usage: `network [FROM>TO | N] NAME=VALUE...`
     """
     options = {name: float(value) for name, value in named(words).items()}
     if "latency" in options:
@@ -222,13 +292,19 @@ def _is_count(name: str) -> bool:
 
 
 def clog(env: ScenarioEnv, words: list[str]) -> None:
-    """`clog N`: what N sends and what is sent to it waits, until `heal`."""
+    """Hold back all datagrams to and from a node until `heal`.
+
+    Usage: `clog N`
+    """
     network = env.cluster.network
     network.clog(network.links_of(NodeId(int(words[0]))))
 
 
 def flap(env: ScenarioEnv, words: list[str]) -> None:
-    """`flap A,B | C MS`: the links between the sides go down and up every MS, until `heal`."""
+    """Toggle a partition every MS milliseconds until `heal`.
+
+    Usage: `flap A,B | C MS`
+    """
     network = env.cluster.network
     sides = [node_list(word) for word in words[:-1] if word != "|"]
     network.flap(network.links_between(sides), int(words[-1]) * MS)

@@ -1,7 +1,7 @@
-"""Commands that inspect: counters, stores, views, orders, votes, traffic.
+"""Scenario commands that report counters, views, delivery order, quorum and traffic.
 
-Interface:   one small handler per verb; its docstring is the verb's manual.
-Invariants:  equal facts of several subjects are one line.
+Each handler's docstring documents its command. Nodes or clients with identical output share one
+line.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,10 @@ from unisono.testing._simulator.scenario_env import ScenarioEnv, grouped
 
 
 def logged(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`logged NAME...`: how often each log event was emitted since it was last asked for."""
+    """Report how often each log event has occurred since it was last reported.
+
+    Usage: `logged NAME...`
+    """
     lines = []
     for name in words:
         event = LogEvent[name]
@@ -26,24 +29,36 @@ def logged(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def stored(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`stored N`: the ring sequence in the node's store."""
+    """Report a node's stored ring sequence.
+
+    Usage: `stored N`
+    """
     return [
         f"{node}: stored={env.cluster.nodes[NodeId(int(node))].stored_ring_seq}" for node in words
     ]
 
 
 def hide(env: ScenarioEnv, words: list[str]) -> None:
-    """`hide WORD...`: leave out lines that begin so: transitional, view, deliver, gets, ..."""
+    """Suppress output lines that start with a word such as transitional, view or deliver.
+
+    Usage: `hide WORD...`
+    """
     env.lines.hidden.update(words)
 
 
 def show(env: ScenarioEnv, words: list[str]) -> None:
-    """`show WORD...`: tell them again."""
+    """Stop suppressing output lines that start with the given words.
+
+    Usage: `show WORD...`
+    """
     env.lines.hidden.difference_update(words)
 
 
 def together(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`together`: which nodes are in one view with each other, and have agreed in it."""
+    """Report which nodes share a view and whether they have completed its sync.
+
+    Usage: `together`
+    """
     standings = env.delivery_log.standings
 
     def fact(node: NodeId) -> str:
@@ -54,7 +69,10 @@ def together(env: ScenarioEnv, words: list[str]) -> list[str]:
             return "no view yet"
         peers = [standings.get(member) for member in standing.members]
         if not all(peer is not None and peer.ring == standing.ring for peer in peers):
-            return f"in {standing.ring} with {','.join(map(str, standing.members))}, who are not"
+            return (
+                f"in {standing.ring} with {','.join(map(str, standing.members))}, not all of "
+                "which are in it"
+            )
         return ("together" if len(peers) > 1 else "alone") + (
             "" if standing.synced else ", syncing"
         )
@@ -68,9 +86,12 @@ def together(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def order(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`order`: how many messages each has delivered since last asked; equal sequences are one line.
+    """Report the number of messages delivered since the last `order` command.
 
-    Clients where there are any, else nodes.
+    Deliveries are counted per client if there are any clients, and otherwise per node. Identical
+    sequences share one line.
+
+    Usage: `order`
     """
     orders = env.delivery_log.orders
     subjects = list(env.clients) or [str(node) for node in env.cluster.nodes]
@@ -85,14 +106,19 @@ def order(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def quorum(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`quorum`: what votequorum of each running node says."""
+    """Report the votequorum state of each running node.
+
+    Usage: `quorum`
+    """
     facts = []
     for node, machine in env.cluster.nodes.items():
         group = machine.group
         if machine.running and isinstance(group, ServiceManager):
             votes = group.status().get("votes")
             if votes is None:
-                raise ValueError("votequorum is not on")
+                raise ValueError(
+                    "votequorum is not enabled: add `votequorum` to the `nodes` command"
+                )
             verdict = "quorate" if group.quorate else "not quorate"
             tally = f"votes={votes['total']} of {votes['expected']} quorum={votes['quorum']}"
             facts.append((str(node), f"{verdict}, {tally}"))
@@ -100,7 +126,10 @@ def quorum(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def listed(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`listed GROUP`: the members of a group as each running daemon has them."""
+    """Report the members of a group as seen by each running daemon.
+
+    Usage: `listed GROUP`
+    """
     facts = []
     for node, machine in env.cluster.nodes.items():
         group = machine.group
@@ -113,7 +142,10 @@ def listed(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def token(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`token`: the token time-out that holds at each node, in milliseconds."""
+    """Report each node's token timeout, in milliseconds.
+
+    Usage: `token`
+    """
     return grouped(
         (str(node), f"token={machine.settings.token_timeout_ns // MS}")
         for node, machine in env.cluster.nodes.items()
@@ -121,7 +153,10 @@ def token(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def waits(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`waits`: whether anything waits to be read from clients, or to be sent."""
+    """Report whether each node has unread client requests or unsent messages.
+
+    Usage: `waits`
+    """
     return grouped(
         (str(node), "nothing waits" if machine.idle else "something waits")
         for node, machine in env.cluster.nodes.items()
@@ -130,7 +165,10 @@ def waits(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def state(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`state`: the ring's state at each node."""
+    """Report each node's ring state.
+
+    Usage: `state`
+    """
     return grouped(
         (str(node), machine.totem.state.value if machine.totem is not None else "down")
         for node, machine in env.cluster.nodes.items()
@@ -138,7 +176,10 @@ def state(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def traffic(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`traffic MS`: time passes; how many datagrams of each kind arrived, per second."""
+    """Advance time and report the arrival rate of each kind of datagram.
+
+    Usage: `traffic MS`
+    """
     before = dict(env.tap.arrived)
     span = int(words[0]) * MS
     env.cluster.run_until(env.cluster.now + span)
@@ -150,7 +191,10 @@ def traffic(env: ScenarioEnv, words: list[str]) -> list[str]:
 
 
 def within(env: ScenarioEnv, words: list[str]) -> list[str]:
-    """`within MS`: whether the last visible thing came that soon after the block's beginning."""
+    """Report whether the last event occurred within MS milliseconds of the block's start.
+
+    Usage: `within MS`
+    """
     took = max(0, env.lines.last - env.block_began) // MS
     return [f"within {words[0]} ms" if took <= int(words[0]) else f"after {took} ms"]
 

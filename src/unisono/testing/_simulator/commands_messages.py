@@ -1,6 +1,6 @@
-"""Commands that send: applications on the bare ring, and clients in groups.
+"""Scenario commands that send messages, either directly on the ring or through clients.
 
-Interface:   one small handler per verb; its docstring is the verb's manual.
+Each handler's docstring documents its command.
 """
 
 from collections.abc import Callable
@@ -15,19 +15,24 @@ from unisono.testing._simulator.scenario_env import ScenarioEnv, is_safe
 from unisono.testing._simulator.stub_services import APPLICATION
 
 BLOCK_MESSAGES_MAX: Final = 100
-"""Flooded messages that a stream client puts into one batch."""
+"""The maximum number of messages that `flood` puts in one client batch."""
 
 
 def send(env: ScenarioEnv, words: list[str]) -> None:
-    """`send N agreed|safe TEXT [SIZE]`: TEXT padded to SIZE bytes."""
+    """Multicast TEXT on the ring, padded to SIZE bytes.
+
+    Usage: `send N agreed|safe TEXT [SIZE]`
+    """
     payload = env.payload(words[2:], APPLICATION)
     env.cluster.send_payload(NodeId(int(words[0])), payload, safe=is_safe(words[1]))
 
 
 def flood(env: ScenarioEnv, words: list[str]) -> None:
-    """`flood WHO COUNT [SIZE] [safe]`: unique messages that `order` counts and nothing tells.
+    """Send unique messages that are counted by `order` but not printed.
 
-    WHO is `all` (every running node), node ids, or names of clients.
+    SENDERS is `all` (every running node), a list of node IDs or a list of client names.
+
+    Usage: `flood SENDERS COUNT [SIZE] [safe]`
     """
     sizes = [int(word) for word in words[2:] if word.isdigit()]
     size, safe = (sizes or [16])[0], "safe" in words
@@ -53,37 +58,52 @@ def _flood_client(env: ScenarioEnv, name: str, count: int, size: int, safe: bool
 
 
 def sizes(env: ScenarioEnv, words: list[str]) -> None:
-    """`sizes WHO FIRST LAST`: as `flood`, one message of every size from FIRST to LAST bytes."""
+    """Send one message of each size from FIRST to LAST bytes, in the manner of `flood`.
+
+    Usage: `sizes SENDERS FIRST LAST`
+    """
     for size in range(int(words[1]), int(words[2]) + 1):
         flood(env, [words[0], "1", str(size)])
 
 
 def say(env: ScenarioEnv, words: list[str]) -> None:
-    """`say N HEX...`: node N sends these bytes as a message of Corosync's services, whatever."""
+    """Multicast arbitrary bytes as a Corosync service message.
+
+    Usage: `say N HEX...`
+    """
     request = Multicast(GROUP_SERVICES, bytes.fromhex("".join(words[1:])), Guarantee.AGREED)
     env.cluster.nodes[NodeId(int(words[0]))].offer(Waiting(request))
 
 
 def join(env: ScenarioEnv, words: list[str]) -> None:
-    """`join NAME[,NAME] N GROUP [libcpg]`: clients on node N join GROUP."""
+    """Start named clients on a node and have them join a group.
+
+    Usage: `join NAME[,NAME] N GROUP [libcpg]`
+    """
     names, node, group = words[0].split(","), NodeId(int(words[1])), words[2].encode()
     for name in names:
         env.lines.next_name = name
         client = env.cluster.ipc[node].open(group, is_stream="libcpg" not in words)
         if client is None:
-            raise ValueError(f"node {node} is down")
+            raise ValueError(f"cannot start client {name}: node {node} is down")
         env.clients[name] = client
 
 
 def tell(env: ScenarioEnv, words: list[str]) -> None:
-    """`tell NAME agreed|safe TEXT [SIZE]`: the client sends to its group."""
+    """Send a message from a client to its group.
+
+    Usage: `tell NAME agreed|safe TEXT [SIZE]`
+    """
     client = env.clients[words[0]]
     payload = env.payload(words[2:], client.group)
     client.send([payload], safe=is_safe(words[1]))
 
 
 def commit(env: ScenarioEnv, words: list[str]) -> None:
-    """`commit NAME TEXT [SIZE]`: as `tell NAME safe`, and the client says what became of it."""
+    """Send a safe message from a client and report whether it was committed.
+
+    Usage: `commit NAME TEXT [SIZE]`
+    """
     client = env.clients[words[0]]
     payload = env.payload(words[1:], client.group)
     env.lines.commits.add(key_of(client.group, payload))
@@ -91,20 +111,29 @@ def commit(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def part(env: ScenarioEnv, words: list[str]) -> None:
-    """`part NAME[,NAME]`: the clients leave their group."""
+    """Make clients leave their group.
+
+    Usage: `part NAME[,NAME]`
+    """
     for name in words[0].split(","):
         env.clients[name].leave()
 
 
 def die(env: ScenarioEnv, words: list[str]) -> None:
-    """`die NAME[,NAME]`: the clients are killed."""
+    """Kill clients.
+
+    Usage: `die NAME[,NAME]`
+    """
     for name in words[0].split(","):
         client = env.clients[name]
         env.cluster.ipc[client.member.node].die(client)
 
 
 def churn(env: ScenarioEnv, words: list[str]) -> None:
-    """`churn COUNT N GROUP`: clients on node N join, send and leave, or die, in turn."""
+    """Start a series of clients that each join, send, and then leave or crash.
+
+    Usage: `churn COUNT N GROUP`
+    """
     for number in range(int(words[0])):
         name = f"churn{number}"
         join(env, [name, words[1], words[2], *(["libcpg"] if number % 4 < 2 else [])])

@@ -1,7 +1,6 @@
-"""Cuts: rings in which some nodes stop to hear others, in one direction or both.
+"""Exhaustive runs in which links between particular nodes are cut in one or both directions.
 
-Interface:   `one_way_cuts(nodes)`; `run_cuts(...)`, which raises the Violation of a checker.
-Invariants:  nothing else is wrong: every packet that is not cut arrives at once.
+There are no other faults: every packet on an intact link arrives after a short, fixed delay.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,21 +19,21 @@ from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
-"""Nothing arrives from the first at the second."""
+"""A (source, target) pair for which all packets are dropped."""
 TOKEN_MS: Final = 1_000
 _QUIET: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 _FORMING_NS: Final = 10_000 * MS
 
 
 def one_way_cuts(count: int, most: int) -> Iterator[tuple[Cut, ...]]:
-    """Every choice of 1 to `most` directions between the nodes 1 to `count`."""
+    """Yield every combination of 1 to `maximum` one-way cuts among `count` nodes."""
     ways = [(NodeId(a), NodeId(b)) for a, b in permutations(range(1, count + 1), 2)]
     for size in range(1, most + 1):
         yield from combinations(ways, size)
 
 
 def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
-    """Whether more than half of the nodes hear each other both ways."""
+    """Return True if a majority of the nodes remains fully connected despite the cuts."""
     return any(
         not any(source in chosen and target in chosen for source, target in cuts)
         for chosen in combinations(range(1, count + 1), count // 2 + 1)
@@ -42,7 +41,7 @@ def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
 
 
 def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
-    """Form a ring, cut it, judge it, heal it, judge it again. Raises Violation."""
+    """Form a ring, apply the cuts and heal them, checking each phase. Raises Violation."""
     settings = ring_settings(TOKEN_MS)
     timeouts = settings.token_timeout_ns + settings.consensus_ns
     nodes = [NodeId(number) for number in range(1, count + 1)]

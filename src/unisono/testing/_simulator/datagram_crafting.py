@@ -1,8 +1,7 @@
-"""Datagram crafting: ring datagrams that no node sent, or not so.
+"""Construction and modification of ring datagrams for scenario scripts.
 
-Interface:   `forge(kind, fields) -> bytes`; `alter(datagram, fields) -> bytes`.
-Corosync:    the packed structs of corosync exec/totemsrp.c, whose fields are altered by name.
-Invariants:  only what an unauthenticated network lets anybody send.
+Fields are named after the packed structs in Corosync's exec/totemsrp.c. Any host on an
+unauthenticated network could send these datagrams.
 """
 
 from collections.abc import Mapping
@@ -64,7 +63,11 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
 
 
 def forge(kind: str, fields: Mapping[str, int]) -> bytes:
-    """A datagram of `kind` (join, merge, cancel, token); absent fields are 0. Raises ValueError."""
+    """Return a join, merge, cancel or token datagram. Unspecified fields are 0.
+
+    Raises:
+        ValueError: If `kind` is not one of these four.
+    """
     sender = NodeId(fields["sender"])
     ring = RingId(NodeId(fields.get("rep", 0)), RingSeq(fields.get("ring_seq", 0)))
     match kind:
@@ -80,13 +83,17 @@ def forge(kind: str, fields: Mapping[str, int]) -> bytes:
             token = srp.Token(sender, ring, seq, token_seq, seq, NodeId(0), 0, 0, 0, [])
             return srp.encode_token(token)
         case _:
-            raise ValueError(kind)
+            raise ValueError(f"cannot forge {kind!r}: expected join, merge, cancel or token")
 
 
 def alter(datagram: bytes, fields: Mapping[str, str]) -> bytes:
-    """`datagram` with other contents of the named fields: a number, or +N or -N to what was there.
+    """Return a copy of `datagram` with the named fields changed.
 
-    `size` cuts it, or lengthens it with zeros, after all else. KeyError: an unknown field.
+    A value is a number, or +N or -N for a relative change. The pseudo-field `size` is applied last,
+    and truncates the datagram or pads it with zeros.
+
+    Raises:
+        KeyError: If a field is unknown.
     """
     altered = bytearray(datagram)
     names = _HEADER_FIELDS | _FIELDS.get(datagram[3], {})

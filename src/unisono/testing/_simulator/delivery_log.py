@@ -1,8 +1,6 @@
-"""Delivery log: who has delivered what in which order, and where each node stands.
+"""Each node's delivery order and current view, collected from the trace for scenarios.
 
-Interface:   trace records in; `orders` and `standings` out, for the verbs that look.
-Invariants:  what the trace says, by the scenario's names.
-Must not:    judges: that is for the checkers.
+This module only records; verification is left to the checkers.
 """
 
 from dataclasses import dataclass
@@ -15,7 +13,7 @@ from unisono.testing._simulator.trace_text import TraceText
 
 @dataclass(slots=True)
 class Standing:
-    """One running daemon: its last regular view, and whether the services have agreed in it."""
+    """A running daemon's last regular view, and whether it has completed the sync."""
 
     ring: trace.Ring | None = None
     members: tuple[NodeId, ...] = ()
@@ -23,19 +21,19 @@ class Standing:
 
 
 class DeliveryLog:
-    """What the verbs `order` and `together` tell."""
+    """The data behind the `order` and `together` commands."""
 
     def __init__(self, lines: TraceText) -> None:
         self.counted: set[int] = set()
-        """Keys of ring messages that have no name in the narration, but count."""
+        """The keys of ring messages that are counted but not printed."""
         self.orders: dict[str, list[int]] = {}
-        """Keys of application messages in the order of delivery, by node or client."""
+        """The keys of application messages in delivery order, by node or client name."""
         self.standings: dict[NodeId, Standing] = {}
-        """The daemons that run."""
+        """The view state of each running daemon."""
         self._lines = lines
 
     def take(self, record: trace.Record) -> None:
-        """Remember what counts of `record`; twins are not asked where they stand."""
+        """Update the log from a trace record. Records of twins are ignored."""
         who = getattr(record, "who", None)
         if who is not None and who.life > TWIN_LIVES:
             return

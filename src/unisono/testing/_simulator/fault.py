@@ -1,7 +1,7 @@
-"""Fault: what a fault is, and what those who draw faults have to go by.
+"""The `Fault` type, and helpers shared by the fault generators.
 
-Interface:   `Fault`, `FaultWindow`; durations on the ring's own time scale.
-Invariants:  a fault is plain numbers and texts: it can be printed, repeated and left out.
+A fault consists only of numbers and strings, so that it can be printed, replayed, and removed
+during shrinking.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,9 +15,9 @@ from unisono.testing._simulator.network import NetworkOptions
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """At `time` nanoseconds, do `verb` with `arguments` (numbers, texts, and tuples of them).
+    """A call of the cluster method `verb` with `arguments`, scheduled at `time` nanoseconds.
 
-    Faults of one `pair` belong together, such as a crash and the start after it; 0 is alone.
+    Related faults, such as a crash and the following restart, share a non-zero `pair`.
     """
 
     time: int
@@ -28,7 +28,7 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class FaultWindow:
-    """What a plan may use: the nodes, how long the faults last, and the ring's own time scale."""
+    """The inputs of a fault generator: nodes, length of the fault phase, and ring timeouts."""
 
     nodes: Sequence[NodeId]
     length_ns: int
@@ -38,21 +38,21 @@ class FaultWindow:
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultWindow, int], list[Fault]]
-"""Draws one fault that begins at the given time, and what ends it."""
+"""A function that generates one fault starting at a given time, along with its repair."""
 
 
 def duration(random: Random, window: FaultWindow, most: float = 3.0) -> int:
-    """From a millisecond to `most` times the token time-out; about half are beyond a time-out."""
+    """Return a random duration from 1 ms to `maximum` token timeouts, skewed towards long ones."""
     return int(MS * (window.token_ns * most / MS) ** random.random() ** 0.5)
 
 
 def spread(random: Random, least: float, most: float) -> float:
-    """Between `least` and `most`, every power of ten as likely as the next."""
+    """Return a log-uniform random number between `minimum` and `maximum`."""
     return float(least * (most / least) ** random.random())
 
 
 def two(random: Random, window: FaultWindow) -> tuple[NodeId, NodeId]:
-    """Two nodes, different where there are two."""
+    """Return two random nodes, which are distinct unless the cluster has only one."""
     if len(window.nodes) < 2:
         return window.nodes[0], window.nodes[0]
     first, second = random.sample(list(window.nodes), 2)

@@ -1,8 +1,7 @@
-"""Fault timeline: when the network was cut and nodes slept, read from the trace's faults.
+"""The intervals of network outages and node pauses, extracted from a trace for plotting.
 
-Interface:   `take(record)`, `end(time)`; `bands(nodes)`, `spells(lanes)` for a picture.
-Invariants:  several cuts at once add up, as they do in `network`; bounded.
-Must not:    needs to know every fault: what it does not understand has no length.
+Overlapping cuts combine as they do in the network. Memory use is bounded, and faults that this
+module does not recognise are ignored.
 """
 
 import re
@@ -14,11 +13,11 @@ from unisono._base.ids import NodeId
 from unisono.testing._simulator import trace
 
 OUTAGES_KEPT_MAX: Final = 1_000
-"""Bands, and as many spells, that are remembered; the oldest go first."""
+"""The maximum number of bands, and of node intervals, that are kept. The oldest are dropped."""
 OUTAGES_AT_ONCE_MAX: Final = 8
-"""Cuts that are told apart at one moment."""
+"""The maximum number of simultaneous outages that are tracked."""
 TEXT_CHARS_MAX: Final = 120
-"""What is said of one band."""
+"""The maximum length of a band's label."""
 
 _SIDES: Final = r"\d+(?:,\d+)*(?: \| \d+(?:,\d+)*)*"
 _BEGIN: Final = re.compile(rf"(cut|flap|clog) ({_SIDES}|.*?)(?: every .*)?")
@@ -28,7 +27,7 @@ _SPELL: Final = re.compile(r"(pause|freeze|resume|slow) (\d+)(?: x(\d+))?")
 
 
 class _Outage(NamedTuple):
-    """One fault of the network that lasts; `sides` is empty where it does not part the nodes."""
+    """An ongoing network fault. `sides` is empty unless it is a partition."""
 
     text: str
     sides: tuple[tuple[int, ...], ...]
@@ -36,7 +35,7 @@ class _Outage(NamedTuple):
 
 @dataclass(slots=True)
 class _Band:
-    """What acts on the network from `begin` to `end`."""
+    """An interval during which the same set of outages is in effect."""
 
     begin: int
     end: int
@@ -44,7 +43,7 @@ class _Band:
 
 
 class FaultTimeline:
-    """Intervals of one run."""
+    """The fault intervals of one run."""
 
     def __init__(self) -> None:
         self._bands: deque[_Band] = deque(maxlen=OUTAGES_KEPT_MAX)
@@ -55,7 +54,7 @@ class FaultTimeline:
         self._running: set[NodeId] = set()
 
     def take(self, record: trace.Record) -> None:
-        """One record of the trace, in its order."""
+        """Process the next trace record."""
         match record:
             case trace.Calmed():
                 self.end(record.time)
@@ -70,7 +69,7 @@ class FaultTimeline:
                 pass
 
     def end(self, time: int) -> None:
-        """Whatever lasts ends here."""
+        """Close all open intervals at `time`."""
         self._change(time, [])
         for node, kind in list(self._ill):
             self._recover(node, kind, time)
@@ -110,19 +109,19 @@ class FaultTimeline:
             self._spells.append((node, begin, time, kind))
 
     def bands(self, nodes: list[NodeId]) -> list[list[Any]]:
-        """`[begin, end, text, part of each lane]`; parts are -1 where nothing parts the nodes."""
+        """Return `[begin, end, label, partition per lane]` rows; -1 means not partitioned."""
         return [
             [band.begin, band.end, _text(band.outages), _parts(band.outages, nodes)]
             for band in self._bands
         ]
 
     def spells(self, lanes: dict[NodeId, int]) -> list[list[Any]]:
-        """`[lane, begin, end, "asleep" or "slow"]`."""
+        """Return `[lane, begin, end, "asleep" or "slow"]` rows."""
         return [[lanes[node], *rest] for node, *rest in self._spells if node in lanes]
 
 
 def _parted(words: str) -> tuple[tuple[int, ...], ...]:
-    """`1,2 | 3` as sides; nothing where the words are links."""
+    """Parse sides such as `1,2 | 3`. Return an empty tuple if the text describes links."""
     if not re.fullmatch(_SIDES, words):
         return ()
     return tuple(tuple(map(int, side.split(","))) for side in words.split(" | "))
@@ -134,7 +133,7 @@ def _text(outages: tuple[_Outage, ...]) -> str:
 
 
 def _parts(outages: tuple[_Outage, ...], nodes: list[NodeId]) -> list[int]:
-    """Nodes with the same number are on the same sides of every cut; on no side is alone."""
+    """Return a partition number for each node, equal for nodes on the same sides of every cut."""
     cuts = [outage.sides for outage in outages if outage.sides]
     if not cuts:
         return [-1] * len(nodes)

@@ -1,9 +1,8 @@
-"""Faults: a plan of what breaks when, drawn from the seed before the run begins.
+"""Planning and injection of faults.
 
-Interface:   `plan_faults(random, window, kind) -> list[Fault]`; `apply(fault, cluster)`;
-             `is_byzantine(faults)`.
-See also:    FoundationDB's attrition and clogging workloads, TigerBeetle's VOPR options.
-Invariants:  a plan is data: a failing one can be printed, repeated and cut down.
+All faults are generated from the seed before the run starts. The plan is plain data, so a failing
+one can be printed, replayed and shrunk. Compare FoundationDB's attrition and clogging workloads,
+and the options of TigerBeetle's VOPR.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,18 +19,18 @@ FAULTS_MAX: Final = 30
 ORDINARY: Final = (
     "crash", "lost_store", "leave", "pause", "partition", "one_way", "pace", "rain",
 )  # fmt: skip
-"""What comes without a fault profile."""
+"""The generators that are used when no fault profile is given."""
 _BYZANTINE: Final = frozenset({"echo", "tamper", "forge", "corrupt", "twin", "start_anyway"})
 _BYZANTINE_WITH_KEYS: Final = frozenset({"twin", "start_anyway"})
-"""What the secure transport does not prevent: two who have the same keys, or who forget."""
+"""The faults that the secure transport cannot prevent: cloned keys and lost storage."""
 _BYZANTINE_WITH_KNET: Final = _BYZANTINE_WITH_KEYS | {"echo"}
-"""What knet does not prevent, with a hash: the same, and packets that come again."""
+"""The faults that authenticated knet cannot prevent, which also include replays."""
 
 
 def plan_faults(
     random: Random, window: FaultWindow, kind: FaultProfile | None = None
 ) -> list[Fault]:
-    """Some faults with their ends, in order of time; a part of what `kind` has, by its weights."""
+    """Return faults and their repairs in time order, from a random subset of the generators."""
     weights = dict(kind.generators) if kind is not None else dict.fromkeys(ORDINARY, 1)
     least, most = kind.faults if kind is not None else (0, FAULTS_MAX)
     names = random.sample(list(weights), random.randint(1, len(weights))) if weights else []
@@ -48,10 +47,11 @@ def plan_faults(
 def is_byzantine(
     faults: Iterable[Fault], *, is_secure: bool = False, is_sealed: bool = False
 ) -> bool:
-    """Whether somebody lies or has a double: agreement may break, but nobody may, and not for good.
+    """Return True if any fault can break agreement on the given transport.
 
-    Such a run is judged by liveness and bounds, and by delivery once the lies are over. A ring that
-    `is_secure` believes few lies, one over knet that `is_sealed` some more.
+    Such a run is checked only for liveness and resource bounds, and for delivery once the faults
+    have ended. The secure transport (`is_secure`) defeats most Byzantine faults, and knet with an
+    HMAC (`is_sealed`) defeats some.
     """
     lies = _BYZANTINE_WITH_KNET if is_sealed else _BYZANTINE
     if is_secure:
@@ -60,7 +60,7 @@ def is_byzantine(
 
 
 def apply(fault: Fault, cluster: Cluster) -> None:
-    """Do it: a cluster's method of that name, unless the arguments must be told apart first."""
+    """Inject a fault by calling the cluster method that its verb names, or an adapter for it."""
     act = _VERBS.get(fault.verb)
     if act is not None:
         act(cluster, *fault.arguments)

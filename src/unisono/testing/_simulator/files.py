@@ -1,7 +1,7 @@
-"""Files: what stands in each simulated node's configuration file, and how long it takes to read.
+"""The configuration file of a simulated node.
 
-Interface:   `ReadConfiguration` in, `ConfigurationRead` out, as runtime.config_reloader does.
-Invariants:  a file changes nothing until it is read; a daemon that starts reads its file.
+It answers `ReadConfiguration` with `ConfigurationRead`, like the daemon's configuration reloader. A
+change to the file has no effect until the daemon reads it.
 """
 
 from dataclasses import replace
@@ -16,21 +16,23 @@ READING_NS: Final = 3 * MS
 
 
 class ConfigurationFile:
-    """The file of one node; as it was at the start until somebody writes."""
+    """One node's configuration file, stored as overrides of the running settings."""
 
     __slots__ = ("is_broken", "ring", "transport")
 
     def __init__(self) -> None:
         self.ring: RingSettings | None = None
-        """In place of what holds."""
+        """The ring settings in the file, or None if unchanged."""
         self.transport: TransportSettings | None = None
-        """The same."""
+        """The transport settings in the file, or None if unchanged."""
         self.is_broken = False
 
     def read(self, effect: ReadConfiguration, running: Settings) -> ConfigurationRead:
-        """What a daemon that runs with `running` finds."""
+        """Return the result of reading the file, compared with the `running` settings."""
         if self.is_broken:
-            return ConfigurationRead(effect.ticket, None, ("the file is broken",))
+            return ConfigurationRead(
+                effect.ticket, None, ("invalid configuration file (simulated fault)",)
+            )
         read = running if self.ring is None else replace(running, ring=self.ring)
         if self.transport is not None:
             read = replace(read, transport=self.transport)

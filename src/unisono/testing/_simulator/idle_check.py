@@ -1,8 +1,7 @@
-"""Idle check: after the faults and the calm, a while in which nobody asks for anything.
+"""Measurement of an idle cluster's traffic and memory at the end of a run.
 
-Interface:   `rest(cluster)`; facts `Idled` and `MemoryMeasured` to the trace.
-Corosync:    the idle time between the bursts of any real cluster.
-Invariants:  first the ring comes to rest, then it is measured; the measured time is short.
+The ring is first given time to become idle, and is then observed for a short interval. The results
+are emitted as `IdleMeasured` and `MemoryMeasured` facts.
 """
 
 import gc
@@ -18,20 +17,20 @@ from unisono.testing._simulator.node import SimulatedNode
 from unisono.testing._simulator.recording_cipher import RecordingCipher
 
 WARM_ROTATIONS: Final = 10
-"""Rotations to deliver, release and find out that all is quiet, besides those of the settings."""
+"""The token rotations allowed for becoming idle, in addition to `seqno_unchanged_const`."""
 HOLDS_MEASURED: Final = 4
 REST_FIRST_NS: Final = 50 * MS
-"""How long a token rests among Unisono members at least, unless it would be missed elsewhere."""
+"""The minimum token hold time on an all-Unisono ring, unless retransmission is due sooner."""
 BLOCK: Final = 100
 TRANSPORT_BLOCK: Final = LogEvent.SEND_FAILED // BLOCK
 ROUTINE_BLOCK: Final = LogEvent.TOKEN_VISITED // BLOCK
-"""Log events are numbered in blocks of a hundred, see base.log_events."""
+"""Log events are numbered in blocks of 100; see `LogEvent`."""
 _FOREIGN: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, CodeType, RecordingCipher)
-"""What leads out of a machine into the program, or to who looks over its shoulder."""
+"""Types at which the memory scan stops, because they lead out of a state machine."""
 
 
 def check_idle(cluster: Cluster) -> None:
-    """Let a settled cluster be idle, and tell the trace how much it does and holds on to."""
+    """Leave a settled cluster idle for a while, then emit its traffic and memory use."""
     if not (
         cluster.trace.subscribers(trace.Idled) or cluster.trace.subscribers(trace.MemoryMeasured)
     ):
@@ -45,10 +44,10 @@ def check_idle(cluster: Cluster) -> None:
     window = HOLDS_MEASURED * max(resting, settings.hold_ns)
     if cluster.network.replays and cluster.network.replays_until > cluster.now:
         return
-    # What the faults delayed is still to come, and each of it is a log event.
+    # Wait for delayed datagrams first, since each one causes a log event.
     cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm)
     if any(node.core.readers.asleep for node in cluster.nodes.values() if node.core):
-        # They read again by now, and the log says so when their daemon looks next.
+        # Stalled clients have resumed by now, which the daemon logs at its next check.
         cluster.run_until(cluster.now + ASLEEP_NS)
     since, datagrams, log_events = cluster.now, cluster.datagrams_sent, _log_events(cluster)
     cluster.run_until(since + window)
@@ -71,9 +70,9 @@ def check_idle(cluster: Cluster) -> None:
 
 
 def _log_events(cluster: Cluster) -> int:
-    """Of ring and services, for which a ring at rest has no reason.
+    """Return the number of ring and service log events, which an idle ring should not emit.
 
-    The transport below has times of its own, such as those of its keys; the token goes on.
+    Routine token events are excluded, as are those of the transport, which has its own timers.
     """
     log_events = cluster.world.log_events.items()
     no_fault = (TRANSPORT_BLOCK, ROUTINE_BLOCK)
@@ -104,9 +103,9 @@ def _weigh(cluster: Cluster, machine: SimulatedNode, groups: int, clients: int) 
 
 
 def weight(root: object) -> tuple[int, int]:
-    """Objects that `root` leads to, itself included, and the bytes in those that are byte strings.
+    """Return the number of objects reachable from `root` and the total size of its byte strings.
 
-    Classes, functions and modules are not followed.
+    Classes, functions and modules are not traversed.
     """
     seen: set[int] = set()
     payload = 0

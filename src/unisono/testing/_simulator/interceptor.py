@@ -1,8 +1,7 @@
-"""Interceptor: what arrives at each node, counted, kept for later, altered or withheld on the way.
+"""Interception of incoming datagrams, so that scenarios can count, capture, alter or drop them.
 
-Interface:   `Tap(network, nodes)`; takes the place of every node's inlet.
-Invariants:  a datagram is touched once at most; nothing is touched unless a scenario says so.
-Must not:    decides when: the network brings, scenarios give the rules.
+At most one rule applies to each datagram, and none is changed unless a scenario adds a rule. Timing
+is left to the network.
 """
 
 from collections.abc import Mapping
@@ -17,10 +16,10 @@ from unisono.testing._simulator.node import SimulatedNode
 
 @dataclass(slots=True)
 class InterceptRule:
-    """What befalls the next `count` datagrams that match; None matches any.
+    """An action for the next `count` matching datagrams. A criterion of None matches anything.
 
-    `name` keeps a copy; `fields` are altered (see `forgery.alter`); `lost` withholds it. Only what
-    is longer than `over_bytes` matches.
+    Only datagrams longer than `over_bytes` match. `name` captures a copy, `fields` modifies the
+    datagram (see `datagram_crafting.alter`), and `lost` drops it.
     """
 
     kind: DatagramKind | None
@@ -33,7 +32,7 @@ class InterceptRule:
     fields: Mapping[str, str] = field(default_factory=dict)
 
     def matches(self, datagram: bytes, source: NodeId, target: NodeId) -> bool:
-        """Whether the rule is about this datagram."""
+        """Return True if this rule applies to the datagram."""
         return (
             self.source in (None, source)
             and self.target in (None, target)
@@ -43,11 +42,12 @@ class InterceptRule:
 
 
 class Interceptor:
-    """Between the network and all nodes of one cluster."""
+    """A filter between the network and all nodes of a cluster."""
 
     def __init__(self, network: Network, nodes: Mapping[NodeId, SimulatedNode]) -> None:
         self.arrived: dict[DatagramKind, int] = {}
-        """Datagrams that reached a node, running or not, by kind."""
+        """The number of datagrams of each kind that reached a node, whether or not it was running.
+        """
         self.kept: dict[str, bytes] = {}
         self.rules: list[InterceptRule] = []
         self._inlets = {node: machine.arrive for node, machine in nodes.items()}
@@ -55,7 +55,7 @@ class Interceptor:
             network.attach(node, partial(self._arrive, inlet, node))
 
     def replay(self, name: str, target: NodeId, source: NodeId, fields: Mapping[str, str]) -> None:
-        """Let a kept datagram arrive (again), altered. KeyError when none has that name."""
+        """Deliver a captured datagram with `fields` changed. Raises KeyError if `name` is unknown."""
         self._inlets[target](alter(self.kept[name], fields), source)
 
     def _arrive(self, inlet: Inlet, target: NodeId, datagram: bytes, source: NodeId) -> None:

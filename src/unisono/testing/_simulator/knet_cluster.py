@@ -1,9 +1,7 @@
-"""A simulated cluster whose nodes speak knet, with verbs to change its keys.
+"""A simulated cluster that uses the knet transport, as configured by `pcs cluster setup`.
 
-Interface:   what `LinkedCluster` speaks; other keys and ciphers in all files.
-Corosync:    a cluster as `pcs cluster setup` makes it.
-Invariants:  knet protects what is in its packets and not when they come: who listens may send them
-             again, and that is a lie. Without a hash, so is all else.
+knet protects the contents of packets but does not prevent replay, so replaying a packet is a
+Byzantine fault. Without an HMAC, so are corruption and forgery.
 """
 
 from collections import deque
@@ -28,13 +26,13 @@ from unisono.testing._simulator.stub_services import StubServices
 
 AUTHKEY_BYTES: Final = 256
 HEARD_MAX: Final = 512
-"""Packets that an eavesdropper remembers."""
+"""The number of packets that the eavesdropper keeps."""
 
 
 class KnetCluster(LinkedCluster):
-    """All that a run acts upon, with `knet_options` below the rings."""
+    """A simulated cluster whose nodes communicate over knet."""
 
-    nodes: dict[NodeId, KnetNode]  # type: ignore[assignment]  # made by `_make_node`, and only there
+    nodes: dict[NodeId, KnetNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
     node_class = KnetNode
     link_options: KnetOptions
 
@@ -54,7 +52,7 @@ class KnetCluster(LinkedCluster):
         self._heard: deque[tuple[bytes, Origin]] = deque(maxlen=HEARD_MAX)
         self._is_heard = False
         self._has_clear = knet_options.is_clear
-        """Whether a file has ever asked for packets without an HMAC."""
+        """Whether the configuration has ever disabled the HMAC."""
         super().__init__(
             node_ids,
             seed=seed,
@@ -68,7 +66,7 @@ class KnetCluster(LinkedCluster):
 
     def _make_node(self, node: NodeId, settings: RingSettings, lives_before: int = 0) -> LinkedNode:
         made = super()._make_node(node, settings, lives_before)
-        if lives_before:  # a twin has the same file
+        if lives_before:  # A twin shares the original's configuration file.
             made.file = self.nodes[node].file
         return made
 
@@ -82,10 +80,10 @@ class KnetCluster(LinkedCluster):
         key = Random(f"{self.seed}/authkey/{number}").randbytes(AUTHKEY_BYTES)
         return PacketCrypto(cipher, hash_name, b"" if hash_name == "none" else key)
 
-    # -- verbs ------------------------------------------------------------------------------------
+    # -- key changes -------------------------------------------------------------------------------
 
     def write_crypto(self, cipher: str, hash_name: str, number: int) -> None:
-        """Every file has these settings, and the authkey of that number: a reload takes them up."""
+        """Write new crypto settings and authkey `number` to every file, for the next reload."""
         if any(machine.is_reloading for machine in self.nodes.values()):
             return
         self._fault(f"files: {cipher}/{hash_name} with key {number}")
@@ -93,7 +91,7 @@ class KnetCluster(LinkedCluster):
         for machine in self.nodes.values():
             machine.write_crypto(self._crypto(cipher, hash_name, number))
 
-    # -- verbs: lies ------------------------------------------------------------------------------
+    # -- Byzantine faults --------------------------------------------------------------------------
 
     def _lie_if_clear(self, what: str) -> None:
         if self._has_clear:
@@ -102,12 +100,12 @@ class KnetCluster(LinkedCluster):
             self._fault(what)
 
     def corrupt(self, share: float) -> None:
-        """Flip bits in a share of the packets, or cut them short."""
+        """Corrupt or truncate the given fraction of packets."""
         self._lie_if_clear(f"corrupt {share:g}")
         self.fabric.change(corrupt=share)
 
     def eavesdrop(self) -> None:
-        """Somebody begins to listen."""
+        """Start capturing packets for `echo` and `tamper`."""
         self._fault("eavesdrop")
         if not self._is_heard:
             self._is_heard = True
@@ -117,13 +115,13 @@ class KnetCluster(LinkedCluster):
         self._heard.append((packet, Origin(source, link, self.addresses.address(source, link))))
 
     def echo(self, target: NodeId, choice: int) -> None:
-        """The eavesdropper sends `target` what some node sent before."""
+        """Replay a captured packet to `target`."""
         if self._heard:
             self._lie(f"echo {target}")
             self.nodes[target].arrive_from(*self._heard[choice % len(self._heard)])
 
     def tamper(self, target: NodeId, choice: int, word: int, value: int) -> None:
-        """The same, but with a bit flipped."""
+        """Replay a captured packet with one bit flipped."""
         if self._heard:
             self._lie_if_clear(f"tamper {target} word {word}")
             packet, origin = self._heard[choice % len(self._heard)]
@@ -134,7 +132,7 @@ class KnetCluster(LinkedCluster):
     def forge(
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
-        """A datagram of the ring that nobody sent, in a packet in clear."""
+        """Deliver a forged ring datagram to `target` in an unauthenticated packet."""
         machine = self.nodes[target]
         if machine.totem is None or sender == target:
             return
@@ -146,10 +144,10 @@ class KnetCluster(LinkedCluster):
         packet = encode_packet(Data(sender, 1 + number % 65_535, 0, True, 1, 0, datagram))
         machine.arrive_from(packet, Origin(sender, 0, self.addresses.address(sender, 0)))
 
-    # -- the end ----------------------------------------------------------------------------------
+    # -- recovery ----------------------------------------------------------------------------------
 
     def calm(self, options: NetworkOptions) -> int:
-        """End every fault, and start whoever missed a change of keys."""
+        """End all faults, and restart any node that missed a key change."""
         for machine in self.nodes.values():
             if machine.running and not machine.is_up_to_date:
                 machine.crash()

@@ -1,7 +1,6 @@
-"""knet faults: what befalls transport knet alone, as fault generators.
+"""Fault generators that apply only to the knet transport.
 
-Interface:   `KNET_FAULTS`: names and fault generators; `is_harmless_for_knet`, `writes_clear`.
-Corosync:    `corosync-cfgtool -R` after new `crypto_*` settings or a new authkey.
+They model running `corosync-cfgtool -R` after changing the `crypto_*` settings or the authkey.
 """
 
 from random import Random
@@ -15,17 +14,17 @@ _HARMLESS: Final = frozenset({"write_crypto", "reload", "hint"})
 
 
 def is_harmless_for_knet(fault: Fault) -> bool:
-    """Whether no view may change for it, and no message come twice."""
+    """Return True if the fault must cause neither a view change nor a duplicate frame."""
     return fault.verb in _HARMLESS
 
 
 def writes_clear(fault: Fault) -> bool:
-    """Whether packets have no HMAC after it."""
+    """Return True if the fault disables the HMAC."""
     return fault.verb == "write_crypto" and fault.arguments[1] == "none"
 
 
 def _crypto_change(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Other keys and ciphers in all files, and a reload; sometimes to no protection and back."""
+    """Change the key and cipher up to three times, each with a reload; may disable crypto."""
     faults = []
     for _ in range(random.randint(1, 3)):
         hash_name = random.choice(tuple(HASHES))

@@ -1,9 +1,6 @@
-"""A simulated node with transport knet between its ring and the network.
+"""A simulated node that uses the knet transport.
 
-Interface:   `KnetOptions`, a part of the plan; the configuration files of all nodes, with the keys
-             and ciphers that they ask for.
-Corosync:    the daemon with transport `knet`; member/knet_network.py.
-Invariants:  keys and ciphers change as in a daemon: by a reload, step by step as the services say.
+As in the daemon, keys and ciphers change through a reload, in steps that the services coordinate.
 """
 
 from collections.abc import Callable
@@ -26,7 +23,7 @@ from unisono.testing._simulator.linked_node import LinkedNode
 
 @dataclass(frozen=True, slots=True)
 class KnetOptions(LinkOptions):
-    """What the configuration of every node says about transport knet."""
+    """The knet settings that all nodes share."""
 
     cipher: str = "aes256"
     hash: str = "sha256"
@@ -34,30 +31,30 @@ class KnetOptions(LinkOptions):
 
     @property
     def is_clear(self) -> bool:
-        """Whether anybody can write packets."""
+        """Whether packets are unauthenticated."""
         return self.hash == "none"
 
 
 class KnetNode(LinkedNode):
-    """One machine whose daemon speaks knet."""
+    """A simulated node whose daemon uses knet."""
 
     link_options: KnetOptions
     is_changing: bool
-    """Whether a change of keys or ciphers is not over here."""
+    """Whether a change of key or cipher is in progress on this node."""
     _crypto: PacketCrypto
-    """What the daemon has taken up."""
+    """The crypto settings that the daemon last applied."""
 
     def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {CryptoStepDue: self._crypto_step, CryptoDiffers: self._read_crypto}
 
     def write_crypto(self, crypto: PacketCrypto) -> None:
-        """The operator writes other settings into the node's configuration file."""
+        """Write new crypto settings to the node's configuration file."""
         knet = KnetSettings(cipher=crypto.cipher, hash=crypto.hash, secret=crypto.key)
         self.file.transport = TransportSettings(KNET, "10.0.0.1", knet=knet)
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether the daemon uses what stands in the file, and nothing else."""
+        """Whether the daemon has fully switched to the crypto settings in its file."""
         return not self.is_changing and self._crypto == self._written()
 
     def _written(self) -> PacketCrypto:
@@ -82,7 +79,7 @@ class KnetNode(LinkedNode):
             self.ask(PrepareCrypto(crypto))
 
     def _read_crypto(self, _effect: CryptoDiffers) -> None:
-        """The file may say already what the reload, which was lost on its way, will bring."""
+        """Reread the file, which may hold the settings of a reload that this node missed."""
         life = self.who
 
         def read() -> None:

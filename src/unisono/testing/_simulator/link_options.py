@@ -1,7 +1,4 @@
-"""Link options: the links of a transport that has several, in one run; and where its nodes are.
-
-Interface:   `LinkOptions`, a part of the plan; `Addresses`.
-"""
+"""Link settings and node addresses for transports that support several links."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -16,30 +13,30 @@ PORT: Final = 5405
 
 @dataclass(frozen=True, slots=True)
 class LinkOptions:
-    """What the configuration of every node says about its links."""
+    """The link settings that all nodes share."""
 
     links: int = 1
     link_mode: str = "passive"
     priorities: tuple[int, ...] = (1,)
-    """By link number."""
+    """The link priorities, indexed by link number."""
     ping_interval_ns: int = 50 * MS
     ping_timeout_ns: int = 200 * MS
     mtu_interval_ns: int = 30 * SECOND
     path_bytes: int = 1_472
-    """The largest UDP payload that passes the paths: an MTU of 1500."""
+    """The largest UDP payload that the paths carry. The default corresponds to an MTU of 1500."""
     interface_bytes: int = 1_472
-    """What the interfaces take, which their owners know."""
+    """The largest UDP payload that the local interfaces accept, which the nodes know."""
     lame_every: int = 0
-    """Every so manyth node has an address on link 0 only; 0: none."""
+    """If non-zero, every n-th node has an address on link 0 only."""
     hints: float = 1.0
-    """The share of packets for a closed port that the kernel there answers."""
+    """The fraction of packets to a closed port that trigger a port-unreachable error."""
 
     def links_of(self, place: int) -> int:
-        """On how many links the node at that place of the list has an address."""
+        """Return the number of links of the node at this position in the nodelist."""
         return 1 if self.lame_every and place % self.lame_every == 0 else self.links
 
     def plan(self, me: NodeId, places: Mapping[NodeId, int], silence_ns: int) -> LinkConfig:
-        """What the machine of `me` is told when these nodes, with their places, are in its file."""
+        """Return the link configuration of node `me`, given each node's position in the nodelist."""
         links = tuple(
             LinkSettings(
                 number,
@@ -66,11 +63,11 @@ class LinkOptions:
 
 
 class Addresses:
-    """Where the nodes of one cluster are."""
+    """The network addresses of a cluster's nodes."""
 
     def __init__(self, nodes: Sequence[NodeId]) -> None:
         self.places: Final = {node: place for place, node in enumerate(nodes, 1)}
 
     def address(self, node: NodeId, link: int) -> str:
-        """Where the node's packets of that link come from."""
+        """Return the node's address and port on the given link."""
         return f"10.{link}.0.{self.places[node]}:{PORT + link}"

@@ -1,8 +1,7 @@
-"""A simulated cluster whose nodes speak over several links, with verbs to break single ones.
+"""The base class of simulated clusters that have several links.
 
-Interface:   what `Cluster` speaks; faults of one link, hints of closed ports.
-Corosync:    the interfaces of corosync.conf(5), each with a network of its own.
-Invariants:  a transport derives from it and makes its nodes.
+Each link, like an interface in corosync.conf(5), has its own network. This class adds faults on
+individual links and port-unreachable errors; each transport provides a subclass.
 """
 
 from enum import IntEnum
@@ -19,28 +18,28 @@ from unisono.testing._simulator.network import Link, Network, NetworkOptions
 from unisono.testing._simulator.node import SimulatedNode
 
 MEETING_NS: Final = 8 * SECOND
-"""What links may need after faults: a silence is noticed, and greetings are a second apart."""
+"""Extra recovery time for links to detect silence and retry handshakes, one second apart."""
 CALLS_PER_RING_CALL: Final = 20
-"""Pieces, heartbeats and reads: what one call of a ring's run comes to here, at most."""
+"""The factor by which fragments, heartbeats and reads multiply a run's scheduler calls."""
 
 
 class LinkedCluster(Cluster):
-    """All that a run acts upon, with `link_options` below the rings."""
+    """A simulated cluster whose nodes communicate over several links."""
 
-    nodes: dict[NodeId, LinkedNode]  # type: ignore[assignment]  # made by `_make_node`, and only there
+    nodes: dict[NodeId, LinkedNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
 
-    # -- what a transport says ---------------------------------------------------------------------
+    # -- provided by subclasses --------------------------------------------------------------------
 
     node_class: type[LinkedNode]
     link_options: LinkOptions
     addresses: Addresses
-    """Whoever derives sets this one and the options before the rest is made."""
+    """Subclasses must set this and `link_options` before calling the base constructor."""
 
     def _packet_type(self, packet: bytes) -> IntEnum | None:
-        """What anybody sees of a packet's kind."""
+        """Return the packet's type as visible on the wire, or None if it is not visible."""
         raise NotImplementedError
 
-    # -- the cluster ------------------------------------------------------------------------------
+    # -- overrides ---------------------------------------------------------------------------------
 
     def _calls_bound(self, nodes: int) -> int:
         return CALLS_PER_RING_CALL * calls_bound(nodes)
@@ -51,7 +50,7 @@ class LinkedCluster(Cluster):
         self.fabric = Fabric(
             self.scheduler, self.seed, options, how.links, how.path_bytes, self._packet_type
         )
-        # In all that a cluster asks of a network a fabric is one; nodes of this kind ask for more.
+        # A Fabric provides every Network method that the cluster itself uses.
         return cast("Network", self.fabric)
 
     def _make_node(self, node: NodeId, settings: RingSettings, lives_before: int = 0) -> LinkedNode:
@@ -80,11 +79,11 @@ class LinkedCluster(Cluster):
 
     @property
     def datagrams_sent(self) -> int:
-        """Datagrams that the rings gave away, one for each target."""
+        """The number of datagrams that the rings passed to their transports, per destination."""
         return sum(node.frames_sent for node in self.nodes.values())
 
     def _hint_of_closed_port(self, source: NodeId, node: NodeId, link: int) -> None:
-        """The kernel of `node` answers a packet of `source` to a port that is closed."""
+        """Possibly return a port-unreachable error from `node` to `source`."""
         if self._hints.random() < self.link_options.hints and self.fabric.is_open(
             node, source, link
         ):
@@ -92,60 +91,60 @@ class LinkedCluster(Cluster):
             self.scheduler.after(delay, self.nodes[source].unreachable, node, link)
 
     def recovery_bound(self, options: NetworkOptions) -> int:
-        """Links come before rings."""
+        """Return the ring's recovery time plus the time that the links need to come back."""
         return super().recovery_bound(options) + MEETING_NS
 
-    # -- verbs: one link --------------------------------------------------------------------------
+    # -- faults on one link ------------------------------------------------------------------------
 
     def _plane(self, link: int) -> Network:
         return self.fabric.planes[link % len(self.fabric.planes)]
 
     def _ends(self, link: int, source: NodeId, target: NodeId) -> list[Link]:
-        """One direction; all of a node (target 0); all (both 0)."""
+        """Return one direction, all directions of `source` if `target` is 0, or all if both are 0."""
         plane = self._plane(link)
         if source and target:
             return [(source, target)]
         return plane.links_of(source) if source else plane.links_between([])
 
     def cut_link(self, link: int, source: NodeId, target: NodeId) -> None:
-        """Lose everything on one link: one direction, one node's (target 0), or all (both 0)."""
+        """Cut one link in one direction, for one node (`target` 0), or for all (both 0)."""
         self._fault(f"cut link {link} {source} > {target}")
         self._plane(link).cut(self._ends(link, source, target))
 
     def join_link(self, link: int, source: NodeId, target: NodeId) -> None:
-        """End one such cut."""
+        """Undo one `cut_link` with the same arguments."""
         self._fault(f"rejoin link {link} {source} > {target}")
         self._plane(link).join(self._ends(link, source, target))
 
     def flap_link(self, link: int, period_ns: int) -> None:
-        """Cut one link for all, and join it, in turns."""
+        """Alternately cut and restore one link for all nodes, switching every `period_ns`."""
         self._fault(f"flap link {link} every {period_ns / MS:g} ms")
         self._plane(link).flap(self._ends(link, NodeId(0), NodeId(0)), period_ns)
 
     def unflap_link(self, link: int) -> None:
-        """No longer."""
+        """Stop the flapping of one link."""
         self._fault(f"unflap link {link}")
         self._plane(link).unflap(self._ends(link, NodeId(0), NodeId(0)))
 
     def set_network_of_link(self, link: int, **named: float) -> None:
-        """Change the probabilities and durations of one link."""
+        """Change fields of the `NetworkOptions` of one link."""
         named_text = " ".join(f"{name}={value:g}" for name, value in named.items())
         self._fault(f"network of link {link} {named_text}")
         self._plane(link).change(**named)
 
     def narrow(self, link: int, max_payload: int) -> None:
-        """The path of a link carries UDP payloads of at most `max_payload` bytes; 0: as before."""
+        """Limit a link's path to UDP payloads of `max_payload` bytes; 0 restores the default."""
         self._fault(f"link {link} carries {max_payload} bytes")
         payloads = self.fabric.max_payload
         payloads[link % len(payloads)] = max_payload or self.link_options.path_bytes
 
     def limit_path(self, node: NodeId, link: int, max_payload: int) -> None:
-        """The node's own interface takes no more than that, and says so."""
+        """Set the MTU of a node's own interface, which its transport is told about."""
         self._fault(f"interface {link} of {node} takes {max_payload} bytes")
         self.nodes[node].limit_path(link % self.link_options.links, max_payload)
 
     def hint(self, target: NodeId, about: NodeId, link: int) -> None:
-        """Somebody says that the port of `about` is closed."""
+        """Send `target` a forged port-unreachable error about node `about`."""
         self._fault(f"hint {target} about {about} link {link}")
         if about != target:
             self.nodes[target].unreachable(about, link % self.link_options.links)

@@ -1,11 +1,8 @@
-"""A simulated node with a transport's machine between its ring and the networks of its links.
+"""The base class of simulated nodes that run a multi-link transport below the ring.
 
-Interface:   packets over several links, hints of closed ports; a transport derives from it and
-             makes its machine.
-Corosync:    the daemon with a transport of several links; transport/linked.py.
-Invariants:  packets that came while the loop was busy are read together, by link and sender, as a
-             socket gives them; effects are carried out one by one, in order.
-Must not:    decides anything: what to break and when comes from faults.
+It mirrors the daemon's driver for such transports. Packets that arrive while the loop is busy are
+read in batches per link and sender, as from a socket, and effects are executed one at a time, in
+order. The node never decides to inject a fault itself.
 """
 
 from collections.abc import Callable, Sequence
@@ -43,14 +40,14 @@ from unisono.testing._simulator.node import (
 )
 
 READ_NS: Final = 20_000
-"""From the arrival of a packet to the moment when the loop reads what has come."""
+"""The delay between a packet's arrival and the event loop reading it."""
 HINT_PAUSE_NS: Final = 20 * MS
-"""A kernel does not answer every packet for a closed port."""
+"""The minimum interval between port-unreachable errors, which the kernel rate-limits."""
 
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """Where a packet seems to come from; `node` is None for an address that is nobody's."""
+    """The apparent source of a packet. `node` is None if the address belongs to no node."""
 
     node: NodeId | None
     link: int
@@ -58,7 +55,7 @@ class Origin:
 
 
 class LinkedNode(SimulatedNode):
-    """One machine whose daemon speaks over several links."""
+    """A simulated node whose daemon communicates over several links."""
 
     def __init__(
         self,
@@ -79,11 +76,11 @@ class LinkedNode(SimulatedNode):
         self.addresses = addresses
         self._seed = seed
         self.machine: Any = None
-        """The transport's machine while the daemon runs."""
+        """The transport's state machine, or None while the daemon is down."""
         self.frames_sent = 0
-        """Frames that the ring gave away, one for each target."""
+        """The number of frames that the ring passed to the transport, per destination."""
         self.hint: Callable[[NodeId, NodeId, int], None] = _say_nothing
-        """Tell a sender that this node's port on a link is closed."""
+        """The callback that reports this node's closed port to a sender."""
         self._is_reading = False
         self._read_ns = READ_NS
         self._hinted: dict[tuple[NodeId, int], int] = {}
@@ -103,27 +100,27 @@ class LinkedNode(SimulatedNode):
         self._packeteers = subscribers(trace.PacketSent)
         fabric.attach(node, self.arrive_over)
 
-    # -- what a transport says ---------------------------------------------------------------------
+    # -- provided by subclasses --------------------------------------------------------------------
 
     def _make_machine(self, who: trace.Process, plan: LinkConfig, random: Random) -> object:
-        """The machine of a new life."""
+        """Create the transport's state machine for a new incarnation."""
         raise NotImplementedError
 
     def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
-        """One for each effect that only this machine has."""
+        """Return handlers for the effects that are specific to this transport."""
         return {}
 
     def _begin_read(self) -> None:
-        """Packets are about to be read."""
+        """Prepare for reading a batch of packets."""
 
     def _seal_of(self, _datagram: bytes) -> bytes:
-        """What names the seal under which this datagram came; empty if nobody knows."""
+        """Return the key and nonce with which the datagram was encrypted, or b"" if unknown."""
         return b""
 
-    # -- what happens to the machine --------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self, *, keep_store: bool = True, stores_back: int = 0) -> None:
-        """Start the daemon, with what the operator has put there."""
+        """Start the daemon with a new transport built from the current configuration."""
         who = trace.Process(self.node, self.who.life + 1)
         random = Random(f"{self._seed}/entropy/{who.node}/{who.life}")
         self.machine = self._make_machine(who, self._plan(), random)
@@ -134,17 +131,17 @@ class LinkedNode(SimulatedNode):
         self.ask(Begin())
 
     def _plan(self) -> LinkConfig:
-        """What the node's configuration file says about the others."""
+        """Return the link configuration for the nodes in this node's nodelist."""
         listed = {node: self.addresses.places[node] for node in (*self.known, self.node)}
         return self.link_options.plan(self.node, listed, self.settings.token_timeout_ns)
 
     def crash(self) -> None:
-        """The daemon is gone, and with it all that its transport knew."""
+        """Kill the daemon, discarding all transport state."""
         self.machine = None
         super().crash()
 
     def ask(self, request: Any) -> None:
-        """Submit a request to the transport's machine, and carry out what comes of it."""
+        """Submit a request to the transport and execute the resulting effects."""
         if self.machine is not None and not self.paused:
             self.machine.submit(request, self._clock.now)
             self._carry_transport()
@@ -152,42 +149,42 @@ class LinkedNode(SimulatedNode):
                 self._carry()
 
     def unreachable(self, node: NodeId, link: int) -> None:
-        """The kernel was told that nobody listens at that node's port."""
+        """Report a port-unreachable error about `node` to the transport."""
         self.ask(Unreachable(node, link))
 
     def limit_path(self, link: int, size: int) -> None:
-        """The interface of the link takes UDP payloads of this size at most from now on."""
+        """Tell the transport that a link's interface accepts UDP payloads of up to `size` bytes."""
         self.ask(PathLimit(link, size))
 
     @property
     def more_parts(self) -> dict[str, object]:
-        """The machine below the ring."""
+        """The transport, for memory measurement."""
         return {"transport": self.machine}
 
     # -- pauses -----------------------------------------------------------------------------------
 
     def pause(self, *, clock_too: bool = False) -> None:
-        """Stop the process; with `clock_too` it will not notice."""
+        """Suspend the process. With `clock_too`, it cannot detect the pause."""
         if not self.paused:
             self._paused_at = self._clock.now
         super().pause(clock_too=clock_too)
 
     def resume(self) -> None:
-        """Let the process go on; one that sees that it stood still says so before it reads."""
+        """Resume the process, notifying the transport first if it detects a long pause."""
         if self.paused and self.machine is not None:
             self._clock.run()
             if self._clock.now - self._paused_at > self.settings.token_timeout_ns // 2:
                 self.machine.submit(Paused(), self._clock.now)
         super().resume()
 
-    # -- what comes in ----------------------------------------------------------------------------
+    # -- input -------------------------------------------------------------------------------------
 
     def arrive_over(self, packet: bytes, source: NodeId, link: int) -> None:
-        """One packet from the network."""
+        """Receive a packet from another node."""
         self.arrive_from(packet, Origin(source, link, self.addresses.address(source, link)))
 
     def arrive_from(self, packet: bytes, origin: Origin) -> None:
-        """One packet from wherever it seems to come."""
+        """Receive a packet whose origin may be spoofed."""
         if self.totem is None:
             self._refuse(origin)
             return
@@ -204,7 +201,7 @@ class LinkedNode(SimulatedNode):
             self.world.scheduler.after(self._read_ns, self._read_all, self.who.life)
 
     def _refuse(self, origin: Origin) -> None:
-        """The host is there, the daemon is not."""
+        """Answer a packet for a stopped daemon with a rate-limited port-unreachable error."""
         node, now = origin.node, self._now
         if node is None or node == self.node:
             return
@@ -221,7 +218,7 @@ class LinkedNode(SimulatedNode):
             self._catch_up()
 
     def _read(self, datagram: bytes, source: Any) -> None:
-        """One read of a socket: this packet, and those behind it from the same address."""
+        """Read this packet and any that directly follow it from the same address, as one batch."""
         machine, inbox = self.machine, self._inbox
         if machine is None:
             return
@@ -251,13 +248,13 @@ class LinkedNode(SimulatedNode):
                 return
 
     def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
-        """Put something before the place through which the ring's datagrams come."""
+        """Wrap the callback through which the transport passes datagrams to the ring."""
         self._accept = wrap(self._accept)
 
-    # -- the wiring -------------------------------------------------------------------------------
+    # -- driver loop -------------------------------------------------------------------------------
 
     def _carry_transport(self) -> None:
-        """The machine's effects, in order, at once; what the ring makes of them waits."""
+        """Execute the transport's effects in order. The ring's resulting effects run later."""
         machine = self.machine
         if machine is not None:
             carry_out(machine.drain, self._carry_out, lambda: self.machine is machine)
@@ -277,7 +274,7 @@ class LinkedNode(SimulatedNode):
                 self._carry_transport()
         super()._expire_due()
 
-    # -- one handler per effect -------------------------------------------------------------------
+    # -- effect handlers ---------------------------------------------------------------------------
 
     def _send_to(self, effect: SendTo) -> None:
         self._tap.passed(effect.datagram)
@@ -322,7 +319,7 @@ class LinkedNode(SimulatedNode):
             self._put(way, packet)
 
     def _put_some(self, copies: list[tuple[Path, bytes]], count: int, choice: int) -> None:
-        """The first few: way by way, or packet by packet; then the daemon dies."""
+        """Send some of the packets, ordered by path or by packet, and then crash."""
         if choice & 1:
             copies = [copy for first in range(count) for copy in copies[first::count]]
         for way, packet in copies[: (choice >> 1) % (len(copies) or 1)]:
@@ -342,7 +339,7 @@ class LinkedNode(SimulatedNode):
             self._accept(bytes(frame), effect.node)
 
     def _hand_on(self, datagram: bytes, source: NodeId) -> None:
-        """A frame that the transport vouches for goes to the ring."""
+        """Pass a frame that the transport has accepted to the ring."""
         core = self.core
         assert core is not None
         if self._accepters:
@@ -354,7 +351,7 @@ class LinkedNode(SimulatedNode):
         core.receive(datagram, source, self._clock.now)
 
     def _peer_gone(self, effect: Any) -> None:
-        """The node that the effect names."""
+        """Tell the ring that the transport considers a node down."""
         self._is_ring_touched = self._is_fed = True
         if self.core is not None:
             self.core.submit(NodeDown(effect.node), self._clock.now)
@@ -367,4 +364,4 @@ class LinkedNode(SimulatedNode):
 
 
 def _say_nothing(source: NodeId, node: NodeId, link: int) -> None:
-    """For a host that is down with its daemon."""
+    """Send no port-unreachable error, as when the whole host is down."""

@@ -1,8 +1,8 @@
-"""unisono-sim: run seeds, print one line per seed; a failure prints the command that repeats it.
+"""The `unisono-sim` command, which runs seeds and prints one line for each.
 
-Interface:   `unisono-sim --seed N [--seeds COUNT] [--nodes K] [--profile NAME] [--trace]`; one seed
-             as a page (`--html`) or cut down (`--shrink`).
-Invariants:  exit status 1 when anything fails. The wall clock measures, and ends the shrinking.
+On failure it prints the command that reproduces the run and exits with status 1. It can also render
+a run as a web page (`--html`) or minimise a failing one (`--shrink`). The wall clock is used only
+to measure speed and to limit shrinking.
 """
 
 import argparse
@@ -28,17 +28,17 @@ from unisono.testing._simulator.trace import Record, format_record
 SEEDS_MAX: Final = 1_000_000
 SECONDS_MAX: Final = 86_400
 JOBS_MAX: Final = 256
-EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "wrong arguments"}
+EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "invalid arguments"}
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Return the argument parser."""
     kinds = "\n".join(f"  {kind.name:<12}{kind.summary}" for kind in load_fault_profiles())
     parser = argparse.ArgumentParser(
         prog="unisono-sim",
-        description="Run the cluster protocol on simulated machines, with virtual time and\n"
-        "injected faults, and check every promise that it makes. A seed decides\n"
-        "everything that happens: the same seed gives the same run.",
+        description="Run the cluster protocol on simulated nodes, with virtual time and injected\n"
+        "faults, and check its guarantees. Runs are deterministic: the same seed\n"
+        "always produces the same run.",
         epilog=f"fault profiles, for --profile:\n{kinds}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -55,32 +55,35 @@ def build_parser() -> argparse.ArgumentParser:
         type=between(0, NODES_DRAWN_MAX, int),
         default=0,
         metavar="COUNT",
-        help="number of nodes (default 0: the seed decides)",
+        help="number of nodes (default 0: derived from the seed)",
     )
     parser.add_argument(
         "--stack",
         choices=STACKS,
         default="",
-        help="layers to run with the ring (default: the seed decides)",
+        help="protocol layers to run with the ring (default: derived from the seed)",
     )
     parser.add_argument(
         "--profile",
         choices=[kind.name for kind in load_fault_profiles()],
         default="",
         metavar="NAME",
-        help="kind of faults, see below (default: the seed decides)",
+        help="fault profile, listed below (default: derived from the seed)",
     )
     parser.add_argument(
         "--jobs",
         type=between(0, JOBS_MAX, int),
         default=0,
         metavar="COUNT",
-        help="parallel processes (default 0: one for each CPU)",
+        help="number of parallel processes (default 0: one per CPU)",
     )
-    parser.add_argument("--verbose", action="store_true", help="print the counters of each seed")
-    parser.add_argument("--trace", action="store_true", help="print each event")
+    parser.add_argument("--verbose", action="store_true", help="print event counters for each seed")
+    parser.add_argument("--trace", action="store_true", help="print every trace event")
     parser.add_argument(
-        "--html", type=Path, metavar="FILE", help="write the run of --seed as a web page"
+        "--html",
+        type=Path,
+        metavar="FILE",
+        help="write a timeline of the run to FILE as a web page",
     )
     parser.add_argument(
         "--shrink",
@@ -92,19 +95,19 @@ def build_parser() -> argparse.ArgumentParser:
         "--seconds",
         type=between(0, SECONDS_MAX, float),
         default=SECONDS,
-        help=f"time limit of --shrink (default {SECONDS:g})",
+        help=f"time limit for --shrink, in seconds (default {SECONDS:g})",
     )
     parser.add_argument(
         "--commit",
         default=os.environ.get("UNISONO_COMMIT", ""),
         metavar="ID",
-        help="commit to name in a failure report (default: UNISONO_COMMIT)",
+        help="commit ID to include in failure reports (default: UNISONO_COMMIT)",
     )
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Entry point; returns the exit status."""
+    """Run the command and return its exit status."""
     return finish("unisono-sim", lambda: _run(build_parser().parse_args(arguments)))
 
 
@@ -135,7 +138,7 @@ def _leave_ctrl_c_to_parent() -> None:
 
 
 def _look_into(options: argparse.Namespace) -> int:
-    """One seed: its picture, or what is left of it when all that does not matter is gone."""
+    """Run a single seed, then render it as a page or shrink it as requested."""
     plan = draw_plan(Request(options.seed, options.nodes, options.stack, options.profile))
     recorder = Recorder()
     outcome = run_plan(plan, recorder)

@@ -1,6 +1,6 @@
-"""Messages of simulated applications: every content is unique, so that it names itself.
+"""Unique payloads for simulated applications, and the keys that identify them in the trace.
 
-Invariants:  a payload's first bytes are its number, the rest a pattern that depends on it.
+A payload starts with a serial number, followed by a pattern derived from that number.
 """
 
 from hashlib import blake2b
@@ -11,9 +11,9 @@ _SIZE_SHIFT: Final = 64
 
 
 def key_of(group: bytes, *pieces: bytes | bytearray | memoryview) -> int:
-    """The name of a message in the trace: its size and a hash of its group and content.
+    """Return a message's trace key, which combines its size with a hash of group and content.
 
-    64 bits, because a checksum of 32 does meet itself in a run of some thousand messages.
+    The hash has 64 bits because 32-bit checksums do collide in runs of a few thousand messages.
     """
     content = blake2b(group, digest_size=8)
     size = 0
@@ -24,12 +24,12 @@ def key_of(group: bytes, *pieces: bytes | bytearray | memoryview) -> int:
 
 
 def size_of(key: int) -> int:
-    """The size in bytes of the message that `key` names."""
+    """Return the size in bytes of the message that `key` identifies."""
     return key >> _SIZE_SHIFT
 
 
 class Mint:
-    """Makes payloads of a wished size; no two are equal."""
+    """A generator of unique payloads."""
 
     __slots__ = ("_next",)
 
@@ -37,7 +37,7 @@ class Mint:
         self._next: dict[int, int] = {}
 
     def make(self, size: int) -> bytes:
-        """A payload of `size` bytes, or of the next size that still has an unused number."""
+        """Return a new payload of `size` bytes, or a longer one if that size is exhausted."""
         width = min(size, NUMBER_BYTES)
         while True:
             number = self._next.get(width, 0)

@@ -1,10 +1,10 @@
-"""Network: datagrams between simulated nodes, with every common way of going wrong by name.
+"""A simulated datagram network with configurable faults.
 
-Interface:   `send(source, target, datagram)`; calls the target's inlet after the drawn delay.
-See also:    TigerBeetle testing/packet_simulator.zig; FoundationDB's clogging (sim2.actor.cpp).
-Invariants:  one source of dice; bounded datagrams in flight; order per pair unless reordered; a
-             fault that does not act costs nothing.
-Must not:    looks past a datagram's type.
+Datagrams between two nodes arrive in order unless reordering is enabled, and the number in flight
+is bounded. All randomness comes from one generator, and an inactive fault costs nothing. The
+network inspects only a datagram's type.
+
+Compare TigerBeetle's testing/packet_simulator.zig and clogging in FoundationDB's sim2.actor.cpp.
 """
 
 from collections import deque
@@ -20,22 +20,22 @@ from unisono._engine.totem.wire import srp
 from unisono.testing._simulator.scheduler import Scheduler
 
 IN_FLIGHT_PER_PAIR_MAX: Final = 4_096
-"""Datagrams between one source and one target at once; more are lost, as in a switch."""
+"""The maximum number of datagrams in flight on one link. As in a switch, any excess is dropped."""
 HELD_PER_PAIR_MAX: Final = 4_096
-"""Datagrams that a clogged link keeps; more are lost."""
+"""The maximum number of datagrams that a clogged link holds. Any excess is dropped."""
 REPLAYS_MAX: Final = 4_096
-"""Late copies in flight in the whole network."""
+"""The maximum number of replayed datagrams in flight in the whole network."""
 REPLAY_NS_MIN: Final = SECOND
-"""A copy that comes later than this is a replay from another time."""
+"""The minimum delay of a replay, which distinguishes it from an ordinary duplicate."""
 RECORDED_MAX: Final = 512
-"""Datagrams that an eavesdropper remembers."""
+"""The number of datagrams that the eavesdropper keeps."""
 
 Link: TypeAlias = tuple[NodeId, NodeId]
-"""Source and target: each direction is a link of its own."""
+"""A (source, target) pair. Each direction is a separate link."""
 
 
 class DatagramKind(IntEnum):
-    """The ring's message types as the header says them; a leave is a join without a node id."""
+    """The ring's message types. LEAVE is a join message whose header has no node ID."""
 
     TOKEN = srp.TYPE_TOKEN
     MCAST = srp.TYPE_MCAST
@@ -49,39 +49,39 @@ class DatagramKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class NetworkOptions:
-    """Probabilities are 0 to 1 per datagram and target; durations are nanoseconds."""
+    """Network behaviour. Probabilities are per datagram and destination, from 0 to 1."""
 
     loss: float = 0.0
     delay_min_ns: int = 50_000
     delay_mean_ns: int = 100_000
-    """Mean of the exponential tail on top of the minimum."""
+    """The mean of the exponentially distributed delay that is added to the minimum."""
     tail_shape: float = 0.0
-    """Above 0 the tail is Pareto's of this shape: most are quick, a few are very late."""
+    """If positive, the added delay follows a heavy-tailed Pareto distribution of this shape."""
     tail_ns_max: int = 500 * MS
     reorder: float = 0.0
-    """Chance to be held back by up to `reorder_ns` while later datagrams overtake."""
+    """The probability of an extra delay of up to `reorder_ns`, letting later datagrams overtake."""
     reorder_ns: int = 2 * MS
     duplicate: float = 0.0
     duplicate_ns: int = 5 * MS
-    """A duplicate arrives up to this much later."""
+    """The maximum extra delay of a duplicate."""
     replay: float = 0.0
-    """Chance that one more copy arrives between REPLAY_NS_MIN and `replay_ns` later."""
+    """The probability that a copy arrives between `REPLAY_NS_MIN` and `replay_ns` later."""
     replay_ns: int = 60 * SECOND
     burst: float = 0.0
-    """Chance that a link turns bad at a datagram (Gilbert-Elliott); a bad one loses much."""
+    """The probability that a link enters the lossy state of the Gilbert-Elliott model."""
     burst_length: int = 10
-    """Datagrams that a link stays bad for, on average."""
+    """The mean number of datagrams for which a link stays in the lossy state."""
     burst_loss: float = 0.9
     corrupt: float = 0.0
-    """Chance that bits flip or the end is missing: what a checksum should have caught."""
+    """The probability of bit flips or truncation that the UDP checksum fails to catch."""
     capacity_bytes_s: int = 0
-    """Bytes per second of each link; 0 is without bound."""
+    """The bandwidth of each link, in bytes per second. 0 means unlimited."""
     backlog_bytes: int = 64 * 1024
-    """What may wait for such a link; more is lost."""
+    """The queue size of a bandwidth-limited link. Any excess is dropped."""
 
     @property
     def is_rough(self) -> bool:
-        """Whether more is asked for than loss, delay, reordering and duplicates."""
+        """Whether any fault other than loss, delay, reordering or duplication is enabled."""
         return bool(
             self.tail_shape or self.replay or self.burst or self.corrupt or self.capacity_bytes_s
         )
@@ -89,9 +89,9 @@ class NetworkOptions:
 
 @dataclass(slots=True)
 class Rule:
-    """Scripted fault: the next `count` datagrams of `kind` from `source` to `target`.
+    """A scripted fault for the next `count` datagrams of `kind` from `source` to `target`.
 
-    None matches any. `action` is drop, duplicate, or delay (by `delay_ns`).
+    None matches anything. `action` is "drop", "duplicate" or "delay" (by `delay_ns`).
     """
 
     kind: IntEnum | None
@@ -104,7 +104,7 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Sieve:
-    """Lasting loss of what matches; None matches any kind or node."""
+    """A persistent loss rate for matching datagrams. None matches any kind or node."""
 
     kind: IntEnum | None
     source: NodeId | None
@@ -117,7 +117,7 @@ Inlet: TypeAlias = Callable[[bytes, NodeId], None]
 
 
 def kind_of(datagram: bytes) -> DatagramKind | None:
-    """The ring message type of `datagram`, None if it is none."""
+    """Return the ring message type of `datagram`, or None if it is not a ring message."""
     if len(datagram) < srp.HEADER_LAYOUT.size:
         return None
     _, _, number, _, sender, _ = srp.HEADER_LAYOUT.unpack_from(datagram)
@@ -127,7 +127,7 @@ def kind_of(datagram: bytes) -> DatagramKind | None:
 
 
 class Network:
-    """All links of one cluster; `name` says which kind a datagram is of, for rules and sieves."""
+    """All links of one cluster. `classify` gives a datagram's type for rules and loss filters."""
 
     __slots__ = (
         "_bad",
@@ -169,11 +169,11 @@ class Network:
         self.delivered = 0
         self.lost = 0
         self.replays = 0
-        """Late copies that are still to come."""
+        """The number of replayed datagrams still in flight."""
         self.replays_until = 0
-        """When the last of them arrives."""
+        """The arrival time of the last replayed datagram."""
         self.recorded: deque[bytes] | None = None
-        """What an eavesdropper has heard lately, once there is one."""
+        """The most recently captured datagrams, or None if capture is off."""
         self._scheduler = scheduler
         self._random = random
         self._inlets: dict[NodeId, Inlet] = {}
@@ -192,15 +192,16 @@ class Network:
         self._rough = options.is_rough
 
     def attach(self, node: NodeId, inlet: Inlet) -> None:
-        """Deliver datagrams for `node` to `inlet(datagram, source)`."""
+        """Register `inlet(datagram, source)` to receive the datagrams for `node`."""
         self._inlets[node] = inlet
 
-    # -- faults: links ----------------------------------------------------------------------------
+    # -- link faults -------------------------------------------------------------------------------
 
     def links_between(self, sides: Iterable[Iterable[NodeId]]) -> list[Link]:
-        """Every link between two nodes that share no side; a node on no side is alone.
+        """Return all links between nodes that share no side.
 
-        Sides may overlap: two that share one node are joined by a bridge.
+        A node that is on no side is isolated. Sides may overlap, in which case the shared node acts
+        as a bridge.
         """
         sets = [frozenset(side) for side in sides]
         return [
@@ -211,40 +212,40 @@ class Network:
         ]
 
     def links_of(self, node: NodeId) -> list[Link]:
-        """Every link from and to `node`."""
+        """Return all links to and from `node`."""
         others = [other for other in self._inlets if other != node]
         return [(node, other) for other in others] + [(other, node) for other in others]
 
     def cut(self, links: Iterable[Link]) -> None:
-        """Lose everything on `links`, until joined as often as cut."""
+        """Drop all datagrams on `links`. Cuts are counted, and each needs its own `join`."""
         for link in links:
             self._cut[link] = self._cut.get(link, 0) + 1
 
     def join(self, links: Iterable[Link]) -> None:
-        """End one cut of each of `links`."""
+        """Undo one cut on each of `links`."""
         _end(self._cut, links)
 
     def partition(self, sides: Iterable[Iterable[NodeId]]) -> None:
-        """Cut every link between nodes that share no side; a node on no side is alone."""
+        """Cut all links between nodes that share no side."""
         self.cut(self.links_between(sides))
 
     def cut_one_way(self, source: NodeId, target: NodeId) -> None:
-        """Lose everything from `source` to `target`."""
+        """Drop all datagrams from `source` to `target`."""
         self.cut([(source, target)])
 
     def heal(self) -> None:
-        """Join every link again."""
+        """Remove all cuts and stop all flapping."""
         self._cut.clear()
         self._flaps.clear()
 
     def flap(self, links: Sequence[Link], period_ns: int) -> None:
-        """Cut `links` now, and join and cut them in turn every `period_ns`."""
+        """Cut `links` now, then alternately restore and cut them every `period_ns`."""
         self.unflap(links)
         self._serial += 1
         self._toggle(tuple(links), period_ns, self._serial, True)
 
     def unflap(self, links: Sequence[Link]) -> None:
-        """End the flapping of exactly these links."""
+        """Stop the flapping that was started for exactly these links."""
         _, is_down = self._flaps.pop(tuple(links), (0, False))
         if is_down:
             self.join(links)
@@ -263,13 +264,13 @@ class Network:
             self._toggle(links, period, serial, not is_down)
 
     def clog(self, links: Iterable[Link]) -> None:
-        """Hold everything that arrives over `links`, until unclogged as often."""
+        """Hold back all datagrams on `links`. Clogs are counted, and each needs its own `unclog`."""
         for link in links:
             self._clogs[link] = self._clogs.get(link, 0) + 1
             self._held.setdefault(link, [])
 
     def unclog(self, links: Iterable[Link]) -> None:
-        """End one clog of each of `links`; what was held arrives now, in order."""
+        """Undo one clog on each of `links`, delivering the held datagrams of freed links in order."""
         links = list(links)
         _end(self._clogs, links)
         for link in links:
@@ -279,60 +280,60 @@ class Network:
                     self._scheduler.after(0, self._arrive, link, datagram)
 
     def is_open(self, link: Link) -> bool:
-        """Whether nothing cuts it."""
+        """Return True if the link is not cut."""
         return link not in self._cut
 
     @property
     def last_arrival(self) -> int:
-        """When the last of what is in flight arrives, but for copies a few milliseconds later."""
+        """The arrival time of the last datagram in flight, ignoring duplicated and reordered ones."""
         return max(self.replays_until, *self._last_arrival.values(), 0)
 
     @property
     def holds_the_past(self) -> bool:
-        """Whether datagrams of long ago may still arrive."""
+        """Whether replayed or clogged datagrams may still arrive."""
         return bool(self.replays or self._held)
 
-    # -- faults: datagrams ------------------------------------------------------------------------
+    # -- datagram faults ---------------------------------------------------------------------------
 
     def change(self, **named: float) -> None:
-        """Replace options of the whole network by name."""
-        self.options = replace(self.options, **named)  # type: ignore[arg-type]  # named by caller
+        """Change fields of the options of the whole network."""
+        self.options = replace(self.options, **named)  # type: ignore[arg-type]  # The caller supplies the field names.
         self._look()
 
     def change_link(self, link: Link, **named: float) -> None:
-        """Replace options of one link by name; without names it is like the others again."""
+        """Override option fields for one link, or remove its overrides if none are given."""
         if named:
             options = self._pair_options.get(link, self.options)
-            options = replace(options, **named)  # type: ignore[arg-type]  # named by caller
+            options = replace(options, **named)  # type: ignore[arg-type]  # The caller supplies the field names.
             self._pair_options[link] = options
         else:
             self._pair_options.pop(link, None)
         self._look()
 
     def add_sieve(self, sieve: Sieve) -> None:
-        """Lose a share of what `sieve` matches from now on."""
+        """Start dropping a fraction of the datagrams that the filter matches."""
         self._sieves.append(sieve)
         self._look()
 
     def remove_sieve(self, sieve: Sieve) -> None:
-        """No longer, if it was there."""
+        """Remove the filter if it is present."""
         if sieve in self._sieves:
             self._sieves.remove(sieve)
             self._look()
 
     def add_rule(self, rule: Rule) -> None:
-        """Let a scripted fault act on the next datagrams that it matches."""
+        """Apply a scripted fault to the next datagrams that it matches."""
         self._rules.append(rule)
         self._look()
 
     def record(self) -> None:
-        """Let an eavesdropper listen from now on."""
+        """Start capturing datagrams in `recorded`."""
         if self.recorded is None:
             self.recorded = deque(maxlen=RECORDED_MAX)
             self._look()
 
     def calm(self, options: NetworkOptions) -> None:
-        """End every fault and go on with `options` on every link; replays are still to come."""
+        """End all faults and apply `options` to every link. Replays in flight still arrive."""
         self.heal()
         self.unclog([link for link, times in self._clogs.items() for _ in range(times)])
         self._rules.clear()
@@ -355,7 +356,7 @@ class Network:
     # -- datagrams --------------------------------------------------------------------------------
 
     def send(self, source: NodeId, target: NodeId, datagram: bytes) -> None:
-        """Send one datagram; it arrives later, twice, or never."""
+        """Send a datagram, which may be delayed, duplicated or dropped."""
         link = (source, target)
         self.sent += 1
         if link in self._cut:
@@ -373,19 +374,19 @@ class Network:
                 self._launch(link, datagram, options, late=max(1, late))
 
     def send_all(self, source: NodeId, datagrams: list[bytes]) -> None:
-        """Send each datagram, in order, to every other node."""
+        """Send the datagrams, in order, to every other node."""
         for target in self._inlets:
             if target != source:
                 for datagram in datagrams:
                     self.send(source, target, datagram)
 
     def fan_out(self, source: NodeId, datagrams: list[bytes]) -> list[tuple[NodeId, bytes]]:
-        """What `send_all` sends to whom, one by one."""
+        """Return the (target, datagram) pairs that `send_all` would send."""
         targets = [target for target in self._inlets if target != source]
         return [(target, datagram) for target in targets for datagram in datagrams]
 
     def _send_rough(self, link: Link, datagram: bytes) -> None:
-        """The long way, for faults that are rare."""
+        """Send a datagram through the slow path, which implements the less common faults."""
         options = self._pair_options.get(link, self.options)
         random = self._random
         if self.recorded is not None:
@@ -429,7 +430,7 @@ class Network:
         return random.random() < options.burst_loss
 
     def _wait_for_room(self, link: Link, size: int, options: NetworkOptions) -> int | None:
-        """Nanoseconds until the link has taken `size` bytes; None when its queue is full."""
+        """Return the queueing and transmission delay in nanoseconds, or None if the queue is full."""
         rate = options.capacity_bytes_s
         if not rate:
             return 0
@@ -454,7 +455,7 @@ class Network:
     def _launch(
         self, link: Link, datagram: bytes, options: NetworkOptions, wait: int = 0, late: int = 0
     ) -> None:
-        """Let a copy fly: `wait` is the queue before the link; `late` lets others overtake."""
+        """Schedule an arrival. `wait` is queueing delay; `late` is delay that allows overtaking."""
         flying = self._in_flight.get(link, 0)
         if flying >= IN_FLIGHT_PER_PAIR_MAX:
             self.lost += 1
@@ -466,7 +467,7 @@ class Network:
             delay = wait + options.delay_min_ns
             delay += min(int(share * options.delay_mean_ns), options.tail_ns_max)
         else:
-            # The exponential distribution, as random.expovariate has it.
+            # Equivalent to random.expovariate.
             share = -log(1.0 - random.random())
             delay = wait + options.delay_min_ns + int(share * options.delay_mean_ns)
         arrival = self._scheduler.now + delay
@@ -475,7 +476,7 @@ class Network:
         elif options.reorder and random.random() < options.reorder:
             arrival += int(random.random() * options.reorder_ns)
         else:
-            # Equal arrival times keep their order in the scheduler, so ">=" is order enough.
+            # The scheduler preserves the order of equal times, so clamping keeps the link FIFO.
             last = self._last_arrival.get(link, 0)
             if arrival < last:
                 arrival = last
@@ -530,7 +531,7 @@ def _matches(wanted: Rule | Sieve, kind: IntEnum | None, link: Link) -> bool:
 
 
 def corrupted(random: Random, datagram: bytes) -> bytes:
-    """The same with one to eight bits flipped, or cut short, or both."""
+    """Return a copy of `datagram` that may have 1 to 8 bits flipped and may be truncated."""
     changed = bytearray(datagram)
     if changed and random.random() < 0.7:
         for _ in range(random.randint(1, 8)):

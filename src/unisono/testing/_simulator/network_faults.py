@@ -1,8 +1,7 @@
-"""Network faults: everything that a network does to datagrams, as fault generators.
+"""Fault generators for the network.
 
-Interface:   `NETWORK_FAULTS`: names and fault generators.
-See also:    FoundationDB's RandomClogging and swizzle-clog; TigerBeetle's packet simulator.
-Invariants:  what a network may do: it loses, delays, repeats and reorders, but never lies.
+These faults drop, delay, duplicate and reorder datagrams, but never alter them. Compare
+FoundationDB's RandomClogging and swizzle-clogging, and TigerBeetle's packet simulator.
 """
 
 from random import Random
@@ -19,7 +18,7 @@ from unisono.testing._simulator.fault import (
 )
 
 LONG: Final = 5.0
-"""Time-outs that a partition or a worse network lasts at most."""
+"""The maximum duration of a partition or network degradation, in token timeouts."""
 KINDS_LOST: Final = ("token", "token", "mcast", "mcast", "join", "commit", "merge", "cancel", "")
 
 
@@ -27,7 +26,7 @@ def _until(random: Random, window: FaultWindow, begin: int) -> int:
     return begin + duration(random, window, LONG)
 
 
-# -- who hears whom -------------------------------------------------------------------------------
+# -- connectivity ----------------------------------------------------------------------------------
 
 
 def _cut(random: Random, window: FaultWindow, begin: int, sides: list[list[NodeId]]) -> list[Fault]:
@@ -50,7 +49,7 @@ def _partition(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _regroup(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Nodes go from one partition to the next, each of which lasts until rings have formed."""
+    """Move directly from one partition to the next, each lasting long enough for rings to form."""
     faults: list[Fault] = []
     before: tuple[tuple[NodeId, ...], ...] = ()
     for _ in range(random.randint(2, 6)):
@@ -65,14 +64,14 @@ def _regroup(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _bridge(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Two cliques that share one node."""
+    """Partition the nodes into two cliques that share one node."""
     bridge = random.choice(window.nodes)
     sides = _split(random, window, 2)
     return _cut(random, window, begin, [sorted({*side, bridge}) for side in sides])
 
 
 def _cliques(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A ring of cliques: each node hears its neighbours on a circle only."""
+    """Arrange the nodes in a circle in which each can reach only its neighbours."""
     circle = random.sample(list(window.nodes), len(window.nodes))
     width = random.randint(2, 3)
     around = [*circle, *circle[: width - 1]]
@@ -89,7 +88,7 @@ def _one_way(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _broken_pair(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """As long as the faults last, two nodes do not hear each other, or one not the other."""
+    """Cut one or both directions between two nodes for the rest of the fault phase."""
     first, second = two(random, window)
     cuts = [Fault(begin, "cut_one_way", (first, second))]
     if random.random() < 0.5:
@@ -98,7 +97,7 @@ def _broken_pair(random: Random, window: FaultWindow, begin: int) -> list[Fault]
 
 
 def _flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Two sides, or one pair, part and meet every 1 to 5,000 ms."""
+    """Toggle a partition, or the link between two nodes, with a period of 1 ms to 5 s."""
     first, second = two(random, window)
     sides = _split(random, window, 2)
     if random.random() < 0.5:
@@ -111,7 +110,7 @@ def _flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-# -- when it arrives ------------------------------------------------------------------------------
+# -- delay -----------------------------------------------------------------------------------------
 
 
 def _clog(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
@@ -124,7 +123,7 @@ def _clog(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _swizzle(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Some nodes are clogged one after the other, and unclogged in another order."""
+    """Clog several nodes one after another, then unclog them in a random order."""
     nodes = random.sample(list(window.nodes), random.randint(1, len(window.nodes)))
     step = duration(random, window, 1.0)
     faults = []
@@ -152,7 +151,7 @@ def _tail(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _lag(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """One node, or one direction, is far away: 0.05 ms to 3 s."""
+    """Add 0.05 ms to 3 s of latency to one node or one direction."""
     node = random.choice(window.nodes)
     link = random.choice([two(random, window), (node, node)])
     delay = ("delay_min_ns", int(MS * spread(random, 0.05, 3_000)))
@@ -162,7 +161,7 @@ def _lag(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-# -- whether it arrives, and how often ------------------------------------------------------------
+# -- loss and duplication --------------------------------------------------------------------------
 
 
 def _worse_network(
@@ -176,7 +175,7 @@ def _worse_network(
 
 
 def _rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """One or two of loss, reordering, duplicates and delay, everywhere."""
+    """Apply one or two of loss, reordering, duplication and delay to the whole network."""
     changes: dict[str, tuple[float, ...]] = {
         "loss": (0.01, 0.05, 0.2, 0.3, 0.4),
         "reorder": (0.01, 0.1, 0.3),
@@ -189,7 +188,7 @@ def _rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _bursts(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Loss in bursts (Gilbert-Elliott)."""
+    """Drop datagrams in bursts (Gilbert-Elliott model)."""
     return _worse_network(
         random,
         window,
@@ -203,14 +202,14 @@ def _bursts(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _replays(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Copies that come up to 60 s late, long after their ring is gone."""
+    """Replay datagrams up to 60 s later, long after their ring has gone."""
     share = spread(random, 0.003, 0.1)
     late = int(SECOND * spread(random, 1.1, 60))
     return _worse_network(random, window, begin, {"replay": share, "replay_ns": late})
 
 
 def _sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """One kind of datagram is lost: everywhere, from one node, to one node, or between two."""
+    """Drop one kind of datagram everywhere, from one node, to one node or between two."""
     source, target = two(random, window)
     if random.random() < 0.5:
         source = NodeId(0)

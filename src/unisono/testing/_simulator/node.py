@@ -1,10 +1,8 @@
-"""A simulated node: drives the node core that the daemon drives, under virtual time.
+"""A simulated node, which drives the daemon's `NodeCore` in virtual time.
 
-Interface:   datagrams from the network, requests of simulated clients, virtual timers.
-Corosync:    exec/main.c.
-Invariants:  effects are carried out one by one, in order, and the node may crash between any two;
-             the core sees only the node's own clock, the trace only the world's.
-Must not:    decides anything: what to break and when comes from faults.
+It plays the role of Corosync's exec/main.c. Effects are executed one at a time, in order, and the
+node can crash between any two. The core sees only the node's own clock, whereas the trace uses
+global time. The node never decides to inject a fault itself.
 """
 
 from collections import deque
@@ -69,69 +67,69 @@ from unisono.testing._simulator.packet_observer import TAPPED_GROUPS, PacketObse
 from unisono.testing._simulator.scheduler import Livelock, Scheduler
 
 INBOX_BYTES_MAX: Final = 2_179_072
-"""A socket's receive buffer while its process sleeps: Corosync's SO_RCVBUF."""
+"""The size of the socket's receive buffer, equal to Corosync's SO_RCVBUF."""
 READ_PER_WAKE_MAX: Final = 64
-"""Datagrams that a driver reads before it looks at its timers (DESIGN D1)."""
+"""The number of datagrams that a driver reads before checking its timers (decision D1)."""
 EFFECTS_PER_CALL_MAX: Final = 100_000
 STORES_KEPT: Final = 64
-"""Ring sequences that were stored one after the other: a disk image may be of any of them."""
+"""The number of previously stored ring sequences to which a disk can be rolled back."""
 SYNC: Final = "sync"
-"""The part of State.OPERATIONAL in which the services agree."""
+"""The pseudo-state for the part of `State.OPERATIONAL` in which the services synchronise."""
 KEPT_MAX: Final = 512
-"""Multicasts that the ring refused and the core keeps; clients are paused long before."""
+"""The limit on multicasts buffered in the core. Clients are paused long before it is reached."""
 SHOWN: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
-"""What ring and services say to each other, for the trace."""
+"""The events between ring and services that the core exposes for the trace."""
 
 News: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
-"""What the services are told whether clients are read or not."""
+"""Inputs that reach the services even while client requests are paused."""
 
 
 class IpcInterface(Protocol):
-    """The simulated clients of one node."""
+    """The interface between a simulated node and its clients."""
 
     def carry(self, effect: Reply | Notify | Disconnect) -> None:
-        """An effect for one of them."""
+        """Deliver an effect to its client."""
 
     def daemon_gone(self) -> None:
-        """Their daemon died."""
+        """Notify all clients that their daemon has exited."""
 
     @property
     def bounds(self) -> Bounds:
-        """When one of them counts as behind."""
+        """The thresholds at which a client counts as lagging."""
 
     def queues(self) -> list[Queue]:
-        """What each of them has not read."""
+        """Return the read progress of each client."""
 
 
 @dataclass(slots=True)
 class World:
-    """What the nodes of one cluster share."""
+    """The state shared by all nodes of a cluster."""
 
     scheduler: Scheduler
     network: Network
     trace: trace.Trace
     epochs: dict[NodeId, int]
-    """How often each node has lost its store."""
+    """The number of times that each node has lost its storage."""
     log_events: dict[LogEvent, int]
     members: tuple[NodeId, ...]
-    """All nodes of the configuration."""
+    """All nodes in the configuration."""
     transports: dict[NodeId, TransportSettings] = field(default_factory=dict)
-    """What stood in each node's file when its daemon started, where that matters."""
+    """The transport settings with which each daemon started (knet only)."""
     expected_votes: dict[NodeId, int] = field(default_factory=dict)
-    """The most that each node ever expected, as its disk has it."""
+    """The highest expected votes that each node has stored on disk."""
     short_way: ShortWay | None = None
-    """Who draws the way of each message; None: all take the long one."""
+    """The ring's fast path, or None to use the core's default."""
     takes_short_way: Callable[[], bool] = bool
-    """Draws whether a datagram goes the short way through the secure transport, if it can."""
+    """Decides whether the next datagram may use the transport's fast path."""
     relays: Callable[[], bool] = bool
-    """The same for a client's request and the node core."""
+    """Decides whether the next client request may use the node core's fast path."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trap:
-    """Crash `effects` effects after the ring was first seen in `state`, if that is before `until`.
+    """A crash that occurs `effects` effects after the ring enters `state`.
 
-    `state` is a value of State, or SYNC.
+    `state` is a `State` value or `SYNC`. The trap expires at time `until`.
     """
 
     state: str
@@ -141,24 +139,24 @@ class Trap:
 
 @dataclass(slots=True)
 class Waiting:
-    """A client's request that the daemon has not read yet; `taken()` is called when it does."""
+    """A client request that the daemon has not read yet. `on_read` is called when it does."""
 
     request: Any
     taken: Callable[[], None] | None = None
 
     @property
     def client(self) -> ClientId | None:
-        """Who asks, if it is a client."""
+        """The client that sent the request, if any."""
         return getattr(self.request, "client", None)
 
     @property
     def size(self) -> int:
-        """Bytes of the message, if it is one."""
+        """The size of the request's payload in bytes, or 0 if it has none."""
         return len(getattr(self.request, "payload", b"") or getattr(self.request, "message", b""))
 
 
 class SimulatedNode:
-    """One machine with its disk; its daemon may crash, start, sleep and wake."""
+    """A simulated host with persistent storage and a daemon that can crash, restart and pause."""
 
     def __init__(
         self,
@@ -172,11 +170,11 @@ class SimulatedNode:
         self.node = node
         self.world = world
         self.settings = settings
-        """What the next start takes up."""
+        """The ring settings for the next start."""
         self.known = world.members
-        """Who may join, as far as this node's configuration goes; the next start takes it up."""
+        """The nodelist for the next start."""
         self.taken_up = (settings, world.members)
-        """What the last start did take up of these two."""
+        """The ring settings and nodelist that were used at the last start."""
         self.stored_ring_seq: int | None = None
         self.stored_before: deque[int] = deque(maxlen=STORES_KEPT)
         self.who = trace.Process(node, lives_before)
@@ -185,12 +183,12 @@ class SimulatedNode:
         self.ipc: IpcInterface | None = None
         self.paused = False
         self.crash_after: int | None = None
-        """Crash when that many more effects were carried out."""
+        """If set, the node crashes after executing this many more effects."""
         self.crash_in_send: tuple[int, int] | None = None
-        """Skip so many multicasts, then crash in the middle of one; the second picks the place."""
+        """If set, (skips, choice) for a crash partway through a multicast; see `_send_some`."""
         self.trap: Trap | None = None
         self._held: set[ClientId] = set()
-        """Clients of which no request is read."""
+        """The clients whose requests are currently not being read."""
         self.waiting: deque[Waiting] = deque()
         self._make_group = make_group
         self.core: NodeCore | None = None
@@ -201,9 +199,9 @@ class SimulatedNode:
         self._clean = False
         self._carrying = False
         self._is_fed = False
-        """Whether the core may have something to say that it has not said."""
+        """Whether the core has received input since it was last drained."""
         self._inbox: deque[tuple[bytes, Any]] = deque()
-        """What waits to be read, and where it comes from."""
+        """The unread datagrams and their sources."""
         self._inbox_bytes = 0
         self._rings: dict[RingId, trace.Ring] = {}
         self._current: RingId = NO_RING
@@ -244,33 +242,33 @@ class SimulatedNode:
 
     @property
     def running(self) -> bool:
-        """Whether the daemon lives (it may be paused)."""
+        """Whether the daemon is running, even if paused."""
         return self.totem is not None
 
     @property
     def idle(self) -> bool:
-        """Whether nothing waits to be read from clients or to be taken by the ring."""
+        """Whether there are no unread client requests and no unsent messages."""
         core, totem = self.core, self.totem
         is_empty = core is None or totem is None or (not core.refused and totem.queue_level == 0)
         return not self.waiting and is_empty
 
     @property
     def deaf_ns(self) -> int:
-        """How long the ring will ignore some node yet."""
+        """The time until the ring's last join back-off expires."""
         return 0 if self.totem is None else max(0, self.totem.listens_to_all_at - self._clock.now)
 
     @property
     def ring_rep(self) -> NodeId:
-        """The representative of the ring installed last, 0 before the first."""
+        """The representative of the last installed ring, or 0 if there is none yet."""
         return self._current.rep
 
     @property
     def more_parts(self) -> dict[str, object]:
-        """Machines besides ring and services, by name."""
+        """Components other than the ring and services whose memory is measured, by name."""
         return {}
 
     def is_involved_with(self, node: NodeId) -> bool:
-        """Whether the daemon is on a ring that `node` made, forms one, or may have read of one."""
+        """Return True if the daemon is on or forming a ring of `node`, or may yet read about one."""
         if self.totem is None:
             return False
         reps = (self._current.rep, self.totem.ring.rep)
@@ -278,20 +276,20 @@ class SimulatedNode:
 
     @property
     def bytes_waiting(self) -> int:
-        """Bytes of messages that clients, driver and ring still hold (the ring's as a guess)."""
+        """An estimate of the message bytes still queued in the clients, the core and the ring."""
         held = 0 if self.core is None else self.core.refused_bytes
         held += sum(waiting.size for waiting in self.waiting)
         return held + int((self.totem.queue_level if self.totem else 0) * SEND_QUEUE_BYTES_MAX)
 
-    # -- what happens to the machine --------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self, *, keep_store: bool = True, stores_back: int = 0) -> None:
-        """Start the daemon: a new life, with the stored ring sequence or without.
+        """Start a new incarnation of the daemon.
 
-        With `stores_back`, as a machine rolled back to a snapshot: what was stored that many times
-        ago is what it finds.
+        With `keep_store=False`, the stored ring sequence is lost. With `stores_back`, the daemon
+        finds the value from that many writes ago, as after restoring a snapshot.
         """
-        assert self.totem is None, "the daemon runs already"
+        assert self.totem is None, f"the daemon on node {self.node} is already running"
         kept = keep_store and not (stores_back and self.stored_before)
         if not kept and self.stored_ring_seq is not None:
             before = self.stored_before
@@ -327,7 +325,7 @@ class SimulatedNode:
         self.submit(Start())
 
     def crash(self) -> None:
-        """The daemon is gone between two effects; what it stored stays."""
+        """Kill the daemon between two effects. Its stored state survives."""
         if self.totem is None:
             return
         self.totem = self.core = None
@@ -342,27 +340,28 @@ class SimulatedNode:
             self.ipc.daemon_gone()
 
     def spare(self) -> None:
-        """Forget every crash to come."""
+        """Cancel any pending crash."""
         self.crash_after = self.crash_in_send = self.trap = None
 
     def leave(self) -> None:
-        """Ask the daemon to leave the ring cleanly and to end."""
+        """Ask the daemon to leave the ring cleanly and exit."""
         self.submit(Leave())
 
     def pace(self, level: int) -> None:
-        """Tell the ring how far local readers are behind."""
+        """Tell the ring how far local readers are lagging."""
         self.submit(Throttle(level))
 
     def submit(self, request: Any) -> None:
-        """A request of the daemon itself; one that sleeps is not reached."""
+        """Submit a request from the daemon itself. It is dropped if the daemon is paused or down."""
         if self.core is not None and not self.paused:
             self.core.submit(request, self._clock.now)
             self._carry()
 
     def pause(self, *, clock_too: bool = False) -> None:
-        """Stop the process (SIGSTOP): datagrams queue up, timers pass unnoticed.
+        """Suspend the process (SIGSTOP), so that datagrams queue up and timers do not fire.
 
-        With `clock_too`, as a virtual machine whose clock stops with it: it will not notice.
+        With `clock_too`, the node's clock also stops, as in a paused virtual machine, and the
+        process cannot detect the pause.
         """
         if self.totem is not None:
             self.paused = True
@@ -370,7 +369,7 @@ class SimulatedNode:
                 self._clock.stop()
 
     def resume(self) -> None:
-        """Let the process go on: it reads what has queued up, then looks at its timers."""
+        """Resume the process, which reads its queued datagrams and then checks its timers."""
         if not self.paused:
             return
         self.paused = False
@@ -381,19 +380,19 @@ class SimulatedNode:
         self._catch_up()
 
     def slow_down(self, cost_ns: int) -> None:
-        """Let each datagram cost that much time from now on; 0 is as fast as can be."""
+        """Set the processing time per datagram. 0 restores full speed."""
         self._cost_ns = cost_ns
         if not cost_ns and self.totem is not None and not self.paused:
             self._catch_up()
 
     def drift(self, parts_per_million: int) -> None:
-        """Let the node's clock run that much faster (negative: slower) than the world's."""
+        """Make the node's clock run fast by the given rate, or slow if negative."""
         if parts_per_million or self._clock.is_own:
             self._clock.drift(parts_per_million)
             self._clock_changed()
 
     def leap(self, nanoseconds: int) -> None:
-        """Let the node's clock jump ahead."""
+        """Jump the node's clock forward."""
         self._clock.leap(nanoseconds)
         self._clock_changed()
 
@@ -423,7 +422,7 @@ class SimulatedNode:
             self.world.scheduler.after(self._cost_ns, self._work, life)
 
     def _work(self, life: int) -> None:
-        """A slow process has read one datagram more; timers have their turn after a batch."""
+        """Process one datagram on a slow node, checking the timers after each batch."""
         if life != self.who.life or self.totem is None:
             return
         self._is_working = False
@@ -438,7 +437,7 @@ class SimulatedNode:
             self._work_later()
 
     def offer(self, waiting: Waiting) -> None:
-        """A client writes a request; the daemon reads it when it accepts requests."""
+        """Queue a client request, which the daemon reads once it accepts requests."""
         if self.totem is None:
             return
         self.waiting.append(waiting)
@@ -446,7 +445,7 @@ class SimulatedNode:
             self._carry()
 
     def tell(self, news: News) -> None:
-        """A client is gone, or the like; the driver notices whether it reads clients or not."""
+        """Pass a notification to the core, even while client requests are paused."""
         if self.totem is not None:
             self._news.append(news)
             if not self._carrying and not self.paused:
@@ -454,20 +453,20 @@ class SimulatedNode:
 
     @property
     def is_reloading(self) -> bool:
-        """Whether this daemon takes part in a reload."""
+        """Whether this daemon is taking part in a configuration reload."""
         return self.running and isinstance(self.group, ServiceManager) and self.group.is_reloading
 
     def hang_up(self) -> None:
-        """SIGHUP: services read the configuration again; without them nobody does."""
+        """Request a configuration reload (SIGHUP). This does nothing on a node without services."""
         if isinstance(self.group, ServiceManager):
             self.tell(ReloadAsked())
 
     def withdraw(self, client: ClientId) -> None:
-        """Forget what `client` wrote and the daemon has not read."""
+        """Discard the requests from `client` that the daemon has not read."""
         self.waiting = deque(each for each in self.waiting if each.request.client != client)
 
     def arrive(self, datagram: bytes, source: NodeId) -> None:
-        """One datagram from the network."""
+        """Receive a datagram from the network."""
         if self.totem is None:
             return
         if not self.paused and not self._cost_ns:
@@ -479,12 +478,12 @@ class SimulatedNode:
                 self._work_later()
 
     def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
-        """Put something before the place through which the ring's datagrams come."""
-        # Whoever else stands before a node (its twin) receives here as well.
-        setattr(self, "arrive", wrap(self.arrive))  # noqa: B010  # every datagram arrives here
+        """Wrap the callback through which datagrams reach the ring."""
+        # Replace the attribute, so that callers other than the network are intercepted too.
+        setattr(self, "arrive", wrap(self.arrive))  # noqa: B010  # mypy rejects assignment to a method.
         self.world.network.attach(self.node, self.arrive)
 
-    # -- the wiring -------------------------------------------------------------------------------
+    # -- driver loop -------------------------------------------------------------------------------
 
     def _read(self, datagram: bytes, source: NodeId) -> None:
         core = self.core
@@ -494,7 +493,7 @@ class SimulatedNode:
             self._carry()
 
     def _carry(self) -> None:
-        """Carry out effects until there are none and no client may be read; set the timer."""
+        """Execute effects and read client requests until neither is left, then set the timer."""
         assert not self._carrying, "the driver is not reentrant"
         self._carrying = self._is_fed = True
         effects = self._effects
@@ -514,7 +513,10 @@ class SimulatedNode:
             while effects:
                 budget -= 1
                 if budget < 0:
-                    raise Livelock(f"node {self.node}: effects without end: {effects[0]}")
+                    raise Livelock(
+                        f"node {self.node} produced more than {EFFECTS_PER_CALL_MAX} effects "
+                        f"in one step; next: {effects[0]}"
+                    )
                 self._carry_out(effects.popleft())
         self._carrying = False
 
@@ -544,7 +546,7 @@ class SimulatedNode:
         return True
 
     def _read_client(self, core: NodeCore) -> bool:
-        """Hand on one client's request; False when there is none, or none may be read."""
+        """Pass one client request to the core. Return False if none can be read."""
         if not self.waiting or core.paused:
             return False
         held = self._held
@@ -578,7 +580,7 @@ class SimulatedNode:
             self.world.scheduler.at(due, self._wake, self.who.life, due)
 
     def _due(self) -> int | None:
-        """When the core wants to be called."""
+        """Return the core's next deadline, or None if there is none."""
         return None if self.core is None else self.core.deadline()
 
     def _wake(self, life: int, due: int) -> None:
@@ -601,7 +603,7 @@ class SimulatedNode:
             return
         self._carry()
 
-    # -- one handler per effect -------------------------------------------------------------------
+    # -- effect handlers ---------------------------------------------------------------------------
 
     def _send_to(self, effect: SendTo) -> None:
         self._tap.passed(effect.datagram)
@@ -615,7 +617,11 @@ class SimulatedNode:
             self._send_some(effect.datagrams, *self.crash_in_send)
 
     def _send_some(self, datagrams: list[bytes], skips: int, choice: int) -> None:
-        """All, or the first few of all copies: target by target, or datagram by datagram."""
+        """Skip this multicast, or send only part of it and crash.
+
+        The lowest bit of `choice` orders the copies by datagram rather than by target, and the
+        other bits select how many are sent.
+        """
         network = self.world.network
         if skips:
             self.crash_in_send = (skips - 1, choice)
@@ -652,7 +658,7 @@ class SimulatedNode:
         if ring is None:
             ring = self._rings[effect.ring] = self._tap.named(effect.ring)
         if regular:
-            # From here on nothing of the old ring may be delivered.
+            # Forget the old ring: none of its messages may be delivered from now on.
             self._current = effect.ring
             self._rings = {effect.ring: ring}
         self._syncing = True
@@ -678,7 +684,8 @@ class SimulatedNode:
             return
         self._syncing = False
         self._add(trace.Synced(self._now, self.who, effect.all_unisono))
-        if self.group.agreed and self.totem.ring == effect.ring:  # else the core has gone on since
+        # Otherwise the core is already on a later ring.
+        if self.group.agreed and self.totem.ring == effect.ring:
             self._tap.judged(self.group)
         self._tap.claimed(self.group)
         self._measure("send queue permille", int(self.totem.queue_level * 1000), 1000)
@@ -695,18 +702,22 @@ class SimulatedNode:
             self._tap.claimed(self.group)
 
     def _nothing(self, effect: Any) -> None:
-        """What only a driver with real clients has to do."""
+        """Ignore an effect that matters only to the real driver."""
 
     def _leave_done(self, effect: Left) -> None:
         self._clean = True
         self.crash()
 
     def _client_effect(self, effect: Reply | Notify | Disconnect) -> None:
-        assert self.ipc is not None, "effects for clients on a node without clients"
+        assert self.ipc is not None, (
+            f"node {self.node} has no clients, but the core produced {effect}"
+        )
         self.ipc.carry(effect)
 
     def _read_configuration(self, effect: ReadConfiguration) -> None:
-        assert isinstance(self.group, ServiceManager), "only services reload"
+        assert isinstance(self.group, ServiceManager), (
+            "a configuration reload requires the services layer"
+        )
         life, running = self.who, self.group.settings
 
         def read() -> None:
@@ -729,7 +740,7 @@ class SimulatedNode:
         else:
             self.crash()
 
-    # -- small things -----------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     @property
     def _now(self) -> Nanos:

@@ -1,7 +1,7 @@
-"""Packet crafting: lies that look like the ring's own datagrams, drawn from one number each.
+"""Forged ring datagrams for randomised runs, each derived from a single number.
 
-Interface:   `counterfeit(kind, sender, ring, members, number)`; `tampered(datagram, ...)`.
-Invariants:  the header is always good, so that the lie is read; counts and lists need not be.
+The header is always valid, so that the receiver parses the datagram, but counts and lists may be
+inconsistent.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,7 +14,7 @@ U32: Final = 0xFFFF_FFFF
 
 
 def tampered(datagram: bytes, word: int, value: int) -> bytes:
-    """`datagram` with `value` in place of the `word`th four bytes after the header, as they fit."""
+    """Return `datagram` with the 32-bit field at index `word` (wrapping) set to `value`."""
     fields = (len(datagram) - srp.HEADER_LAYOUT.size) // 4
     if fields <= 0:
         return datagram
@@ -25,7 +25,7 @@ def tampered(datagram: bytes, word: int, value: int) -> bytes:
 def counterfeit(
     kind: str, sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int
 ) -> bytes:
-    """A datagram of `kind` (KINDS) about `ring`; the bits of `number` choose all the rest."""
+    """Return a datagram of `kind` for `ring`, with its other fields derived from `number`."""
     return _MAKERS[kind](sender, ring, members, number & U32)
 
 

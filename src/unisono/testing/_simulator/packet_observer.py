@@ -1,9 +1,8 @@
-"""Packet observer: what a node puts on the wire and reads from it, as facts for those who listen.
+"""Observation of a node's traffic, reported to the trace's listeners as facts.
 
-Interface:   datagrams and messages of one node in; `trace.Fact` out.
-Corosync:    the node's own socket, seen from outside.
-Invariants:  looks at bytes only; a ring has the epoch that it had when the node first spoke on it.
-Must not:    costs more than a look at a list when nobody listens.
+The observer sees only the bytes that the node sends and receives. A ring keeps the epoch that it
+had when the node first sent on it. With no listeners, each call costs only a check for an empty
+list.
 """
 
 from struct import Struct
@@ -20,9 +19,9 @@ from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.stub_services import HELLO
 
 _TOKEN_FACTS: Final = Struct("<13xIII4xIQ12xi")
-"""seq, token_seq, aru, ring, number of retransmit requests."""
+"""Extracts seq, token_seq, aru, the ring ID and the number of retransmit requests."""
 _MCAST_FACTS: Final = Struct("<17xI4xIQ8x")
-"""seq, ring."""
+"""Extracts seq and the ring ID."""
 _COMMIT_FACTS: Final = Struct("<17xIQ12x")
 assert _TOKEN_FACTS.size == srp.TOKEN_LAYOUT.size
 assert _MCAST_FACTS.size == srp.MCAST_LAYOUT.size
@@ -30,19 +29,19 @@ assert _COMMIT_FACTS.size == srp.COMMIT_LAYOUT.size
 _MCAST: Final = bytes((srp.TYPE_MCAST,))
 UNHEARD_MAX: Final = 1_024
 _new: Final = tuple.__new__
-"""A fact of the frequent kinds, in half the time that its own class would take."""
+"""Constructs the most frequent facts in half the time of the NamedTuple constructor."""
 _KIND: Final = 3
-"""Where the header names the type of the message."""
+"""The offset of the message type in the header."""
 _HELLO_FACTS: Final = Struct("<IQ4x")
 _SYNC_FACTS: Final = Struct("<16xIQ")
-"""ring: both messages of the group "sync" begin alike."""
+"""Extracts the ring ID, which has the same offset in both messages of the "sync" group."""
 _ROUND_GROUPS: Final = frozenset((GROUP_SYNC, HELLO))
 TAPPED_GROUPS: Final = _ROUND_GROUPS | {GROUP_SERVICES}
-"""Groups whose messages an observer wants to see."""
+"""The groups whose messages are passed to the observer."""
 
 
 class PacketObserver:
-    """Listens at one node; `who` is its present life."""
+    """The observer of one node. `process` is the node's current incarnation."""
 
     __slots__ = (
         "_claimants",
@@ -68,7 +67,7 @@ class PacketObserver:
         self._epochs = epochs
         self._ring = trace.Ring(NO_RING.rep, NO_RING.seq, 0)
         self._unheard: list[bytes] = []
-        """Multicasts that were read, and nobody was told of yet."""
+        """Multicasts that have been read but not yet reported."""
         self._tokeners = book.subscribers(trace.TokenPassed)
         self._numberers = book.subscribers(trace.Numbered)
         self._hearers = book.subscribers(trace.Heard)
@@ -79,12 +78,12 @@ class PacketObserver:
         self._claimants = book.subscribers(trace.Claimed)
 
     def begin(self, who: trace.Process) -> None:
-        """A new life."""
+        """Reset the observer for a new incarnation."""
         self.who = who
         self._enter(*NO_RING)
 
     def named(self, ring: RingId) -> trace.Ring:
-        """The trace's name of a ring that this node installs."""
+        """Return the trace's identifier for a ring that this node is installing."""
         if self._ring.seq != ring.seq or self._ring.rep != ring.rep:
             self._enter(ring.rep, ring.seq)
         return self._ring
@@ -96,7 +95,7 @@ class PacketObserver:
     # -- datagrams --------------------------------------------------------------------------------
 
     def passed(self, datagram: bytes) -> None:
-        """The node sends to its neighbour: a token or a commit token."""
+        """Observe a token or commit token that the node sends to its successor."""
         if not self._tokeners:
             return
         if datagram[_KIND] == srp.TYPE_TOKEN:
@@ -117,7 +116,7 @@ class PacketObserver:
             self.named(RingId(*_COMMIT_FACTS.unpack_from(datagram)))
 
     def sent(self, datagrams: list[bytes]) -> None:
-        """The node sends to all."""
+        """Observe datagrams that the node multicasts."""
         if not self._numberers or datagrams[0][_KIND] != srp.TYPE_MCAST:
             return
         now, who = self._scheduler.now, self.who
@@ -131,14 +130,14 @@ class PacketObserver:
                 listener(fact)
 
     def read(self, datagram: bytes) -> None:
-        """The node reads a datagram; messages of the ring that it speaks on count."""
+        """Observe a datagram that the node reads. Only multicasts are of interest."""
         if datagram[_KIND : _KIND + 1] == _MCAST and self._hearers:
             self._unheard.append(datagram)
             if len(self._unheard) >= UNHEARD_MAX:
                 self._hear()
 
     def _hear(self) -> None:
-        """Tell what was read since the last time."""
+        """Report the current ring's multicasts that were read since the last report."""
         ring = self._ring
         unpack = _MCAST_FACTS.unpack_from
         seqs = []
@@ -156,7 +155,7 @@ class PacketObserver:
     # -- messages ---------------------------------------------------------------------------------
 
     def submitted(self, group: bytes, payload: Buffer, current: trace.Ring | None) -> None:
-        """The ring accepted a message of this node, which has installed `current`."""
+        """Observe a message that the node submits while ring `current` is installed."""
         if group in _ROUND_GROUPS and self._round_senders and current is not None:
             if _round_of(group, payload) == (current.rep, current.seq):
                 fact = trace.RoundSent(self._scheduler.now, self.who, current)
@@ -166,7 +165,7 @@ class PacketObserver:
     def delivered(
         self, origin: NodeId, group: bytes, payload: Buffer, current: trace.Ring | None
     ) -> None:
-        """The ring delivered a message to this node, which has installed `current`."""
+        """Observe a message that the node delivers while ring `current` is installed."""
         if group == GROUP_SERVICES:
             if self._voters and ID.unpack_from(payload)[0] == votequorum.NODEINFO:
                 self._vote(origin, payload)
@@ -177,14 +176,14 @@ class PacketObserver:
                     listener(fact)
 
     def claimed(self, group: object) -> None:
-        """What the services tell their clients of the quorum may have changed."""
+        """Report the quorum state that the services currently show their clients."""
         if self._claimants and isinstance(group, ServiceManager):
             fact = trace.Claimed(self._scheduler.now, self.who, group.quorate)
             for listener in self._claimants:
                 listener(fact)
 
     def judged(self, group: object) -> None:
-        """The services have agreed; `group` says what it makes of the votes, if it counts any."""
+        """Report the vote count at the end of a sync, if votequorum is enabled."""
         if not self._judges or not isinstance(group, ServiceManager):
             return
         status = group.status()
@@ -215,7 +214,7 @@ class PacketObserver:
 
 
 def _round_of(group: bytes, payload: Buffer) -> tuple[int, int] | None:
-    """The ring whose synchronisation the message belongs to; None when it says nothing of it."""
+    """Return the ring ID in a sync message, or None if the message is too short to have one."""
     layout = _HELLO_FACTS if group == HELLO else _SYNC_FACTS
     if len(payload) < layout.size:
         return None

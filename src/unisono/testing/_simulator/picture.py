@@ -1,10 +1,8 @@
-"""Pictures: one run as one page that opens in any browser, without a network.
+"""Rendering of a run as a self-contained HTML page.
 
-Interface:   `Recorder` watches a run (records, and datagrams if it is given the cluster);
-             `render(recorder, outcome)` gives the page.
-Invariants:  the page stands alone and is bounded: of what is many, the latest is kept, and the
-             page says how much is not drawn.
-Must not:    judges; reads the state of a machine.
+A `Recorder` watches the trace and, optionally, the datagrams; it never inspects a state machine.
+`render` turns the recording into a page that works offline. The page's size is bounded: older
+events are dropped, and the page reports how many.
 """
 
 import json
@@ -22,19 +20,19 @@ from unisono.testing._simulator.fault_timeline import FaultTimeline
 from unisono.testing._simulator.network import DatagramKind, Inlet, kind_of
 
 FEW_CHARS_MAX: Final = 900_000
-"""Of a page, for views, faults, starts and ends."""
+"""The page's size budget for views, faults, starts and crashes."""
 MANY_CHARS_MAX: Final = 1_100_000
-"""For sends, deliveries and the like."""
+"""The size budget for frequent records, such as sends and deliveries."""
 TOKENS_CHARS_MAX: Final = 400_000
-"""For token moves."""
+"""The size budget for token passes."""
 DATAGRAMS_CHARS_MAX: Final = 250_000
-"""For other datagrams."""
+"""The size budget for other datagrams."""
 ROW_CHARS: Final = 40
-"""Of a record beside its text, about."""
+"""The approximate size of a record, excluding its text."""
 MOVE_CHARS: Final = 25
-"""Of a datagram, about; a token's move has one number more."""
+"""The approximate size of a datagram entry. A token pass has one more number."""
 TEXT_CHARS_MAX: Final = 300
-"""Of one record; a longer one is cut."""
+"""The length at which a record's text is truncated."""
 _T = TypeVar("_T")
 _CATEGORIES: Final = {
     "Installed": "views",
@@ -52,25 +50,25 @@ _CATEGORIES: Final = {
     "GroupDelivered": "clients",
     "GroupCommitted": "clients",
 }
-"""Which switch of the page shows which record; any other record is under "other"."""
+"""The page's filter category for each record type. Unlisted types fall under "other"."""
 _MANY: Final = frozenset({"sends", "deliveries", "other"})
 _MANY_KINDS: Final = frozenset({"GroupSent", "GroupDelivered", "GroupCommitted"})
 
 
 class Verdict(Protocol):
-    """What the page says of a run as a whole: a `run.Outcome`."""
+    """The parts of a `run.Outcome` that the page displays."""
 
     @property
     def seed(self) -> int:
-        """What to repeat it by."""
+        """The seed of the run."""
 
     @property
     def name(self) -> str:
-        """The property that does not hold, or nothing."""
+        """The name of the violated property, or "" if there is none."""
 
     @property
     def text(self) -> str:
-        """The checker's words."""
+        """The checker's failure message."""
 
     @property
     def digest(self) -> str:
@@ -78,15 +76,15 @@ class Verdict(Protocol):
 
     @property
     def simulated_ns(self) -> int:
-        """When it ended."""
+        """The virtual time at which the run ended."""
 
     @property
     def datagrams(self) -> int:
-        """How many arrived."""
+        """The number of datagrams delivered."""
 
 
 class _Row(NamedTuple):
-    """One record as the page shows it; `ordinal` counts all records of the run."""
+    """A record as shown on the page. `ordinal` is its index in the full trace."""
 
     ordinal: int
     time: int
@@ -97,7 +95,7 @@ class _Row(NamedTuple):
 
 
 class _Move(NamedTuple):
-    """A datagram came at `time`; for a token, `since` is when the sender had got it."""
+    """A datagram that arrived at `time`. For a token, `since` is when its sender received it."""
 
     time: int
     kind: str
@@ -107,7 +105,7 @@ class _Move(NamedTuple):
 
 
 class _Latest(Generic[_T]):
-    """What was added last, of a bounded size; `seen` counts all."""
+    """A size-bounded buffer of the most recent items. `seen` counts all items ever added."""
 
     def __init__(self, chars_max: int) -> None:
         self.kept: deque[tuple[_T, int]] = deque()
@@ -115,7 +113,7 @@ class _Latest(Generic[_T]):
         self._max_payload = chars_max
 
     def add(self, item: _T, chars: int) -> None:
-        """Remember it, and forget the oldest where there is no space."""
+        """Add an item, evicting the oldest ones if the buffer is full."""
         self.seen += 1
         self._max_payload -= chars
         self.kept.append((item, chars))
@@ -124,7 +122,7 @@ class _Latest(Generic[_T]):
 
     @property
     def lost(self) -> int:
-        """How many were forgotten."""
+        """The number of evicted items."""
         return self.seen - len(self.kept)
 
     def __iter__(self) -> Iterator[_T]:
@@ -132,7 +130,7 @@ class _Latest(Generic[_T]):
 
 
 class Recorder:
-    """A watcher for `run_seed` and `run_plan`; `tap(cluster)` adds the datagrams."""
+    """A watcher for `run_seed` and `run_plan` that collects the data for a page."""
 
     def __init__(self) -> None:
         self._few = _Latest[_Row](FEW_CHARS_MAX)
@@ -146,7 +144,7 @@ class Recorder:
         self._outages = FaultTimeline()
 
     def __call__(self, record: trace.Record) -> None:
-        """One record of the trace, in its order."""
+        """Process the next trace record."""
         kind = type(record).__name__
         who = getattr(record, "who", None)
         node = who.node if who is not None else None
@@ -155,7 +153,7 @@ class Recorder:
         if isinstance(record, trace.Installed):
             self._nodes.update(record.members)
         if node is not None and isinstance(record, trace.Installed | trace.Booted):
-            # Whatever token it had before was another ring's.
+            # Any token that the node received earlier belonged to another ring.
             self._token_came[node] = record.time
         self._outages.take(record)
         category = _CATEGORIES.get(kind, "other")
@@ -166,7 +164,7 @@ class Recorder:
         self._ordinal += 1
 
     def tap(self, cluster: Cluster) -> None:
-        """From now on show every datagram that arrives in `cluster`, too."""
+        """Start recording every datagram that arrives in `cluster` as well."""
         for node, machine in cluster.nodes.items():
             self._nodes.add(node)
             machine.intercept(partial(self._listen, cluster, node))
@@ -179,7 +177,7 @@ class Recorder:
         return inlet
 
     def _extra(self, record: trace.Record) -> list[Any]:
-        """What the page needs to know beyond the text; see `page/plot.js`."""
+        """Return the record's additional columns, as expected by `page/plot.js`."""
         match record:
             case trace.Installed():
                 change = [list(record.members), list(record.left), list(record.joined)]
@@ -203,7 +201,7 @@ class Recorder:
             self._datagrams.add(_Move(now, name, source, target, now), MOVE_CHARS)
 
     def document(self, outcome: Verdict) -> dict[str, Any]:
-        """The page's data: numbers, lists and texts only. Times are virtual nanoseconds."""
+        """Return the page's data in JSON-serialisable form, with times in virtual nanoseconds."""
         rows = sorted([*self._few, *self._many])
         kinds = sorted({row.kind for row in rows})
         lanes = {node: lane for lane, node in enumerate(sorted(self._nodes))}
@@ -231,14 +229,14 @@ class Recorder:
         }
 
     def _notes(self) -> list[str]:
-        """What is not on the page, in words."""
+        """Return notes that describe what the page omits."""
         left_out = {
             "views, faults and starts": self._few.lost,
             "sends and deliveries": self._many.lost,
             "token moves": self._tokens.lost,
             "other datagrams": self._datagrams.lost,
         }
-        notes = [f"the first {n:,} {what} not drawn" for what, n in left_out.items() if n]
+        notes = [f"the first {n:,} {what} are not shown" for what, n in left_out.items() if n]
         if not self._tokens.seen:
             notes.append("token moves were not recorded")
         return notes
@@ -252,14 +250,14 @@ def _cut(record: trace.Record) -> str:
 def _packed(
     row: _Row, kinds: list[str], lanes: dict[NodeId, int], index: dict[int, int]
 ) -> list[Any]:
-    """`[time, kind, lane or -1, text, ...]`; a delivery's last is the number of its send's row."""
+    """Return `[time, kind, lane or -1, text, ...]`. A delivery ends with the row of its send."""
     lane = -1 if row.node is None else lanes[row.node]
     extra = [index.get(row.extra[0], -1)] if row.kind == "Delivered" else row.extra
     return [row.time, kinds.index(row.kind), lane, row.text, *extra]
 
 
 def render(recorder: Recorder, outcome: Verdict) -> str:
-    """The whole page: markup, style, script and data in one text."""
+    """Return the complete HTML page, with styles, scripts and data inlined."""
     folder = files("unisono.testing._simulator") / "page"
     styles = (files("unisono") / "_base" / "style.css", folder / "page.css")
     data = json.dumps(recorder.document(outcome), separators=(",", ":"), ensure_ascii=False)
@@ -268,7 +266,7 @@ def render(recorder: Recorder, outcome: Verdict) -> str:
         "STYLE": "".join(style.read_text(encoding="utf-8") for style in styles),
         "PLOT": (folder / "plot.js").read_text(encoding="utf-8"),
         "TEXT": (folder / "text.js").read_text(encoding="utf-8"),
-        # Inside a script element only "<" could end it; JSON says it otherwise.
+        # Escape "<", the only character that could end the script element.
         "DATA": data.replace("<", "\\u003c"),
     }
     page = (folder / "page.html").read_text(encoding="utf-8")

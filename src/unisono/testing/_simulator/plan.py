@@ -1,7 +1,7 @@
-"""Plan: everything that a seed decides, drawn before anything happens.
+"""Run plans: everything that a seed determines, generated before the run starts.
 
-Interface:   `draw_plan(Request) -> Plan`; frozen data that can be printed, cut down and run again.
-Invariants:  equal requests give equal plans; a run throws no dice but the network's.
+A plan is immutable data that can be printed, shrunk and run again. Equal requests produce equal
+plans.
 """
 
 from collections.abc import Sequence
@@ -31,67 +31,68 @@ from unisono.testing._simulator.workload import ClientAction, Message, plan_clie
 RING: Final = "ring"
 SERVICES: Final = "services"
 CLEAR_STACKS: Final = (RING, RING, SERVICES)
-"""The ring with the least above it, or with the services and their clients."""
+"""The stacks without a transport: the ring with stub services, or with real services and clients.
+"""
 SECURE: Final = "secure"
-"""Services over the ring over the secure transport."""
+"""The stack of services, ring and secure transport."""
 KNET: Final = "knet"
-"""Services over the ring over Corosync's transport; only on demand."""
+"""The stack of services, ring and knet. It is used only on request."""
 CLEAR: Final = "clear"
-"""One of CLEAR_STACKS, drawn from the seed."""
+"""A request for a random choice from `CLEAR_STACKS`."""
 STACKS: Final = (CLEAR, KNET, RING, SECURE, SERVICES)
 SECURE_EVERY: Final = 4
-"""One seed of so many is of the secure transport, unless another stack is asked for."""
+"""Every n-th seed uses the secure transport, unless a stack is requested."""
 SECURE_NODES_MAX: Final = 6
 WAYS_MAX: Final = 72
-"""Every pair of nodes keeps every link alive, which is what these runs cost: two links for six."""
+"""The limit on links times nodes squared, since heartbeats dominate the cost of these runs."""
 LATE_START_CHANCE: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What to run: `nodes` 0 draws the number from the seed."""
+    """The parameters of a run. If `nodes` is 0, the seed determines the cluster size."""
 
     seed: int
     nodes: int = 0
     stack: str = ""
-    """One of STACKS; empty draws it from the seed."""
+    """One of `STACKS`, or "" to let the seed decide."""
     profile: str = ""
-    """The name of a file in fault_profiles; empty draws one from the seed."""
+    """The name of a fault profile, or "" to let the seed decide."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One run as data; times are virtual nanoseconds."""
+    """A complete description of one run. Times are in virtual nanoseconds."""
 
     seed: int
     profile: str
-    """The fault profile that it was drawn from."""
+    """The name of the fault profile from which the plan was generated."""
     nodes: tuple[NodeId, ...]
     stack: str
     is_stream: bool
-    """Whether the ring alone (stack RING) counts all members as Unisono."""
+    """Whether the stub services of the `RING` stack report an all-Unisono ring."""
     votequorum: bool
-    """Whether the services count votes, with the options of `quorum`."""
+    """Whether votequorum is enabled, with the options in `quorum`."""
     settings: RingSettings
     quiet: NetworkOptions
-    """The network before and after the faults."""
+    """The network options in the absence of faults."""
     length_ns: int
     starts: tuple[tuple[int, NodeId], ...]
     faults: tuple[Fault, ...]
     messages: tuple[Message, ...]
-    """What applications send, with stack RING."""
+    """The application messages. Used only with the `RING` stack."""
     actions: tuple[ClientAction, ...]
-    """What clients do, with the other stacks."""
+    """The client actions. Used with all stacks except `RING`."""
     secure_options: SecureOptions = field(default_factory=SecureOptions)
-    """How the secure transport is set up, with stack SECURE."""
+    """The transport options for the `SECURE` stack."""
     knet_options: KnetOptions = field(default_factory=KnetOptions)
-    """The same of knet, with stack KNET."""
+    """The transport options for the `KNET` stack."""
     quorum: QuorumSettings = field(default_factory=QuorumSettings)
-    """The options that differ from the usual ones."""
+    """The votequorum options."""
 
 
 def draw_plan(request: Request) -> Plan:
-    """The plan of one seed."""
+    """Generate the plan for a seed."""
     random = Random(f"{request.seed}/plan")
     asked = _asked_stack(request)
     is_linked = asked in (SECURE, KNET)
@@ -141,7 +142,7 @@ def draw_plan(request: Request) -> Plan:
         length_ns=length,
         starts=starts,
         faults=faults,
-        # What a burst has left when the faults end is never said: then all is to be quiet.
+        # Truncate bursts at the end of the fault phase, after which the cluster must go quiet.
         messages=tuple(message for message in messages if message.time < length),
         actions=tuple(action for action in actions if action.time < length),
         secure_options=secure_options,
@@ -151,16 +152,17 @@ def draw_plan(request: Request) -> Plan:
 
 
 def _asked_stack(request: Request) -> str:
-    """KNET, SECURE, one of CLEAR_STACKS, or CLEAR to draw one.
+    """Return the stack that the request selects, or `CLEAR` if one is still to be chosen.
 
-    FaultProfileError if the profile is another stack's.
+    Raises:
+        FaultProfileError: If the requested profile needs a different stack.
     """
     asked = request.stack
     for kind in load_fault_profiles():
         if kind.name == request.profile and kind.stack:
             if asked not in ("", kind.stack):
                 raise FaultProfileError(
-                    f"{kind.name}: only with the stack {kind.stack}, not {asked}"
+                    f"profile {kind.name} requires stack {kind.stack}, got {asked}"
                 )
             asked = kind.stack
     if asked:
@@ -171,7 +173,7 @@ def _asked_stack(request: Request) -> str:
 def _draw_secure_options(
     random: Random, settings: RingSettings, nodes: int
 ) -> tuple[SecureOptions, RingSettings]:
-    """Mostly one link or two and frames of a packet each, sometimes large frames in pieces."""
+    """Choose secure transport options, favouring few links and single-packet frames."""
     paths = random.choice(((1_472, 1_472), (1_472, 1_472), (1_472, 8_972), (8_972, 8_972)))
     interval = min(100 * MS, settings.token_timeout_ns // 4)
     links = random.choice((1, 1, 1, 2, 2, 3))
@@ -190,14 +192,15 @@ def _draw_secure_options(
         hints=random.choice((0.0, 0.5, 1.0, 1.0)),
     )
     frame = random.choice((1_400, 1_400, 1_400, 3_000, 9_000, SECURE_FRAME_BYTES_MAX))
-    repeat = min(settings.join_ns, settings.token_retransmit_ns)  # as config.timers derives it
+    # Same formula as in the configuration loader.
+    repeat = min(settings.join_ns, settings.token_retransmit_ns)
     return secure_options, replace(settings, net_mtu_bytes=frame, forming_retransmit_ns=repeat)
 
 
 def _draw_knet_options(
     random: Random, settings: RingSettings, nodes: int
 ) -> tuple[KnetOptions, RingSettings]:
-    """Mostly encrypted, and as large frames as Corosync has them."""
+    """Choose knet options, favouring encryption, with frames up to Corosync's maximum size."""
     interval = min(100 * MS, settings.token_timeout_ns // 4)
     cipher, hash_name = random.choice(
         (("aes256", "sha256"), ("aes256", "sha256"), ("aes128", "sha1"), ("none", "sha512"),
@@ -230,7 +233,7 @@ def _draw_nodes(random: Random, count: int, bounds: tuple[int, int], id_max: int
 
 
 def _draw_settings(random: Random, token_ms: Sequence[int]) -> RingSettings:
-    """Mostly what Corosync uses, sometimes the edges."""
+    """Choose ring settings, favouring Corosync's defaults over extreme values."""
     return replace(
         ring_settings(random.choice(token_ms)),
         window_size=random.choice((50, 50, 50, 10)),

@@ -1,8 +1,6 @@
-"""Plan words: a whole plan as lines of text that say it exactly, and run again from them.
+"""A lossless text format for plans, used to turn a failing run into a scenario file.
 
-Interface:   `write_plan(plan) -> lines`, `read_plan(lines) -> Plan`, `run_words(lines) -> text`;
-             `write_scenario(plan, outcome)` gives a file for tests/scenarios.
-Invariants:  `read_plan(write_plan(plan))` runs as `plan` does, byte for byte.
+`read_plan(write_plan(plan))` produces exactly the same trace as `plan`.
 """
 
 from ast import literal_eval
@@ -25,7 +23,7 @@ from unisono.testing._simulator.trace_text import TraceText
 from unisono.testing._simulator.workload import ClientAction, Message
 
 PLAN: Final = "plan"
-"""The first word of a block that is a plan, see `script`."""
+"""The keyword that marks a scenario block as a plan; see `script`."""
 _LISTS: Final = ("starts", "faults", "messages", "actions")
 _TABLES: Final = {
     "settings": RingSettings,
@@ -35,18 +33,18 @@ _TABLES: Final = {
     "quorum": QuorumSettings,
 }
 _OPTIONAL: Final = frozenset({"secure_options", "knet_options", "quorum"})
-"""Tables that a plan need not have."""
+"""The tables that are omitted if all of their values are defaults."""
 
 
 class PlanError(ValueError):
-    """The lines do not say a plan."""
+    """Raised when a plan cannot be converted to or from text."""
 
 
 # -- writing --------------------------------------------------------------------------------------
 
 
 def write_plan(plan: Plan) -> list[str]:
-    """One line for what holds throughout, one per table of settings, one per event."""
+    """Format a plan as a header line, one line per settings table and one line per event."""
     single = [each.name for each in fields(Plan) if each.name not in (*_LISTS, *_TABLES)]
     lines = [_line(PLAN, {name: getattr(plan, name) for name in single})]
     for name, kind in _TABLES.items():
@@ -61,7 +59,7 @@ def write_plan(plan: Plan) -> list[str]:
             continue
         lines.append(_line(f"{PLAN} {name}", changed))
     boots = [(time, f"boot {node}") for time, node in plan.starts]
-    # Equal times keep this order: it is the one in which a run asks for the events.
+    # The sort is stable, so simultaneous events stay in the order in which a run schedules them.
     events = [(fault.time, _write_fault(fault)) for fault in plan.faults]
     events += [(action.time, _write_action(action)) for action in plan.actions]
     events += [(message.time, _write_message(message)) for message in plan.messages]
@@ -74,10 +72,10 @@ def _line(head: str, values: dict[str, Any]) -> str:
 
 
 def _word(value: Any) -> str:
-    """A value as one word. Raises PlanError for a text with blanks."""
+    """Format a value as a single word. Raises PlanError if it contains whitespace."""
     word = repr(value).replace(", ", ",")
     if any(letter.isspace() for letter in word):
-        raise PlanError(f"not to be said in one word: {word}")
+        raise PlanError(f"cannot write {word} to a plan: values must not contain whitespace")
     return word
 
 
@@ -103,7 +101,7 @@ def _write_message(message: Message) -> str:
 
 
 def read_plan(lines: Iterable[str]) -> Plan:
-    """The plan that `write_plan` wrote. Raises PlanError."""
+    """Parse the output of `write_plan`. Raises PlanError if it is invalid."""
     values: dict[str, Any] = {name: [] for name in _LISTS}
     for line in lines:
         words = line.split()
@@ -111,7 +109,7 @@ def read_plan(lines: Iterable[str]) -> Plan:
             if words[0] == "at":
                 _read_event(_read_time(words[1]), words[2], words[3:], values)
             elif words[0] != PLAN:
-                raise PlanError(f"neither a plan nor an event of one: {line}")
+                raise PlanError(f"expected a line starting with 'plan' or 'at', got {line!r}")
             elif len(words) > 1 and words[1] in _TABLES:
                 values[words[1]] = _TABLES[words[1]](**_named(words[2:]))
             else:
@@ -156,7 +154,7 @@ def _named(words: Iterable[str]) -> dict[str, Any]:
 
 
 class _Teller:
-    """Narrates a run, giving its messages and clients the names that no scenario gave them."""
+    """A watcher that formats a run as scenario output, naming messages and clients automatically."""
 
     def __init__(self, stack: str) -> None:
         self.lines = TraceText()
@@ -181,7 +179,7 @@ class _Teller:
 
 
 def run_words(lines: Sequence[str]) -> str:
-    """What the nodes did in the plan that `lines` say, and the verdict, without a final newline."""
+    """Run the plan in `lines` and return its output and verdict, without a trailing newline."""
     plan = read_plan(lines)
     teller = _Teller(plan.stack)
     outcome = run_plan(plan, teller)
@@ -189,7 +187,7 @@ def run_words(lines: Sequence[str]) -> str:
 
 
 def _verdict(outcome: Outcome) -> str:
-    """The checker's words in one line; of a traceback what was raised, not where."""
+    """Summarise the outcome in one line. A traceback is reduced to its exception."""
     if outcome.ok:
         return "ok"
     lines = outcome.text.splitlines()
@@ -197,11 +195,12 @@ def _verdict(outcome: Outcome) -> str:
 
 
 def write_scenario(plan: Plan, outcome: Outcome, *, origin: str = "") -> str:
-    """A scenario file that runs `plan`; `outcome` is what it came to, and is said in its head.
+    """Return a scenario file that runs `plan`, with its `outcome` in the header comment.
 
-    `origin` names what `plan` was cut down from, such as the words after `unisono-sim`.
+    `origin` identifies the run from which the plan was shrunk, such as the arguments of
+    `unisono-sim`.
     """
-    said = f"Cut down from {origin}. " if origin else ""
+    said = f"Shrunk from {origin}. " if origin else ""
     lines = write_plan(plan)
-    head = [f"# {line}" for line in wrap(f"{said}It came to: {_verdict(outcome)}", 98)]
+    head = [f"# {line}" for line in wrap(f"{said}Result: {_verdict(outcome)}", 98)]
     return "\n".join([*head, *lines, "----", run_words(lines)]) + "\n"

@@ -1,9 +1,8 @@
-"""Process faults: everything that happens to machines and daemons, as fault generators.
+"""Fault generators for hosts and daemons, and for Byzantine behaviour.
 
-Interface:   `PROCESS_FAULTS` and `LIES`: names and fault generators.
-See also:    FoundationDB's MachineAttrition workload.
-Invariants:  what PROCESS_FAULTS does, the protocol bears without harm; what LIES does may void
-             what was agreed on, since nobody signs anything, but must not stop anybody for good.
+The protocol must tolerate everything in `PROCESS_FAULTS`. `BYZANTINE_FAULTS` may break agreement,
+because ring messages are not signed, but must never stop a node permanently. Compare FoundationDB's
+MachineAttrition workload.
 """
 
 from random import Random
@@ -25,13 +24,13 @@ MINUTES_10: Final = 600 * SECOND
 STATES: Final = ("gather", "commit", "recovery", "recovery", "sync", "sync")
 FIELD_VALUES: Final = (0, 1, 2, 30, 31, 0xFF, 0x7FFF_FFFF, 0x8000_0000, 0xFFFF_FFFF)
 AHEAD: Final = (0, 0, 0, -4, 4, 1 << 20, (1 << 32) - 1, 1 << 40, (1 << 62))
-"""How far a forged ring sequence is from the victim's: the own ring, old ones, impossible ones."""
+"""Offsets of a forged ring sequence from the victim's: current, stale and impossible values."""
 
 
 def _again(
     random: Random, window: FaultWindow, begin: int, kill: Fault, longer: int = 0
 ) -> list[Fault]:
-    """The same node starts again after a while."""
+    """Return the `kill` fault followed by a later restart of the same node."""
     down = duration(random, window) + longer
     return [kill, Fault(begin + down, "start", (kill.arguments[0],))]
 
@@ -52,7 +51,7 @@ def _crash_in_send(random: Random, window: FaultWindow, begin: int) -> list[Faul
 
 
 def _crash_in_state(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Killed in the middle of a change of membership, which the crash of another may bring."""
+    """Crash a node during a membership change, often triggered by crashing another node."""
     node, other = two(random, window)
     state, effects = random.choice(STATES), random.choice((0, 0, 1, 2, 3, 5, 8, 13))
     within = int(window.token_ns * random.choice((1, 3, 6)))
@@ -68,7 +67,7 @@ def _lost_store(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _old_store(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """The disk is that of some rings ago."""
+    """Restart a node with a ring sequence that it stored several rings ago."""
     return _without_store(random, window, begin, "start_with_old_store", (random.randint(1, 8),))
 
 
@@ -76,7 +75,7 @@ def _without_store(
     random: Random, window: FaultWindow, begin: int, verb: str, how: tuple[int, ...]
 ) -> list[Fault]:
     node = random.choice(window.nodes)
-    # Long enough that nobody still forms a ring with the one who forgot its number.
+    # Stay down until no peer can still be forming a ring with the old sequence number.
     down = duration(random, window) + 3 * (window.token_ns + window.consensus_ns)
     return [Fault(begin, "kill", (node,)), Fault(begin + down, verb, (node, *how))]
 
@@ -98,17 +97,17 @@ def _pause(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _sleep(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A second to ten minutes."""
+    """Pause a node for between one second and ten minutes."""
     return _stopped(random, window, begin, "pause", int(spread(random, SECOND, MINUTES_10)))
 
 
 def _freeze(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A virtual machine stands still, and so does its clock."""
+    """Pause a node together with its clock, like a suspended virtual machine."""
     return _stopped(random, window, begin, "freeze", duration(random, window))
 
 
 def _leap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A virtual machine stands still; its clock makes up for it, and more, at once."""
+    """Freeze a node, then jump its clock forward by up to a minute as it resumes."""
     node = random.choice(window.nodes)
     end = begin + duration(random, window, 1.0)
     ahead = int(MS * spread(random, 1, 60_000))
@@ -145,7 +144,7 @@ def _pace(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """All files change, one of them for the worse perhaps, and one or two daemons are told."""
+    """Rewrite all files, possibly making one invalid, and trigger one or two reloads."""
     node, other = two(random, window)
     window_size, most = random.choice(((50, 17), (20, 5), (100, 40), (300, 300)))
     broken = random.choice((0, 0, 0, other))
@@ -159,7 +158,7 @@ def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _configure(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A node restarts with another file: other time-outs, or somebody is missing in it."""
+    """Restart a node with different timeouts or an incomplete nodelist, and later revert."""
     node, other = two(random, window)
     token_ms = random.choice((0, 150, 400, 2_000))
     strangers = (other,) if other != node and random.random() < 0.5 else ()
@@ -176,11 +175,11 @@ def _configure(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-# -- lies -----------------------------------------------------------------------------------------
+# -- Byzantine faults ------------------------------------------------------------------------------
 
 
 def _with_listener(random: Random, window: FaultWindow, begin: int, verb: str) -> list[Fault]:
-    """Somebody listens, and sends what was heard again, as it was or not."""
+    """Capture datagrams and replay some of them, unchanged or modified."""
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 20)):
         time = begin + duration(random, window, LISTENS)
@@ -203,7 +202,7 @@ def _tamper(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _forge(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A few forged datagrams at one victim."""
+    """Send a few forged datagrams to one node."""
     victim = random.choice(window.nodes)
     faults = []
     for _ in range(random.randint(1, 6)):
@@ -222,7 +221,7 @@ def _corrupt(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _twin(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """Two daemons with one node id."""
+    """Run two daemons with the same node ID."""
     node = random.choice(window.nodes)
     return [
         Fault(begin, "twin", (node,)),
@@ -231,7 +230,7 @@ def _twin(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _forgetful(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    """A node comes back at once without its store, while others remember its rings."""
+    """Restart a node with lost or stale storage while its peers still remember its rings."""
     node = random.choice(window.nodes)
     back = random.choice((0, 1, 2, 5))
     return [

@@ -1,8 +1,8 @@
-"""Quorum commands: which nodes are quorate after which split, with a configuration's own options.
+"""The implementation of corosync-vqsim, which shows the effect of partitions on quorum.
 
-Interface:   lines as corosync-vqsim(8) reads them, and `wait SECONDS`: time passes in no other way.
-Corosync:    vqsim/, which has votequorum without its ring.
-Invariants:  nodes and ring are the daemon's own, under virtual time: same commands, same output.
+It reads the commands of corosync-vqsim(8), plus `wait SECONDS` to advance time. Whereas Corosync's
+vqsim runs votequorum without a ring, this one runs the daemon's real ring and services in virtual
+time, so the same commands always produce the same output.
 """
 
 import json
@@ -22,7 +22,7 @@ from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 
 TOKEN_MS: Final = 100
-"""Of the simulated ring: short, so that no window of last_man_standing ends while it forms."""
+"""A token timeout so short that no last_man_standing window expires while a ring forms."""
 STEP_NS: Final = 10 * MS
 FORM_NS_MAX: Final = 60 * SECOND
 WAIT_SECONDS_MAX: Final = 86_400.0
@@ -32,11 +32,11 @@ _CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 
 
 class Refused(Exception):
-    """A command that cannot be carried out."""
+    """Raised when a command is invalid or cannot be executed."""
 
 
 class NodeState(NamedTuple):
-    """One running node, and what it sees."""
+    """The partition, quorum state and ring of one running node."""
 
     node_id: NodeId
     partition: int
@@ -46,7 +46,7 @@ class NodeState(NamedTuple):
 
 
 class _Host(NamedTuple):
-    """A machine that is one node of the list, and a resolver that knows nobody."""
+    """A stub host that has one node's address and resolves no names."""
 
     node_id: int
     names: Sequence[str] = ()
@@ -71,9 +71,12 @@ def _address(node: int) -> str:
 
 
 def read_quorum(text: str, file: str) -> tuple[list[int], str]:
-    """Node ids, and a configuration with the same votes and quorum options but no other ones.
+    """Return the node IDs and a minimal configuration with the same votes and quorum options.
 
-    What else the file says (transport, keys, log) does not matter here. ConfigError.
+    All other settings, such as transport, keys and logging, are discarded.
+
+    Raises:
+        ConfigError: If the text cannot be parsed or a node has no nodeid.
     """
     parsed = parse(text, file)
     if parsed.errors:
@@ -96,10 +99,10 @@ def read_quorum(text: str, file: str) -> tuple[list[int], str]:
 
 
 class QuorumCommands:
-    """Nodes in numbered partitions; all start in partition 0."""
+    """A simulated cluster whose nodes are assigned to numbered partitions, initially 0."""
 
     def __init__(self, text: str, file: str) -> None:
-        """ConfigError, ConfigErrors."""
+        """Start all configured nodes. Raises ConfigError or ConfigErrors if `text` is invalid."""
         nodes, self._text = read_quorum(text, file)
         self._file = file
         self._partition = dict.fromkeys(map(NodeId, nodes), 0)
@@ -124,7 +127,7 @@ class QuorumCommands:
             "qdevice": self._refuse_device,
             **dict.fromkeys(("timeout", "sync", "assert"), lambda _: []),
         }
-        """The last three are about waiting, which is not needed here."""
+        """The command handlers. `timeout`, `sync` and `assert` are no-ops in virtual time."""
         for node in self._partition:
             self._cluster.start(node)
         self._form()
@@ -133,10 +136,10 @@ class QuorumCommands:
         host = _Host(node)
         return load(self._text, self._file, [], host, host).settings
 
-    # -- what is --------------------------------------------------------------------------------
+    # -- state -------------------------------------------------------------------------------------
 
     def _running(self) -> Iterator[tuple[NodeId, int, ServiceManager]]:
-        """(node, its partition, its services), by partition."""
+        """Yield (node, partition, services) for each running node, ordered by partition."""
         for node, partition in sorted(self._partition.items(), key=lambda item: item[::-1]):
             machine = self._cluster.nodes[node]
             if machine.running and isinstance(machine.group, ServiceManager):
@@ -144,27 +147,27 @@ class QuorumCommands:
 
     def _ring(self, node: NodeId) -> RingId:
         totem = self._cluster.nodes[node].totem
-        assert totem is not None, "the node runs"
+        assert totem is not None, f"node {node} is not running"
         return totem.ring
 
     def _members(self, node: NodeId) -> tuple[NodeId, ...]:
         totem = self._cluster.nodes[node].totem
-        assert totem is not None, "the node runs"
+        assert totem is not None, f"node {node} is not running"
         return totem.members
 
     def quorate(self) -> dict[int, bool]:
-        """The verdict at each running node."""
+        """Return whether each running node is quorate."""
         return {node: services.quorate for node, _, services in self._running()}
 
     def states(self) -> list[NodeState]:
-        """What each running node sees."""
+        """Return the state of each running node."""
         return [
             NodeState(node, partition, services.quorate, self._ring(node), self._members(node))
             for node, partition, services in self._running()
         ]
 
     def show(self) -> list[str]:
-        """A line for each node, as corosync-vqsim writes it."""
+        """Return one line per node, in the format of corosync-vqsim."""
         lines = []
         for node in self.states():
             (rep, seq), members = node.ring, " ".join(map(str, node.members))
@@ -175,21 +178,25 @@ class QuorumCommands:
     # -- commands -------------------------------------------------------------------------------
 
     def do(self, line: str) -> list[str]:
-        """Carry a command out; what it has to say. Refused."""
+        """Execute a command and return its output lines. Raises CommandError on failure."""
         verb, *words = line.split()
         command = self._verbs.get(verb.lower())
         if command is None:
-            raise Refused(f"no such command: {verb}; there are: {', '.join(self._verbs)}, exit")
+            raise Refused(
+                f"unknown command {verb!r}: expected one of {', '.join(self._verbs)}, exit"
+            )
         try:
             return command(words)
         except (ValueError, LookupError):
-            raise Refused(f"not understood: {line}") from None
+            raise Refused(f"invalid arguments in {line.strip()!r}: see corosync-vqsim(8)") from None
 
     def _up(self, words: list[str]) -> list[str]:
         chosen = self._choose(words)
         for node in chosen:
             if self._cluster.nodes[node].running:
-                raise Refused(f"node {node} runs in partition {self._partition[node]}")
+                raise Refused(
+                    f"node {node} is already running in partition {self._partition[node]}"
+                )
         self._partition |= chosen
         for node in chosen:
             self._cluster.start(node)
@@ -200,7 +207,7 @@ class QuorumCommands:
         chosen = list(self._choose(words))
         for node in chosen:
             if not self._cluster.nodes[node].running:
-                raise Refused(f"node {node} does not run")
+                raise Refused(f"node {node} is not running")
         return self._stop(chosen, "on request")
 
     def _stop(self, nodes: list[NodeId], reason: str) -> list[str]:
@@ -237,7 +244,7 @@ class QuorumCommands:
     def _wait(self, words: list[str]) -> list[str]:
         seconds = float(words[0])
         if not 0 <= seconds <= WAIT_SECONDS_MAX:
-            raise ValueError(seconds)
+            raise ValueError(f"expected 0 to {WAIT_SECONDS_MAX:g} seconds, got {seconds}")
         self._cluster.run_until(self._cluster.now + int(seconds * SECOND))
         return self.show()
 
@@ -245,7 +252,7 @@ class QuorumCommands:
         raise Refused("quorum devices are not simulated")
 
     def _choose(self, words: list[str]) -> dict[NodeId, int]:
-        """The partition of each node in `3 1:4,5`; without a number it is partition 0."""
+        """Parse arguments such as `3 1:4,5` into a partition per node. The default partition is 0."""
         chosen: dict[NodeId, int] = {}
         for word in words:
             partition, _, listed = word.rpartition(":")
@@ -254,11 +261,11 @@ class QuorumCommands:
             if node not in self._partition:
                 raise Refused(f"node {node} is not in the nodelist")
         if not chosen:
-            raise ValueError("no nodes")
+            raise ValueError("expected at least one node ID")
         return chosen
 
     def _form(self) -> None:
-        """Let the partitions form their rings, and the nodes judge."""
+        """Apply the partitions and run until each has formed a ring and evaluated quorum."""
         self._cluster.heal()
         sides = {self._partition[node]: list[NodeId]() for node in self._partition}
         for node, partition in self._partition.items():
@@ -283,7 +290,7 @@ class QuorumCommands:
 
 
 def converse(commands: QuorumCommands, typed: TextIO, output: TextIO, *, as_json: bool) -> int:
-    """Carry out a line after the other; 1 if one of them was refused."""
+    """Execute commands until the input ends. Return 1 if any failed, and 0 otherwise."""
     is_terminal = typed.isatty()
     prompt = "" if as_json else PROMPT if is_terminal else f"#{PROMPT}"
     said, status = commands.show(), 0
@@ -308,7 +315,7 @@ def converse(commands: QuorumCommands, typed: TextIO, output: TextIO, *, as_json
 
 
 def run(file: str, output: str, form: str) -> int:
-    """Obey standard input; results go to the file `output`, if it has a name, as text or json."""
+    """Run commands from stdin, writing text or JSON to the file `output`, or to stdout if ""."""
     as_json = form == "json"
     try:
         commands = QuorumCommands(Path(file).read_text(errors="surrogateescape"), file)

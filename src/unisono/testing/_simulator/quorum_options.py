@@ -1,7 +1,6 @@
-"""Quorum options: what a run's configuration says of votequorum(5), drawn from its seed.
+"""Random votequorum(5) options for a run.
 
-Interface:   `draw_quorum` to the options of a plan, `with_options` puts them into the settings.
-Invariants:  only what the configuration accepts: see config.quorum.
+Only combinations that the configuration loader accepts are generated.
 """
 
 from collections.abc import Sequence
@@ -13,12 +12,12 @@ from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import MS, NodeId
 
 PLAIN_CHANCE: Final = 0.4
-"""Share of the runs without any option."""
+"""The fraction of runs that use the default options."""
 _TWO_NODES: Final = 2
 
 
 def draw_quorum(random: Random, nodes: Sequence[NodeId]) -> QuorumSettings:
-    """Mostly with wait_for_all, which the others need in order to be safe."""
+    """Choose quorum options, usually with wait_for_all, which the others need to be safe."""
     if random.random() < PLAIN_CHANCE:
         return QuorumSettings()
     waits = random.random() < 0.7
@@ -38,7 +37,7 @@ def draw_quorum(random: Random, nodes: Sequence[NodeId]) -> QuorumSettings:
 
 
 def with_options(settings: QuorumSettings, options: QuorumSettings) -> QuorumSettings:
-    """The options, with the provider and the votes of `settings`."""
+    """Return `options` combined with the provider and votes from `settings`."""
     return replace(
         options,
         votequorum=settings.votequorum,
@@ -48,16 +47,17 @@ def with_options(settings: QuorumSettings, options: QuorumSettings) -> QuorumSet
 
 
 def is_exclusive(options: QuorumSettings) -> bool:
-    """Whether these options allow one quorate partition at a time.
+    """Return True if the options allow at most one quorate partition at a time.
 
-    With two_node, fencing has to decide. Options that need fewer votes than a majority of all are
-    safe only with wait_for_all, which keeps the others from a majority of their own.
+    two_node relies on fencing instead. Options that can grant quorum to a minority of the
+    configured votes are safe only with wait_for_all, which stops the other nodes from forming their
+    own majority.
     """
     can_shrink = options.last_man_standing or options.allow_downscale
     return not options.two_node and (options.wait_for_all or not can_shrink)
 
 
 def counts_all(options: QuorumSettings) -> bool:
-    """Whether only a majority of all votes is ever enough."""
+    """Return True if quorum always requires a majority of all configured votes."""
     can_shrink = options.last_man_standing or options.allow_downscale
     return not (options.two_node or can_shrink or options.auto_tie_breaker)

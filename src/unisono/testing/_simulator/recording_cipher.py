@@ -1,9 +1,7 @@
-"""Recording cipher: entropy and ciphers of one life of a daemon, with a record of all they made.
+"""An entropy source and cipher factory that report every key and nonce to the checkers.
 
-Interface:   `entropy(count)`, `cipher(key)` for the machine's Context; facts `Secret` and `Sealed`.
-Corosync:    the kernel's random device, and a hand on every seal.
-Invariants:  whatever becomes of the machine, the stream of entropy goes on: one that is rolled back
-             is not given the same bytes again; every seal is noted where it is made.
+The entropy stream stands in for the kernel's random device. It is not part of a snapshot, so a node
+that is rolled back never receives the same bytes twice.
 """
 
 from collections.abc import Callable
@@ -15,13 +13,13 @@ from unisono._engine.net.ust.sender_keys import Aead, Cipher
 from unisono.testing._simulator import trace
 
 SECRET_BYTES: Final = 32
-"""Entropy of this size becomes a key: nonces, numbers and salts are shorter."""
+"""The size of entropy requests that become keys. Nonces, IDs and salts are shorter."""
 
 PROBE_BYTES: Final = 16
 
 
 class RecordingCipher:
-    """Of one process."""
+    """The instrumented entropy source and ciphers of one process."""
 
     def __init__(
         self,
@@ -32,7 +30,7 @@ class RecordingCipher:
         cipher: Cipher,
     ) -> None:
         self.opened: list[tuple[bytes, bytes]] = []
-        """Seals (key and nonce) that opened since this was emptied, and what was in them."""
+        """The (key + nonce, plaintext) of each decryption since this list was last cleared."""
         self._named: set[bytes] = set()
         self._who = who
         self._book = book
@@ -41,30 +39,30 @@ class RecordingCipher:
         self._cipher = cipher
 
     def __deepcopy__(self, memo: dict[int, Any]) -> "RecordingCipher":
-        """The same: it is no part of what a machine remembers."""
+        """Return `self`, because this object is not part of a node's snapshot."""
         return self
 
     def entropy(self, count: int) -> bytes:
-        """So many fresh bytes."""
+        """Return `count` random bytes, reporting them as a secret if they are key-sized."""
         drawn = self._random.randbytes(count)
         if count == SECRET_BYTES:
-            self._book.emit(trace.Secret(self._who, "32 bytes of entropy", drawn))
+            self._book.emit(trace.Secret(self._who, "a generated key", drawn))
         return drawn
 
     def cipher(self, key: bytes) -> Aead:
-        """A cipher that notes its use."""
-        self._book.emit(trace.Secret(self._who, "sealing key", key))
+        """Return a cipher for `key` that records its use."""
+        self._book.emit(trace.Secret(self._who, "an encryption key", key))
         return _Noted(self, self._cipher(key), bytes(key))
 
     def note_sealed(self, key: bytes, nonce: bytes) -> None:
-        """Something was sealed."""
+        """Report an encryption to the checkers."""
         self._book.emit(trace.Sealed(self._clock(), self._who, key, nonce))
 
     def seal_of(self, frame: bytes) -> bytes:
-        """The seal from which `frame` came out lately; empty when it came out of several.
+        """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
 
-        Of equal contents the one that was not named before: a copy that a receiver drops has been
-        opened, too.
+        If several decryptions had the same plaintext, prefer one that has not been returned before,
+        since duplicates are decrypted before the receiver drops them.
         """
         seals = [seal for seal, content in self.opened if content.endswith(frame)]
         fresh = [seal for seal in seals if seal not in self._named]
@@ -76,12 +74,12 @@ class RecordingCipher:
         return b""
 
     def forget(self) -> None:
-        """What was accepted may be accepted again: the machine was rolled back."""
+        """Forget which frames were accepted, after the node has been rolled back."""
         self._named.clear()
 
 
 class _Noted:
-    """An AEAD that a RecordingCipher watches."""
+    """An AEAD wrapper that reports to a `RecordingCipher`."""
 
     __slots__ = ("_aead", "_key", "_recording")
 
@@ -104,5 +102,5 @@ class _Noted:
 
 
 def _is_part(content: bytes, frame: bytes) -> bool:
-    """Whether it looks like one piece of the frame, sealed by itself."""
+    """Return True if `content` looks like a separately encrypted fragment of `frame`."""
     return len(content) < len(frame) and content[-PROBE_BYTES:] in frame

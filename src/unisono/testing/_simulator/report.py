@@ -1,7 +1,4 @@
-"""Report: what a person is told about runs: one line a seed, the cause of a failure, the speed.
-
-Invariants:  text only; nothing here runs anything.
-"""
+"""Formatting of run results: per-seed summaries, failure reports and throughput."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -15,7 +12,7 @@ _MINUTES_PER_HOUR: Final = 60
 
 @dataclass(slots=True)
 class Tally:
-    """Sums over many runs."""
+    """Totals over a series of runs."""
 
     seeds: int = 0
     failed: int = 0
@@ -23,25 +20,25 @@ class Tally:
     simulated_ns: int = 0
 
     def add(self, outcome: Outcome) -> None:
-        """Count one run."""
+        """Add a run to the totals."""
         self.seeds += 1
         self.failed += not outcome.ok
         self.events += outcome.calls
         self.simulated_ns += outcome.simulated_ns
 
     def speed(self, wall_seconds: float, jobs: int) -> str:
-        """Events per second and simulated hours per minute, of all processes together."""
+        """Return a line with the combined throughput of all worker processes."""
         wall = max(wall_seconds, 1e-9)
         minutes = self.simulated_ns / SECOND / 60
         return (
-            f"{self.events:,} events in {wall:.1f} s with {jobs} processes:"
-            f" {self.events / wall:,.0f} events/s,"
-            f" {minutes / wall * 60 / _MINUTES_PER_HOUR:.1f} simulated hours a minute"
+            f"{self.events:,} events in {wall:.1f} s with {jobs} processes: "
+            f"{self.events / wall:,.0f} events/s, {minutes / wall * 60 / _MINUTES_PER_HOUR:.1f} "
+            "simulated hours per minute"
         )
 
 
 def describe(outcome: Outcome) -> str:
-    """One line for one seed."""
+    """Return a one-line summary of a run."""
     counts = outcome.counts
     return (
         f"seed {outcome.seed} {outcome.profile} nodes {outcome.nodes}: "
@@ -53,13 +50,13 @@ def describe(outcome: Outcome) -> str:
 
 
 def explain(outcome: Outcome, again: str) -> str:
-    """What failed, what led to it, and the command that shows it again."""
+    """Return the last trace lines, the failure message and the command that reproduces it."""
     lines = [f"  {line}" for line in outcome.last[-LAST_LINES_SHOWN:]]
     lines.append(f"  {outcome.text}")
-    lines.append(f"  again: {again}")
+    lines.append(f"  reproduce with: {again}")
     return "\n".join(lines)
 
 
 def counters(counters: dict[str, int]) -> str:
-    """Counters by name, in a line."""
+    """Format counters as `name=count` pairs, sorted by name."""
     return " ".join(f"{name}={count}" for name, count in sorted(counters.items()))

@@ -1,7 +1,6 @@
-"""One run: a plan becomes a cluster, faults, a workload, a calm, and a verdict.
+"""Execution of one run: build the cluster, inject faults and load, recover, and check.
 
-Interface:   `run_seed(Request) -> Outcome`; `run_plan(Plan) -> Outcome`.
-Invariants:  equal plans give equal outcomes, byte for byte.
+Equal plans produce identical outcomes.
 """
 
 import traceback
@@ -44,7 +43,7 @@ __all__ = ["Outcome", "Request", "run_plan", "run_seed"]
 
 @dataclass(slots=True)
 class Outcome:
-    """What came of it; `name` and `text` are empty when every property holds."""
+    """The result of a run. `name` and `text` describe the violation, and are empty on success."""
 
     seed: int
     profile: str
@@ -61,12 +60,12 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether every property holds."""
+        """Whether all properties held."""
         return not self.name
 
 
 def run_seed(request: Request, watcher: trace.Listener | None = None) -> Outcome:
-    """Run one seed from start to verdict; `watcher` is shown every record as it happens."""
+    """Generate and run the plan for a seed, passing each trace record to `watcher`."""
     return run_plan(draw_plan(request), watcher)
 
 
@@ -76,11 +75,11 @@ def run_plan(
     *,
     checkers: Sequence[Checker] | None = None,
 ) -> Outcome:
-    """Run one plan from start to verdict; `checkers` judge it in place of all that it must pass."""
+    """Run a plan and return its outcome. `checkers` replaces the default checkers."""
     cluster = _build(plan, _checkers(plan) if checkers is None else checkers)
     if watcher is not None:
         cluster.trace.watch(watcher)
-        # A watcher may also want what the trace does not tell, such as datagrams.
+        # A watcher with a `tap` method can also observe what is not traced, such as datagrams.
         tap = getattr(watcher, "tap", None)
         if tap is not None:
             tap(cluster)
@@ -93,7 +92,7 @@ def run_plan(
         name, text = violation.name, str(violation)
     except Livelock as livelock:
         name, text = "livelock", f"livelock: at {cluster.now / MS:.6f} ms: {livelock}"
-    except Exception:  # noqa: BLE001  # whatever escapes a machine is what we look for
+    except Exception:  # noqa: BLE001  # Any exception from a state machine is a finding.
         name = "exception"
         text = f"exception: at {cluster.now / MS:.6f} ms:\n{traceback.format_exc()}"
     return Outcome(
@@ -151,7 +150,7 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
 
 
 def _checkers(plan: Plan) -> list[Checker]:
-    """Those of everything that the run must keep to, whoever lies in it."""
+    """Return the checkers that apply to the plan's stack and faults."""
     if _is_byzantine(plan):
         checkers = robustness_checkers()
     else:
@@ -166,13 +165,13 @@ def _checkers(plan: Plan) -> list[Checker]:
 
 
 def _knet_checkers(plan: Plan) -> list[Checker]:
-    """What knet promises depends on its settings, and ends with the first packet in clear."""
+    """Return the knet checkers that apply, given the plan's crypto settings and faults."""
     is_calm = all(map(is_harmless_for_knet, plan.faults))
     return knet_checkers(is_calm=is_calm, has_clear=not _is_sealed(plan))
 
 
 def _is_sealed(plan: Plan) -> bool:
-    """Whether all packets of knet have an HMAC throughout."""
+    """Return True if knet packets carry an HMAC throughout the run."""
     return not plan.knet_options.is_clear and not any(map(writes_clear, plan.faults))
 
 
@@ -185,7 +184,7 @@ def _is_byzantine(plan: Plan) -> bool:
 
 
 def _faulty_phase(plan: Plan, cluster: Cluster) -> None:
-    """Start the nodes, then let faults and messages come."""
+    """Schedule the node starts, faults and workload, and run to the end of the fault phase."""
     at = cluster.scheduler.at
     for time, node in plan.starts:
         at(time, cluster.start, node)
@@ -204,7 +203,7 @@ def _send(cluster: Cluster, message: Message) -> None:
 
 
 def _quiet_phase(plan: Plan, cluster: Cluster) -> None:
-    """After the faults: one view; then everybody is heard by everybody once more."""
+    """Clear all faults, wait for a common view, and check that every node can still send."""
     deadline = cluster.calm(plan.quiet)
     if not cluster.run_until_together(deadline):
         return

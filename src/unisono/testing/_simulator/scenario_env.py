@@ -1,8 +1,6 @@
-"""Scenario environment: what a scenario acts upon, and what its verbs share.
+"""The state that a scenario's commands share, and helpers for parsing their arguments.
 
-Interface:   the cluster, its narration, its clients by name, its tap.
-Invariants:  all is decided by the words of the scenario: no dice.
-Must not:    verbs: those are in the files verbs_*.
+A scenario is fully determined by its text. The commands themselves are in the `commands_*` modules.
 """
 
 from collections.abc import Callable, Iterable
@@ -33,20 +31,20 @@ DEAF_ROTATIONS: Final = 2_500
 SETTLE_STEP_NS: Final = 20 * MS
 SETTLE_MAX_NS: Final = 120_000 * MS
 CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
-"""The network of a scenario that says nothing of the network: every datagram takes 0.1 ms."""
+"""The default network of a scenario, with a fixed latency of 0.1 ms."""
 
 
 class ScriptError(Exception):
-    """The script itself is wrong."""
+    """Raised when a scenario script is invalid."""
 
 
 class HostEngine(ServiceManager):
-    """The services; `is_quiet` hides that they are Unisono's, as if Corosync were on the ring."""
+    """A `ServiceManager` that can pose as Corosync by suppressing its extension messages."""
 
     is_quiet = False
 
     def drain(self) -> list[Any]:
-        """What is to be done, but no greeting where none is wanted."""
+        """Return the pending effects, without extension messages if `poses_as_corosync` is set."""
         effects = super().drain()
         if self.is_quiet:
             return [each for each in effects if getattr(each, "group", b"") != GROUP_EXTENSION]
@@ -54,35 +52,35 @@ class HostEngine(ServiceManager):
 
 
 class ScenarioEnv:
-    """One scenario in progress."""
+    """The state of a running scenario."""
 
     def __init__(self) -> None:
         self.lines = TraceText()
         self.clients: dict[str, SimulatedClient] = {}
         self.log_events: dict[LogEvent, int] = {}
-        """How often each log event had been emitted when it was last asked for."""
+        """The count of each log event when the `logged` command last reported it."""
         self.delivery_log = DeliveryLog(self.lines)
         self.block_began = 0
-        """When the commands of this block began: virtual nanoseconds."""
+        """The virtual time at which the current block of commands started."""
         self._context: Cluster | None = None
         self._tap: Interceptor | None = None
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster that `nodes` made. Raises ScriptError."""
+        """The cluster created by the `nodes` command. Raises ScriptError if there is none yet."""
         if self._context is None:
             raise ScriptError("the first command must be `nodes`")
         return self._context
 
     @property
     def tap(self) -> Interceptor:
-        """What stands before every node's inlet. Raises ScriptError."""
+        """The cluster's datagram interceptor. Raises ScriptError if there is no cluster yet."""
         if self._tap is None:
             raise ScriptError("the first command must be `nodes`")
         return self._tap
 
     def build(self, numbers: list[NodeId], words: list[str], options: dict[str, str]) -> None:
-        """Make the cluster of a `nodes` command; what was before is judged and gone."""
+        """Create the cluster for a `nodes` command, after checking and discarding any earlier one."""
         self.conclude()
         self.lines.begin_anew()
         self.delivery_log = DeliveryLog(self.lines)
@@ -108,16 +106,16 @@ class ScenarioEnv:
         self._tap = Interceptor(cluster.network, cluster.nodes)
 
     def begin_block(self) -> None:
-        """The next commands begin."""
+        """Mark the start of a block of commands."""
         self.block_began = 0 if self._context is None else self._context.now
 
     def conclude(self) -> None:
-        """Let the checkers judge the whole, if all is settled. Raises Violation."""
+        """Run the final checks if the cluster has settled. Raises Violation if one fails."""
         if self._context is not None and self._context.settled:
             self._context.conclude()
 
     def settle(self) -> None:
-        """Let time pass until nothing visible has happened for longer than any time-out."""
+        """Advance time until there has been no output for longer than any timeout."""
         cluster = self.cluster
         settings = cluster.settings
         quiet = 2 * (settings.token_timeout_ns + settings.consensus_ns) + settings.merge_ns
@@ -129,12 +127,12 @@ class ScenarioEnv:
                 seen, since = self.lines.count, cluster.now
 
     def machines(self, word: str) -> list[SimulatedNode]:
-        """The nodes that a word like `1,3` or `all` names."""
+        """Return the nodes selected by an argument such as `1,3` or `all`."""
         nodes = self.cluster.nodes
         return [nodes[node] for node in (nodes if word == "all" else node_list(word))]
 
     def payload(self, words: list[str], group: bytes) -> bytes:
-        """The bytes of `TEXT [SIZE]`, whose delivery will be told by that name."""
+        """Build the payload for `TEXT [SIZE]` and register TEXT as its name in the output."""
         text = words[0]
         payload = text.encode().ljust(int(words[1]) if len(words) > 1 else 0, b".")
         shown = text if len(payload) == len(text) else f"{text}[{len(payload)}]"
@@ -143,29 +141,29 @@ class ScenarioEnv:
 
 
 def node_list(word: str) -> list[NodeId]:
-    """The node ids of `1,2,3`."""
+    """Parse a comma-separated list of node IDs."""
     return [NodeId(int(number)) for number in word.split(",")]
 
 
 def node_or_any(word: str) -> NodeId | None:
-    """One node id, None for `*`."""
+    """Parse a node ID, returning None for `*`."""
     return None if word == "*" else NodeId(int(word))
 
 
 def is_safe(word: str) -> bool:
-    """`safe` or `agreed`. Raises ValueError."""
+    """Return True for `safe` and False for `agreed`. Raises ValueError otherwise."""
     if word not in ("agreed", "safe"):
-        raise ValueError(word)
+        raise ValueError(f"expected 'agreed' or 'safe', got {word!r}")
     return word == "safe"
 
 
 def named(words: Iterable[str]) -> dict[str, str]:
-    """The words of the form NAME=VALUE."""
+    """Return the NAME=VALUE arguments as a dict."""
     return dict(word.split("=", 1) for word in words if "=" in word)
 
 
 def grouped(facts: Iterable[tuple[str, str]]) -> list[str]:
-    """(subject, fact) pairs as lines, the subjects of equal facts together."""
+    """Format (subject, fact) pairs as lines, merging subjects that share a fact."""
     subjects: dict[str, list[str]] = {}
     for subject, fact in facts:
         subjects.setdefault(fact, []).append(subject)
@@ -204,7 +202,7 @@ def _group_maker(
 
 
 def _quorum_options(words: list[str], options: dict[str, str]) -> QuorumSettings:
-    """Switches by name; `auto_tie_breaker=lowest`, or with ids; `window=500` in milliseconds."""
+    """Parse quorum flags, `auto_tie_breaker=lowest` (or node IDs) and `window=MS`."""
     breaker = options.get("auto_tie_breaker", "")
     nodes = tuple(NodeId(int(word)) for word in breaker.split(",") if word.isdigit())
     return QuorumSettings(

@@ -1,8 +1,7 @@
-"""Scheduler: virtual time that jumps to the next deadline.
+"""A discrete-event scheduler whose virtual time jumps to the next deadline.
 
-Interface:   `at(time, call)`, `after(delay, call)`, `run_until(time)`.
-Invariants:  calls due at one instant run in the order in which they were asked for.
-Must not:    sleeps, reads a clock, throws dice.
+Calls that are due at the same time run in the order in which they were scheduled. The scheduler
+never sleeps, reads a real clock or uses randomness.
 """
 
 from collections.abc import Callable
@@ -12,17 +11,17 @@ from typing import Any, Final
 from unisono._base.ids import Nanos
 
 CALLS_PER_INSTANT_MAX: Final = 50_000
-"""Calls that may run without time moving on; more means that some machine spins."""
+"""The maximum number of calls at one instant. More indicate that a state machine is spinning."""
 CALLS_MAX: Final = 600_000
-"""Calls of one run; an ordinary run needs a few thousand, a flood of joins any number."""
+"""The maximum number of calls per run. A typical run needs a few thousand."""
 
 
 class Livelock(Exception):
-    """Time hardly moves on: a machine asks to be called for ever, or two answer each other so."""
+    """Raised when the simulation keeps executing calls while virtual time barely advances."""
 
 
 class Scheduler:
-    """An event heap over virtual nanoseconds."""
+    """A priority queue of calls, ordered by virtual time in nanoseconds."""
 
     __slots__ = ("_heap", "_ordinal", "calls", "calls_max", "instant_calls_max", "now")
 
@@ -35,19 +34,20 @@ class Scheduler:
         self._ordinal = 0
 
     def at(self, time: int, call: Callable[..., None], *arguments: Any) -> None:
-        """Run `call(*arguments)` at `time`, or now if that is in the past."""
+        """Schedule `call(*arguments)` at `time`, or at the current time if that has passed."""
         self._ordinal += 1
         heappush(self._heap, (max(time, self.now), self._ordinal, call, arguments))
 
     def after(self, delay: int, call: Callable[..., None], *arguments: Any) -> None:
-        """Run `call(*arguments)` `delay` nanoseconds from now."""
+        """Schedule `call(*arguments)` to run `delay` nanoseconds from now."""
         self.at(self.now + delay, call, *arguments)
 
     def run_until(self, time: int, stop: Callable[[], bool] | None = None) -> bool:
-        """Run everything due up to `time`; True if `stop()` ended it earlier.
+        """Run all calls that are due by `time`. Return True if `stop()` ended the loop early.
 
-        Raises Livelock when more than `instant_calls_max` calls run at one instant, or more than
-        `calls_max` altogether.
+        Raises:
+            Livelock: If more than `instant_calls_max` calls run at one instant, or more than
+                `calls_max` in total.
         """
         heap = self._heap
         spins = 0
@@ -58,10 +58,16 @@ class Scheduler:
                 spins = 0
             spins += 1
             if spins > self.instant_calls_max:
-                raise Livelock(f"{spins} calls at {self.now} ns; the last: {call.__qualname__}")
+                raise Livelock(
+                    f"time is stuck at {self.now} ns after {spins} calls; last call: "
+                    f"{call.__qualname__}"
+                )
             self.calls += 1
             if self.calls > self.calls_max:
-                raise Livelock(f"{self.calls} calls, {spins} of them at {self.now} ns")
+                raise Livelock(
+                    f"exceeded the limit of {self.calls_max} calls, with {spins} of them at "
+                    f"{self.now} ns"
+                )
             call(*arguments)
             if stop is not None and stop():
                 return True
@@ -70,5 +76,5 @@ class Scheduler:
 
     @property
     def waiting(self) -> int:
-        """Calls not yet due."""
+        """The number of scheduled calls that have not run yet."""
         return len(self._heap)

@@ -1,8 +1,7 @@
-"""Scripts: scenarios in words, with the expected output below each command.
+"""The interpreter for scenario scripts.
 
-Interface:   `command`, `----`, `expected output`; `run_script(text) -> text` as it really is.
-See also:    etcd raft testdata and its rafttest runner.
-Invariants:  one verb, one small handler; the checkers judge every scenario, too.
+A script is a series of blocks, each consisting of commands, a `----` line and the expected output,
+as in etcd's rafttest data files. The checkers verify every scenario as it runs.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,16 +16,20 @@ SEPARATOR: Final = "----"
 
 
 def nodes(env: ScenarioEnv, words: list[str]) -> None:
-    """`nodes 1 2 3 [OPTION...]`: make them, start them, let them settle.
+    """Create a cluster, start it and let it settle, replacing any earlier cluster.
 
-    `down` leaves them stopped, `formed` does not tell how they found each other.
-    `token=MS`, `deaf=ROTATIONS` and `mtu=BYTES` are settings of the ring; `compat` lets all treat
-    the ring as if a Corosync daemon were on it; `cancel_hold` lets a request for a message end the
-    token's hold. Where one is `hostile`, only the end and the bounds are judged.
-    `services` puts the engine above the ring, with `versions=7,7,6` as config_version of each node;
-    `votequorum` with `votes=1,1,3` and options of votequorum(5): `two_node`, `wait_for_all`,
-    `last_man_standing` with `window=MS`, `auto_tie_breaker=lowest`, `allow_downscale`. A second
-    `nodes` begins anew.
+    The options are:
+
+    * `down`: leave the nodes stopped. `formed`: hide the output of ring formation.
+    * `token=MS`, `deaf=ROTATIONS` (fail_recv_const), `mtu=BYTES`: ring settings.
+    * `compat`: behave as if a Corosync daemon were on the ring.
+    * `cancel_hold`: let a retransmit request cancel the token hold.
+    * `hostile`: check only liveness and queue bounds.
+    * `services`: run the real services; `versions=7,7,6` sets each node's config_version.
+    * `votequorum`: enable quorum, optionally with `votes=1,1,3`, `two_node`, `wait_for_all`,
+      `last_man_standing`, `window=MS`, `auto_tie_breaker=lowest` or `allow_downscale`.
+
+    Usage: `nodes 1 2 3 [OPTION...]`
     """
     numbers = [NodeId(int(word)) for word in words if word.isdigit()]
     env.build(numbers, words, named(words))
@@ -39,12 +42,18 @@ def nodes(env: ScenarioEnv, words: list[str]) -> None:
 
 
 def settle(env: ScenarioEnv, words: list[str]) -> None:
-    """`settle`: until nothing visible has happened for longer than any time-out."""
+    """Advance time until there has been no output for longer than any timeout.
+
+    Usage: `settle`
+    """
     env.settle()
 
 
 def tick(env: ScenarioEnv, words: list[str]) -> None:
-    """`tick MS`: that much time passes."""
+    """Advance time by the given number of milliseconds.
+
+    Usage: `tick MS`
+    """
     env.cluster.run_until(env.cluster.now + int(float(words[0]) * MS))
 
 
@@ -60,13 +69,13 @@ VERBS: Final[dict[str, Handler]] = {
 
 
 class Script:
-    """One scenario in progress."""
+    """The interpreter for one scenario."""
 
     def __init__(self) -> None:
         self.env = ScenarioEnv()
 
     def run(self, commands: Sequence[str]) -> str:
-        """Carry the commands out; what the nodes did, as text without a final newline."""
+        """Execute a block of commands and return its output, without a trailing newline."""
         if commands[0].split()[0] == PLAN:
             return _run_plan(commands)
         output: list[str] = []
@@ -75,7 +84,7 @@ class Script:
             verb, *words = command.split()
             handler = VERBS.get(verb)
             if handler is None:
-                raise ScriptError(f"no such command: {command}")
+                raise ScriptError(f"unknown command {verb!r} in {command!r}")
             try:
                 output += handler(self.env, words) or []
             except (ValueError, KeyError, IndexError) as error:
@@ -83,12 +92,16 @@ class Script:
         return "\n".join(output + self.env.lines.flush()) or "ok"
 
     def conclude(self) -> None:
-        """Let the checkers judge the whole, if all is settled. Raises Violation."""
+        """Run the final checks if the cluster has settled. Raises Violation if one fails."""
         self.env.conclude()
 
 
 def run_script(text: str) -> str:
-    """Run a whole scenario file; returns it with the output as it really is. Raises ScriptError."""
+    """Run a scenario and return its text with the actual output in place of the expected.
+
+    Raises:
+        ScriptError: If the script is invalid.
+    """
     script = Script()
     blocks = [_run_block(script, block) for block in text.strip().split("\n\n")]
     script.conclude()
@@ -96,7 +109,7 @@ def run_script(text: str) -> str:
 
 
 def _run_plan(lines: Sequence[str]) -> str:
-    """A block whose first word is `plan` is a whole run, with dice and calm, as `shrink` writes."""
+    """Run a `plan` block, which describes a complete randomised run as written by `--shrink`."""
     try:
         return run_words(lines)
     except PlanError as error:

@@ -1,7 +1,6 @@
-"""A simulated cluster whose nodes speak over the secure transport, with verbs to attack it.
+"""A simulated cluster that uses the secure transport, with key changes and an attacker.
 
-Interface:   what `LinkedCluster` speaks; keys, snapshots, and an attacker's deeds.
-Invariants:  what is a lie to a ring without authentication is none here: it must do no harm.
+Replay, corruption and forgery are not Byzantine faults here: the transport must neutralise them.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,9 +26,9 @@ _TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
 
 
 class SecureCluster(LinkedCluster):
-    """All that a run acts upon, with `secure_options` below the rings."""
+    """A simulated cluster whose nodes communicate over the secure transport."""
 
-    nodes: dict[NodeId, SecureNode]  # type: ignore[assignment]  # made by `_make_node`, and only there
+    nodes: dict[NodeId, SecureNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
     node_class = SecureNode
     link_options: SecureOptions
     addresses: SimulatedKeys
@@ -61,86 +60,86 @@ class SecureCluster(LinkedCluster):
         return packet_type(packet)
 
     def _find_kind(self, name: str) -> IntEnum | None:
-        """The ring's types are all frames here."""
+        """Return the named packet type. All ring datagram types map to GROUP."""
         return _TYPES.get(name, PacketType.GROUP)
 
-    # -- verbs: keys and memory -------------------------------------------------------------------
+    # -- keys and snapshots ------------------------------------------------------------------------
 
     def rekey(self, node: NodeId, active: int, following: int, previous: int, live: bool) -> None:
-        """Put authkeys there, by number (0: none); `live` tells a daemon that runs."""
+        """Install authkeys by number (0 for none). With `live`, a running daemon loads them now."""
         how = "at once" if live else "for the next start"
         self._fault(f"keys of {node} {active}/{following}/{previous} {how}")
         self.nodes[node].set_keys(Keys(active, following, previous), live=live)
 
     def snapshot(self, node: NodeId) -> None:
-        """Keep what the node's secure transport knows."""
+        """Take a snapshot of the node's transport state."""
         self._fault(f"snapshot of {node}")
         self.nodes[node].snapshot()
 
     def roll_back(self, node: NodeId, noticed: bool) -> None:
-        """It knows that again and nothing else."""
+        """Restore the node's transport state from its snapshot."""
         self._fault(f"roll {node} back{'' if noticed else ' unnoticed'}")
         self.nodes[node].roll_back(noticed=noticed)
 
-    # -- verbs: the attacker ----------------------------------------------------------------------
+    # -- attacks -----------------------------------------------------------------------------------
 
     def eavesdrop(self) -> None:
-        """Somebody begins to listen."""
+        """Make the attacker start capturing packets."""
         self._fault("eavesdrop")
         self.attacker.listen()
 
     def replay(self, target: NodeId, choice: int, count: int, way: int, kind: str = "") -> None:
-        """Recorded packets come again (`Attacker.replay`)."""
+        """Replay captured packets to `target`. See `Attacker.replay`."""
         self._fault(f"replay {target} {count} {kind or 'packets'} way {way}")
         self.attacker.replay(target, choice, count, way, kind)
 
     def flood(self, target: NodeId, count: int, pause_ns: int) -> None:
-        """Recorded HELLOs come one after the other."""
+        """Flood `target` with captured HELLO packets."""
         self._fault(f"flood {target} {count} HELLOs, one each {pause_ns / MS:g} ms")
         self.attacker.flood(target, count, pause_ns)
 
     def forge_packets(self, target: NodeId, how: str, choice: int, count: int) -> None:
-        """Packets that nobody made (`attacker.FORGERIES`)."""
+        """Send `count` forged packets to `target`. See `attacker.FORGERIES`."""
         self._fault(f"forge {target} {count} {how}")
         for step in range(count):
             self.attacker.forge(target, how, choice + step)
 
     def redirect(self, share: float) -> None:
-        """A share of the frames arrives at others, too."""
+        """Copy the given fraction of frames to other nodes."""
         self._fault(f"redirect {share:g}")
         self.attacker.redirect(share)
 
     def spoil(self, share: float) -> None:
-        """A share of the pieces is followed by forged ones."""
+        """Follow the given fraction of fragments with forged ones."""
         self._fault(f"spoil {share:g}")
         self.attacker.spoil(share)
 
     def withhold(self, share: float) -> None:
-        """A share of what is said in sessions comes seconds later."""
+        """Delay the given fraction of session packets by several seconds."""
         self._fault(f"withhold {share:g}")
         self.attacker.withhold(share)
 
-    # -- what would be lies without authentication ------------------------------------------------
+    # -- faults that would be Byzantine without authentication -------------------------------------
 
     def corrupt(self, share: float) -> None:
-        """Flip bits in a share of the packets, or cut them short."""
+        """Corrupt or truncate the given fraction of packets."""
         self._fault(f"corrupt {share:g}")
         self.fabric.change(corrupt=share)
 
     def echo(self, target: NodeId, choice: int) -> None:
-        """The eavesdropper sends `target` what some node sent before."""
+        """Replay a captured packet to `target`."""
         self._fault(f"echo {target}")
         self.attacker.replay(target, choice, 1, choice % 4)
 
     def tamper(self, target: NodeId, choice: int, word: int, value: int) -> None:
-        """The same with bits flipped."""
+        """Replay a corrupted copy of a captured packet to `target`."""
         self._fault(f"tamper {target}")
         self.attacker.forge(target, "flip", choice)
 
     def forge(
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
-        """A datagram of the ring in clear, which nobody sent."""
+        """Deliver a forged, unencrypted ring datagram to `target`."""
         machine = self.nodes[target]
         if machine.totem is not None:
             seq = RingSeq(max(0, machine.totem.ring.seq + ahead))
@@ -152,10 +151,10 @@ class SecureCluster(LinkedCluster):
             )
             machine.arrive_from(datagram, origin)
 
-    # -- the end ----------------------------------------------------------------------------------
+    # -- recovery ----------------------------------------------------------------------------------
 
     def calm(self, options: NetworkOptions) -> int:
-        """End every fault, give everybody the same key, start what is down."""
+        """Stop the attacker, restore the original key on every node and end all other faults."""
         self.attacker.rest()
         for machine in self.nodes.values():
             machine.resume()

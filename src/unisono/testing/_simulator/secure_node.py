@@ -1,9 +1,6 @@
-"""A simulated node with the secure transport between its ring and the network.
+"""A simulated node that uses the secure transport (`ust`).
 
-Interface:   keys that an operator changes, snapshots; the facts of the secure layer for those who
-             listen.
-Corosync:    the daemon with transport `ust`.
-Invariants:  every seal is noted where it is made.
+It supports key changes and snapshots, and reports every key and encryption to the checkers.
 """
 
 import gc
@@ -28,12 +25,12 @@ from unisono.testing._simulator.recording_cipher import RecordingCipher
 from unisono.testing._simulator.secure_options import CLUSTER, SecureOptions, SimulatedKeys
 
 _SHARED: Final = (AESGCM, ChaCha20Poly1305)
-"""Ciphers have no state of their own; they cannot be copied, and need not be."""
+"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """Numbers of authkeys: with which to greet, and with which to be greeted besides (0: none)."""
+    """A node's authkeys, by number (0 for none). Only `active` initiates handshakes."""
 
     active: int = 1
     next: int = 0
@@ -41,21 +38,21 @@ class Keys:
 
     @property
     def numbers(self) -> tuple[int, ...]:
-        """All of them."""
+        """The numbers of all installed keys."""
         return tuple(each for each in (self.active, self.next, self.previous) if each)
 
 
 class SecureNode(LinkedNode):
-    """One machine whose daemon speaks over the secure transport."""
+    """A simulated node whose daemon uses the secure transport."""
 
     link_options: SecureOptions
     addresses: SimulatedKeys
     keys = Keys()
-    """What the operator has put there; a running daemon may have been told."""
+    """The keys installed on the node, which a running daemon may not have loaded yet."""
     _context: Context
     _recording: RecordingCipher
     _image: tuple[SecureTransport, Context] | None
-    """What a snapshot of the machine kept."""
+    """The transport state saved by the last `snapshot`."""
 
     def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {
@@ -64,12 +61,12 @@ class SecureNode(LinkedNode):
             KeyReceived: self._nothing,
         }
 
-    # -- what happens to the machine --------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def _make_machine(
         self, who: trace.Process, plan: LinkConfig, random: Random
     ) -> SecureTransport:
-        """With the keys that the operator has put there."""
+        """Create the transport with the currently installed keys."""
         book, clock = self.world.trace, self.world.scheduler
         recording = self._recording = RecordingCipher(
             who, book, lambda: clock.now, random, CIPHERS[self.link_options.cipher]
@@ -107,7 +104,7 @@ class SecureNode(LinkedNode):
         book.emit(trace.KeysHeld(self._now, who, kids))
 
     def set_keys(self, keys: Keys, *, live: bool) -> None:
-        """The operator changes the keys: for the next start, and for a daemon that is told."""
+        """Install keys for the next start and, with `live`, load them into the running daemon."""
         self.keys = keys
         if live and self.machine is not None and not self.paused:
             ring, held = self._keyring(), self._context.keyring
@@ -118,12 +115,12 @@ class SecureNode(LinkedNode):
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> None:
-        """Keep what the secure machine knows now."""
+        """Save a copy of the transport's state."""
         if self.machine is not None:
             self._image = self._copy((self.machine, self._context))
 
     def roll_back(self, *, noticed: bool) -> None:
-        """The secure machine knows again what it knew at the snapshot; entropy goes on."""
+        """Restore the transport's state from the snapshot. The entropy stream is not rewound."""
         if self.machine is None or self.paused or self._image is None:
             return
         self.machine, self._context = self._copy(self._image)
@@ -134,7 +131,7 @@ class SecureNode(LinkedNode):
         self._clock_changed()
 
     def _copy(self, image: Any) -> Any:
-        """A copy of everything but ciphers and the recording cipher."""
+        """Return a deep copy that shares the ciphers and the `RecordingCipher` with the original."""
         memo: dict[int, Any] = {}
         level: list[object] = [image]
         seen: set[int] = set()
@@ -145,7 +142,7 @@ class SecureNode(LinkedNode):
             level = gc.get_referents(*(each for each in fresh if not _leads_out(each)))
         return deepcopy(image, memo)
 
-    # -- what comes in ----------------------------------------------------------------------------
+    # -- input -------------------------------------------------------------------------------------
 
     def _begin_read(self) -> None:
         self._recording.opened.clear()

@@ -1,7 +1,6 @@
-"""Secure options: how the secure transport is set up in one run, and what its nodes know.
+"""The options and keys of the secure transport in a simulated run.
 
-Interface:   `SecureOptions`, a part of the plan; `SimulatedKeys`: authkeys, nodes' keys, addresses.
-Invariants:  every key follows from the seed, and is of no use elsewhere.
+All keys are derived from the seed and must not be used for anything else.
 """
 
 from collections.abc import Sequence
@@ -22,15 +21,15 @@ CLUSTER: Final = "simulated"
 
 @dataclass(frozen=True, slots=True)
 class SecureOptions(LinkOptions):
-    """What the configuration of every node says about the secure transport."""
+    """The secure transport settings that all nodes share."""
 
     cipher: str = "aes256"
     has_node_keys: bool = False
-    """Level 2: every node has a key of its own besides the authkey."""
+    """Whether each node has its own key pair in addition to the authkey (security level 2)."""
 
 
 class SimulatedKeys(Addresses):
-    """The keys of one cluster."""
+    """The addresses, authkeys and node keys of one cluster."""
 
     def __init__(self, seed: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(nodes)
@@ -47,20 +46,24 @@ class SimulatedKeys(Addresses):
         return Random(f"{self._seed}/keys/{purpose}")
 
     def authkey(self, number: int) -> bytes:
-        """The bytes of the authkey of that number."""
+        """Return the authkey with the given number."""
         if number not in self._authkeys:
             self._authkeys[number] = self._random(f"authkey {number}").randbytes(AUTHKEY_BYTES)
         return self._authkeys[number]
 
     def keys(self, number: int) -> ClusterKeys:
-        """What this authkey means in the cluster."""
+        """Return the cluster keys derived from the authkey with the given number."""
         if number not in self._derived:
             self._derived[number] = derive(self.authkey(number), CLUSTER)
         return self._derived[number]
 
     def secrets(self, numbers: Sequence[int]) -> list[tuple[str, bytes]]:
-        """All that nobody may see of these authkeys, and of the nodes' own keys."""
-        found = [(f"key of node {node}", secret) for node, secret in self._private.items()]
+        """Return (description, secret) for the given authkeys, their derived keys and all node
+        keys.
+        """
+        found = [
+            (f"the private key of node {node}", secret) for node, secret in self._private.items()
+        ]
         for number in numbers:
             keys = self.keys(number)
             found += [
@@ -72,7 +75,7 @@ class SimulatedKeys(Addresses):
         return found
 
     def static_keys(self, me: NodeId) -> dict[NodeId, StaticKeys]:
-        """The keys of level 2 that `me` uses with each other node."""
+        """Return the static keys that node `me` uses with each peer at security level 2."""
         return {
             node: StaticKeys(self._private[me], public)
             for node, public in self._public.items()

@@ -1,8 +1,7 @@
-"""The short way of a message, drawn against the long one, and proved to do the same.
+"""Randomised use of the fast paths, and verification that they match the general path.
 
-Interface:   `DrawnShortWay.send` and `receive` answer what the ring wants; None: the long way.
-Invariants:  draws are the seed's, and no others are thrown for them; a comparison is made with two
-             copies of the ring's machine, and leaves the machine itself alone.
+The choices come from dedicated seeded generators, so they do not disturb any other randomness. Each
+comparison runs on two copies of the ring's state machine and leaves the original untouched.
 """
 
 import copyreg
@@ -22,42 +21,43 @@ from unisono._engine.totem.wire.single import MCAST_START
 from unisono.testing._simulator.checkers import Violation
 
 COMPARED_SEEDS: Final = 4
-"""One seed of so many compares, since copies take time."""
+"""Only every n-th seed runs comparisons, because copying the state machine is slow."""
 COMPARED_CHANCE: Final = 0.3
 COMPARISONS_MAX: Final = 40
 CACHES: Final = {"_prefixes"}
-"""Attributes that hold nothing which could not be computed again."""
+"""Attributes that are pure caches, and are excluded from comparisons."""
 
-copyreg.pickle(memoryview, lambda view: (memoryview, (bytes(view),)))  # what copies are made with
+# Lets deepcopy handle memoryviews.
+copyreg.pickle(memoryview, lambda view: (memoryview, (bytes(view),)))
 
 
 def draw_way(seed: int) -> Callable[[], bool]:
-    """Draws for datagrams of the secure transport: whether the next one takes the short way.
+    """Return a function that randomly decides whether a datagram uses the transport's fast path.
 
-    Both use the same random numbers of the node, so that a run has one trace, whatever is drawn.
+    Both paths consume the same entropy on the node, so the choice does not affect the trace.
     """
     random = Random(f"{seed}/short way of datagrams")
     return lambda: random.random() < 0.5
 
 
 def draw_relays(seed: int) -> Callable[[], bool]:
-    """Draws for requests of clients: whether the next one is relayed, if it can be.
+    """Return a function that randomly decides whether a client request uses the fast path.
 
-    It leaves alone then, and not with the requests that are read after it.
+    Such a request is sent by itself rather than batched with the requests that follow it.
     """
     random = Random(f"{seed}/relays")
     return lambda: random.random() < 0.5
 
 
 class DrawnShortWay(ShortWay):
-    """The draws of one run."""
+    """A ring fast path that is taken at random and occasionally verified."""
 
     def __init__(self, seed: int) -> None:
         self._random = Random(f"{seed}/short way")
         self._comparisons_left = 0 if seed % COMPARED_SEEDS else COMPARISONS_MAX
 
     def send(self, ring: Any, request: Multicast, now: Nanos) -> list[Any] | None:
-        """Send a message the short way, if that is drawn and possible."""
+        """Send via the fast path if it is chosen and applicable; otherwise return None."""
         if request.guarantee is not Guarantee.AGREED or self._random.random() < 0.5:
             return None
         if self._is_compared():
@@ -67,7 +67,7 @@ class DrawnShortWay(ShortWay):
     def receive(
         self, ring: Any, datagram: Buffer, source: NodeId | None, now: Nanos
     ) -> Delivered | None:
-        """Receive a datagram the short way, if that is drawn and possible."""
+        """Receive via the fast path if it is chosen and applicable; otherwise return None."""
         if self._random.random() < 0.5:
             return None
         if datagram[: len(MCAST_START)] == MCAST_START and self._is_compared():
@@ -82,7 +82,7 @@ class DrawnShortWay(ShortWay):
 
 
 def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
-    """Whether the short way is open to the message. Raises Violation when it does otherwise."""
+    """Return True if the fast path can send the message. Raises Violation if the paths differ."""
     short, long = deepcopy(totem), deepcopy(totem)
     effects = short.send_alone(request.group, request.payload, now)
     if effects is not None:
@@ -92,7 +92,7 @@ def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
 
 
 def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now: Nanos) -> bool:
-    """Whether the short way is open to the datagram. Raises Violation when it does otherwise."""
+    """Return True if the fast path accepts the datagram. Raises Violation if the paths differ."""
     short, long = deepcopy(totem), deepcopy(totem)
     delivered = short.receive_alone(datagram, source, now)
     if delivered is not None:
@@ -102,24 +102,28 @@ def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now
 
 
 def _compare(short: Totem, long: Totem, effects: list[Any] | None, now: Nanos) -> None:
-    """Both have the same effects, but for their order, and are the same afterwards."""
+    """Check that both paths produced the same effects, up to order, and the same state."""
     if effects is not None:
         effects = [*effects, *short.drain(now)]
         expected = sorted(long.drain(now), key=_urgency)
         if effects != expected:
-            raise Violation("short way", now, f"gives {effects} instead of {expected}")
+            raise Violation("fast path", now, f"produced effects {effects}, expected {expected}")
     found, expected_state = _state_of(short, {}), _state_of(long, {})
     if found != expected_state:
-        raise Violation("short way", now, f"leaves {_difference(found, expected_state)}")
+        raise Violation(
+            "fast path",
+            now,
+            f"state differs from the general path: {_difference(found, expected_state)}",
+        )
 
 
 def _urgency(effect: object) -> int:
-    """The short way delivers first, then sends, then takes notes."""
+    """Return a sort key for the fast path's effect order: deliveries, sends, then log events."""
     return 0 if isinstance(effect, Delivered) else 1 + isinstance(effect, Log)
 
 
 def _state_of(value: object, memo: dict[int, object]) -> object:
-    """All that a machine knows, as lists and dictionaries that can be compared."""
+    """Convert a state machine's state to nested lists and dicts that can be compared."""
     if value is None or isinstance(value, int | float | str | bytes | Enum):
         return value
     if isinstance(value, memoryview | bytearray):
@@ -133,7 +137,7 @@ def _state_of(value: object, memo: dict[int, object]) -> object:
     if id(value) in memo:  # the parts of a machine share objects
         return memo[id(value)]
     names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
-    assert names, f"{type(value).__name__} cannot be compared"
+    assert names, f"cannot compare {type(value).__name__}: it has no __slots__"
     parts = {name: getattr(value, name) for name in names if name not in CACHES}
     memo[id(value)] = {
         name: _state_of(part, memo)
@@ -144,8 +148,8 @@ def _state_of(value: object, memo: dict[int, object]) -> object:
 
 
 def _difference(found: object, expected: object, where: str = "totem") -> str:
-    """The first place where two states differ."""
+    """Describe the first difference between two states."""
     if isinstance(found, dict) and isinstance(expected, dict) and found.keys() == expected.keys():
         key = next(key for key in found if found[key] != expected[key])
         return _difference(found[key], expected[key], f"{where}.{key}")
-    return f"{where} {found!r} instead of {expected!r}"
+    return f"{where} is {found!r}, expected {expected!r}"

@@ -1,8 +1,8 @@
-"""Shrinking: a failing plan is cut down until nothing more can go, and fails in the same way still.
+"""Reduction of a failing plan to a minimal one that fails in the same way.
 
-Interface:   `shrink(plan, name, seconds=..., progress=...) -> Plan`; `describe(plan)`.
-See also:    Zeller and Hildebrandt's ddmin (Simplifying and Isolating Failure-Inducing Input).
-Invariants:  the plan that it returns has failed; so many runs and seconds and no more.
+The search is limited in both runs and real time, and only ever returns a plan that was seen to
+fail. It is based on ddmin; see Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing
+Input".
 """
 
 import time
@@ -21,19 +21,19 @@ from unisono.testing._simulator.secure_options import SecureOptions
 from unisono.testing._simulator.shrink_moves import nearer_in_time, smaller_messages, without_node
 
 SECONDS: Final = 60.0
-"""How long a search may take, unless the caller says otherwise."""
+"""The default time limit of a search."""
 RUNS_MAX: Final = 3_000
-"""Runs of one search, whatever the clock says."""
+"""The maximum number of runs in a search, regardless of time."""
 DICE_TRIED: Final = 3
-"""Other dice for the network, where what is left out changed what the old ones fall on."""
+"""The number of other network seeds to try, since removing events shifts the random sequence."""
 ROUNDS_MAX: Final = 8
-"""How often all ways to be smaller are gone through; the second round rarely finds much."""
+"""The maximum number of passes over all reductions. Passes after the first rarely help much."""
 
 _T = TypeVar("_T")
 
 
 def describe(plan: Plan) -> str:
-    """How large a plan is, in one line."""
+    """Return a one-line summary of a plan's size."""
     return (
         f"{len(plan.nodes)} nodes, {len(plan.faults)} faults, {len(plan.messages)} messages,"
         f" {len(plan.actions)} client actions, {plan.length_ns / MS:.0f} ms"
@@ -41,7 +41,7 @@ def describe(plan: Plan) -> str:
 
 
 def failure_of(outcome: Outcome) -> tuple[str, str]:
-    """What must stay the same: the property's name, and for an exception what was raised."""
+    """Return the signature that shrinking must preserve: property name and exception type."""
     if outcome.name != "exception":
         return outcome.name, ""
     return outcome.name, outcome.text.splitlines()[-1].partition(":")[0]
@@ -55,18 +55,24 @@ def shrink(
     progress: Callable[[str], None] | None = None,
     clock: Callable[[], float] = time.monotonic,
 ) -> Plan:
-    """The smallest plan found that fails as `plan` does. Raises ValueError if that is not `name`.
+    """Return the smallest plan found that fails in the same way as `plan`.
 
-    `seconds` bound the search by `clock`; `progress` is told each smaller plan.
+    The search stops after `seconds`, as measured by `clock`. `progress` is called with a summary of
+    each improvement.
+
+    Raises:
+        ValueError: If `plan` does not violate the property `name`.
     """
     outcome = run_plan(plan)
     if outcome.name != name:
-        raise ValueError(f"the plan does not fail with {name!r} but {outcome.name or 'not at all'}")
+        raise ValueError(
+            f"expected the plan to violate {name!r}, got {outcome.name or 'no violation'}"
+        )
     return _Search(plan, outcome, clock() + seconds, progress, clock).search()
 
 
 class _Search:
-    """The best plan so far, and what has been tried."""
+    """The state of a search: the smallest failing plan so far and the rejected candidates."""
 
     def __init__(
         self,
@@ -86,7 +92,7 @@ class _Search:
         self._in_vain: set[Plan] = set()
 
     def search(self) -> Plan:
-        """All ways to be smaller, until none helps or the time is over."""
+        """Apply all reductions repeatedly until none helps or the budget is exhausted."""
         for _ in range(ROUNDS_MAX):
             before = self._best
             self._end_early()
@@ -100,13 +106,13 @@ class _Search:
                 break
         return self._best
 
-    # -- trying -----------------------------------------------------------------------------------
+    # -- evaluating candidates ---------------------------------------------------------------------
 
     def _is_over(self) -> bool:
         return self._runs >= RUNS_MAX or self._clock() >= self._until
 
     def _try(self, plan: Plan, *, dice: int = 0) -> bool:
-        """Whether `plan`, or the same with other dice, fails likewise: then it is the best."""
+        """Adopt `plan` and return True if it still fails, with its own seed or an extra one."""
         own = self._best.seed
         others = [seed for seed in range(1, dice + 2) if seed != own][:dice]
         return any(self._try_one(replace(plan, seed=seed)) for seed in (own, *others))
@@ -124,10 +130,10 @@ class _Search:
             self._progress(f"{self._runs} runs: {describe(plan)}")
         return True
 
-    # -- ways to be smaller -----------------------------------------------------------------------
+    # -- reductions --------------------------------------------------------------------------------
 
     def _end_early(self) -> None:
-        """The faults end where the run failed, or as early as it can."""
+        """Shorten the fault phase to the time of the failure, then further by bisection."""
         plan = self._best
         if self._ended_ns < plan.length_ns:
             self._try(_until(plan, self._ended_ns + 1))
@@ -145,7 +151,7 @@ class _Search:
                 self._try(without_node(self._best, node), dice=DICE_TRIED)
 
     def _fewer(self, name: str, groups: Sequence[tuple[_T, ...]]) -> None:
-        """Leave out groups of events, ever smaller sets of them at a time (ddmin)."""
+        """Remove groups of events in progressively smaller chunks (ddmin)."""
         kept = list(groups)
         chunk = len(kept)
         while chunk and not self._is_over():
@@ -153,7 +159,7 @@ class _Search:
             while start < len(kept):
                 rest = kept[:start] + kept[start + chunk :]
                 events = sorted((each for group in rest for each in group), key=_time_of)
-                smaller = replace(self._best, **{name: tuple(events)})  # type: ignore[arg-type]  # of its own kind
+                smaller = replace(self._best, **{name: tuple(events)})  # type: ignore[arg-type]  # `name` selects the field.
                 if self._try(smaller, dice=DICE_TRIED if chunk == 1 and len(kept) < 8 else 0):
                     kept = rest
                 else:
@@ -161,7 +167,7 @@ class _Search:
             chunk = chunk // 2 if chunk > 1 else 0
 
     def _plainer(self) -> None:
-        """Settings that say nothing; small messages; everybody there from the start."""
+        """Try default settings, simultaneous starts and smaller messages."""
         plan = self._best
         calm = NetworkOptions(delay_min_ns=plan.quiet.delay_min_ns, delay_mean_ns=0)
         self._try(replace(plan, quiet=calm))
@@ -180,7 +186,7 @@ class _Search:
             self._try(smaller(self._best))
 
     def _sooner(self) -> None:
-        """Less time between the events."""
+        """Shorten the gaps between events."""
         token = self._best.settings.token_timeout_ns
         for gap in (MS, 20 * MS, token // 2, 2 * token, 6 * token):
             if self._try(nearer_in_time(self._best, gap)):
@@ -188,12 +194,12 @@ class _Search:
 
 
 def _time_of(event: object) -> int:
-    time: int = getattr(event, "time")  # noqa: B009  # of any kind of event
+    time: int = getattr(event, "time")  # noqa: B009  # Every event type has this attribute.
     return time
 
 
 def _pairs(faults: Iterable[Fault]) -> list[tuple[Fault, ...]]:
-    """Faults that belong together, together."""
+    """Group the faults by their `pair` number."""
     groups: dict[tuple[int, int], list[Fault]] = {}
     for number, fault in enumerate(faults):
         groups.setdefault((fault.pair, 0 if fault.pair else number), []).append(fault)
@@ -201,7 +207,7 @@ def _pairs(faults: Iterable[Fault]) -> list[tuple[Fault, ...]]:
 
 
 def _until(plan: Plan, length: int) -> Plan:
-    """The plan without what comes at `length` or later."""
+    """Return the plan truncated to the events before `length`."""
     return replace(
         plan,
         length_ns=length,

@@ -1,7 +1,6 @@
-"""Shrink moves: how a plan is rewritten when a node is left out, or time and messages are cut.
+"""Plan transformations for shrinking: remove a node, compress time, simplify messages.
 
-Interface:   `without_node`, `nearer_in_time`, `smaller_messages`.
-Invariants:  what comes out is a plan that runs; whether it fails is for `shrink` to find out.
+Each produces a valid plan; `shrink` determines whether it still fails.
 """
 
 from bisect import bisect_right
@@ -16,7 +15,7 @@ from unisono.testing._simulator.fault import Fault
 from unisono.testing._simulator.plan import Plan
 
 _SIDES_FROM: Final = {"partition": 0, "rejoin": 0, "unflap": 0, "flap": 1}
-"""Where the sides begin among the arguments of a fault."""
+"""For each verb that takes partition sides, the index of the first side in its arguments."""
 _LINKS: Final = frozenset({"clog", "unclog"})
 _NODES_AT: Final = {
     "cut_one_way": (0, 1),
@@ -39,11 +38,11 @@ _NODES_AT: Final = {
     "spoil": (),
     "withhold": (),
 }
-"""Which arguments are nodes; of any other fault it is the first."""
+"""For each verb, the indices of the arguments that are node IDs. The default is the first."""
 
 
 def without_node(plan: Plan, node: NodeId) -> Plan:
-    """The plan of the same cluster without `node` and all that is about it."""
+    """Return the plan without `node` and the events that involve it."""
     return replace(
         plan,
         nodes=tuple(each for each in plan.nodes if each != node),
@@ -57,7 +56,7 @@ def without_node(plan: Plan, node: NodeId) -> Plan:
 
 
 def _fault_without(fault: Fault, node: NodeId) -> Fault | None:
-    """The same fault of fewer nodes; None when it was about `node` alone."""
+    """Return the fault with `node` removed, or None if the fault makes no sense without it."""
     arguments = fault.arguments
     if fault.verb in _SIDES_FROM:
         first = _SIDES_FROM[fault.verb]
@@ -77,7 +76,7 @@ def _fault_without(fault: Fault, node: NodeId) -> Fault | None:
 
 
 def nearer_in_time(plan: Plan, gap_ns: int) -> Plan:
-    """The plan with no more than `gap_ns` between one event and the next, nor before the end."""
+    """Return the plan with all gaps between events, and before the end, capped at `gap_ns`."""
     times = sorted(
         {0, plan.length_ns}
         | {time for time, _ in plan.starts}
@@ -105,7 +104,7 @@ def nearer_in_time(plan: Plan, gap_ns: int) -> Plan:
 
 
 def smaller_messages(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
-    """Rewritings that make messages plain: all small, all agreed, one where there were many."""
+    """Yield transformations that make messages smaller, agreed instead of safe, or fewer."""
     for size in (8, 100, 1_000):
         yield partial(_sized, size=size)
     yield _agreed

@@ -1,8 +1,7 @@
-"""StubServices: the least that may stand above the ring, so that the ring can be judged alone.
+"""A minimal services layer for testing the ring in isolation.
 
-Interface:   the group port, as the services' engine does; one short exchange after each change.
-Corosync:    corosync exec/sync.c, of which this keeps only the barrier.
-Invariants:  every member says one hello per regular view; when all are heard, sync is finished.
+It keeps only the barrier from Corosync's exec/sync.c: each member sends one hello per regular view,
+and the sync completes when all hellos have been delivered.
 """
 
 from struct import Struct
@@ -26,14 +25,17 @@ assert _HELLO_LAYOUT.size == 16
 
 
 class StubServices:
-    """A group machine that sends what it is given and delivers nothing but to the trace."""
+    """A services layer that performs a one-round sync and ignores all other messages."""
 
     __slots__ = ("_effects", "_heard", "_is_stream", "_members", "_node", "_ring", "accepting")
 
     def __init__(
         self, node: NodeId, settings: RingSettings | None = None, *, is_stream: bool = True
     ) -> None:
-        """`settings` are the ring's, for which this has no use."""
+        """Create the stub.
+
+        `settings` is unused, and is accepted so that the class can be a factory.
+        """
         self.accepting = False
         self._node = node
         self._is_stream = is_stream
@@ -43,7 +45,7 @@ class StubServices:
         self._effects: list[Multicast | SyncFinished | Leave] = []
 
     def receive(self, event: Delivered | ConfigurationChanged, now: int) -> None:
-        """One event of the ring."""
+        """Handle a delivery or a configuration change from the ring."""
         if isinstance(event, Delivered):
             if event.group == HELLO:
                 self._on_hello(event)
@@ -68,28 +70,28 @@ class StubServices:
 
     @property
     def agreed(self) -> bool:
-        """Whether every member has said hello."""
+        """Whether every member's hello has been delivered."""
         return self.accepting
 
     def describe(self, client: ClientId) -> str:
-        """There are no clients."""
+        """Return the client ID as a string. The stub has no real clients."""
         return str(client)
 
     def relay(self, *_request: object) -> None:
-        """Nothing is taken this way."""
+        """Decline the fast path for every request."""
 
     def submit(self, request: object, now: int) -> None:
-        """Nobody asks for anything but to leave; messages of the application go to the ring."""
+        """Forward `Leave` to the ring and ignore all other requests."""
         if isinstance(request, Leave):
             self._effects.append(request)
 
     def expire(self, now: int) -> None:
-        """Nothing is due, ever."""
+        """Do nothing, since the stub has no timers."""
 
     def deadline(self) -> None:
-        """No timer is used."""
+        """Return None, since the stub has no timers."""
 
     def drain(self) -> list[Multicast | SyncFinished | Leave]:
-        """What is to be done, in order."""
+        """Return and clear the pending effects."""
         effects, self._effects = self._effects, []
         return effects

@@ -1,8 +1,11 @@
-"""Trace: what happened on all nodes, merged in virtual time, with a running hash.
+"""The trace: the events of all nodes, merged in virtual-time order, with a running hash.
 
-Interface:   records (`Booted`, `Sent`, `Delivered`, ...) to checkers, printers and the hash; facts
-             (`TokenPassed`, `Heard`, ...) to those who listen to them, and to nobody else.
-Invariants:  the trace is all that checkers may judge; its hash is equal for equal seeds.
+Records (`Booted`, `Sent`, `Delivered` and so on) are hashed, counted and passed to checkers and
+printers. Facts (`TokenPassed`, `Sealed` and so on) go only to their subscribers. Checkers may rely
+on nothing else.
+
+Equal seeds produce equal hashes. The hash covers each record's `__str__`, so rewording one changes
+all digests.
 """
 
 import hashlib
@@ -15,11 +18,11 @@ from unisono._base.ids import MS, NodeId
 
 LINES_HASHED_AT_ONCE: Final = 256
 LAST_RECORDS_KEPT: Final = 400
-"""Records kept for the report of a failure."""
+"""The number of recent records that are kept for failure reports."""
 
 
 class Process(NamedTuple):
-    """One life of a node: a restarted daemon is another process."""
+    """One incarnation of a node's daemon. A restart creates a new process."""
 
     node: NodeId
     life: int
@@ -29,9 +32,10 @@ class Process(NamedTuple):
 
 
 class Ring(NamedTuple):
-    """A regular configuration. `epoch` counts how often its representative had lost its store:
+    """The identity of a regular configuration.
 
-    without a store a representative may give the same ring id again, which no checker may blame.
+    `epoch` counts how often the representative has lost its storage. Such a node may reuse a ring
+    ID, which the checkers must not treat as a violation.
     """
 
     rep: NodeId
@@ -43,7 +47,7 @@ class Ring(NamedTuple):
 
 
 class Member(NamedTuple):
-    """A client process in a closed process group, as its peers see it."""
+    """A client process in a closed process group, identified as its peers see it."""
 
     node: NodeId
     pid: int
@@ -58,14 +62,14 @@ def _list(numbers: tuple[object, ...]) -> str:
 
 @event
 class Booted:
-    """A daemon starts; `kept` tells whether it found its stored ring sequence."""
+    """A daemon started. `kept` is True if it found its stored ring sequence."""
 
     time: int
     who: Process
     ring_seq: int
     kept: bool
     settings: str = ""
-    """As in Reconfigured."""
+    """A summary of the ring settings, in the same format as in `Reconfigured`."""
 
     def __str__(self) -> str:
         return f"{self.who}: boot ring_seq={self.ring_seq}" + ("" if self.kept else " store lost")
@@ -73,7 +77,7 @@ class Booted:
 
 @event
 class Crashed:
-    """A daemon is gone, at once or after a clean leave."""
+    """A daemon exited, either abruptly or after a `clean` leave."""
 
     time: int
     who: Process
@@ -85,9 +89,10 @@ class Crashed:
 
 @event
 class Sent:
-    """The ring accepted a message. `key` names its group and content; equal contents, equal keys.
+    """The ring accepted a message for sending.
 
-    `during_sync` tells which of the two send queues it entered.
+    `key` is derived from the group and content, so identical messages have the same key.
+    `during_sync` tells which of the two send queues the message entered.
     """
 
     time: int
@@ -105,7 +110,7 @@ class Sent:
 
 @event
 class Delivered:
-    """The ring delivered a message; `ring` is None when this process never installed that ring."""
+    """The ring delivered a message. `ring` is None if this process never installed that ring."""
 
     time: int
     who: Process
@@ -120,7 +125,7 @@ class Delivered:
 
 @event
 class Installed:
-    """A configuration was announced; for a transitional one `ring` is the regular one to come."""
+    """A configuration was installed. For a transitional one, `ring` is the next regular ring."""
 
     time: int
     who: Process
@@ -139,7 +144,7 @@ class Installed:
 
 @event
 class Synced:
-    """The services above the ring agree again; `all_unisono` when all members are Unisono."""
+    """The services completed their sync. `all_unisono` is True if no member runs Corosync."""
 
     time: int
     who: Process
@@ -151,7 +156,7 @@ class Synced:
 
 @event
 class Reconfigured:
-    """A process goes on with other settings."""
+    """A process applied new ring settings."""
 
     time: int
     who: Process
@@ -163,7 +168,7 @@ class Reconfigured:
 
 @event
 class Faulted:
-    """A fault begins or ends."""
+    """A fault was injected or repaired."""
 
     time: int
     what: str
@@ -174,7 +179,7 @@ class Faulted:
 
 @event
 class Calmed:
-    """Every fault is over, every node runs; by `deadline` all must be well."""
+    """All faults have ended and all nodes are being started. Recovery is due by `deadline`."""
 
     time: int
     deadline: int
@@ -185,7 +190,7 @@ class Calmed:
 
 @event
 class Measured:
-    """The length of a queue and its bound."""
+    """A sample of a queue's length, together with its limit."""
 
     time: int
     who: Process
@@ -199,7 +204,7 @@ class Measured:
 
 @event
 class Ended:
-    """The run is over."""
+    """The run ended."""
 
     time: int
     datagrams: int
@@ -210,7 +215,7 @@ class Ended:
 
 @event
 class ClientStarted:
-    """A client process begins and joins a group; `is_stream` tells which protocol it speaks."""
+    """A client started and asked to join a group. `is_stream` is False for libcpg clients."""
 
     time: int
     who: Process
@@ -225,7 +230,7 @@ class ClientStarted:
 
 @event
 class ClientEnded:
-    """A client process is gone; `died` when it did not say goodbye."""
+    """A client exited. `died` is True if it did not leave its group first."""
 
     time: int
     who: Process
@@ -239,7 +244,7 @@ class ClientEnded:
 
 @event
 class GroupSent:
-    """The daemon took a client's message for a group."""
+    """The daemon read a client's message to its group."""
 
     time: int
     who: Process
@@ -254,7 +259,7 @@ class GroupSent:
 
 @event
 class GroupDelivered:
-    """A client received a group's message."""
+    """A client received a group message."""
 
     time: int
     who: Process
@@ -272,7 +277,7 @@ class GroupDelivered:
 
 @event
 class GroupCommitted:
-    """A client heard what became of an own safe message; without `doubt` it stays."""
+    """A client learned the outcome of its safe message. `doubt` is empty if it was committed."""
 
     time: int
     who: Process
@@ -287,7 +292,7 @@ class GroupCommitted:
 
 @event
 class GroupViewed:
-    """A client was told who is in its group; joined and left with libcpg's reasons."""
+    """A client received a group view. `joined` and `left` include libcpg's reason codes."""
 
     time: int
     who: Process
@@ -328,7 +333,7 @@ Record: TypeAlias = (
 
 
 class TokenPassed(NamedTuple):
-    """A process sent the token of `ring` on, or sent it once more; `rtr` counts its requests."""
+    """A process sent or retransmitted the token. `rtr` is the number of retransmit requests."""
 
     time: int
     who: Process
@@ -341,7 +346,7 @@ class TokenPassed(NamedTuple):
 
 
 class Numbered(NamedTuple):
-    """A process sent message `seq` of `ring`: its own for the first time, or anybody's again."""
+    """A process multicast message `seq` of `ring`, as an original or as a retransmission."""
 
     time: int
     who: Process
@@ -351,9 +356,9 @@ class Numbered(NamedTuple):
 
 
 class Heard(NamedTuple):
-    """A process read these messages of the ring that it forms or is on, one after the other.
+    """A process read these multicasts of the ring that it is on or is forming.
 
-    It is told before the process passes the ring's token on, not at once.
+    They are reported in batches, at the latest before the process forwards the token.
     """
 
     who: Process
@@ -362,7 +367,7 @@ class Heard(NamedTuple):
 
 
 class RoundSent(NamedTuple):
-    """A process said what ends its part of one round of the synchronisation of `ring`."""
+    """A process sent the message that completes its part of a sync round on `ring`."""
 
     time: int
     who: Process
@@ -370,7 +375,7 @@ class RoundSent(NamedTuple):
 
 
 class RoundHeard(NamedTuple):
-    """A process was delivered what `origin` says at the end of a round, about its current ring."""
+    """A process delivered the message with which `origin` completes a sync round on `ring`."""
 
     time: int
     who: Process
@@ -379,7 +384,7 @@ class RoundHeard(NamedTuple):
 
 
 class Voted(NamedTuple):
-    """A process was delivered the votes of `origin`; `waits` and `claims` are flags of the node."""
+    """A process delivered the votes and votequorum flags of node `origin`."""
 
     time: int
     who: Process
@@ -387,13 +392,13 @@ class Voted(NamedTuple):
     votes: int
     expected: int
     claims: bool
-    """The origin says that it is quorate."""
+    """Whether the origin reports that it is quorate."""
     waits: bool
-    """The origin still waits for all."""
+    """Whether the origin is still blocked by wait_for_all."""
 
 
 class Verdict(NamedTuple):
-    """What a process found about its partition at the end of a synchronisation."""
+    """A process's vote count and quorum decision at the end of a sync."""
 
     time: int
     who: Process
@@ -404,7 +409,7 @@ class Verdict(NamedTuple):
 
 
 class Claimed(NamedTuple):
-    """A process tells its clients from now on that it is quorate, or that it is not."""
+    """The quorum state that a process reports to its clients from now on."""
 
     time: int
     who: Process
@@ -412,10 +417,10 @@ class Claimed(NamedTuple):
 
 
 class Idled(NamedTuple):
-    """A calm cluster had nothing to do since `since`, and this came of it.
+    """The traffic and log events of an idle cluster between `since` and `time`.
 
-    `hold_ns` and `rest_ns` are the shortest times that a token stays somewhere in each turn: held
-    for Corosync members, resting among Unisono members.
+    `hold_ns` and `rest_ns` are the minimum token hold times per rotation, on a ring with Corosync
+    members and on an all-Unisono ring respectively.
     """
 
     time: int
@@ -429,7 +434,7 @@ class Idled(NamedTuple):
 
 
 class MemoryMeasured(NamedTuple):
-    """Objects, and bytes in them, that a part of an idle process holds on to."""
+    """The number of objects and payload bytes retained by one component of an idle process."""
 
     time: int
     who: Process
@@ -439,11 +444,11 @@ class MemoryMeasured(NamedTuple):
     nodes: int
     groups: int
     clients: int
-    """Client processes of the whole cluster; `groups` are those that they are in."""
+    """The number of clients in the whole cluster; `groups` counts the groups they have joined."""
 
 
 class MessageSent(NamedTuple):
-    """A process gave the ring a message with this content."""
+    """A process submitted a message with this payload to the ring."""
 
     time: int
     who: Process
@@ -451,7 +456,7 @@ class MessageSent(NamedTuple):
 
 
 class Secret(NamedTuple):
-    """Bytes that nobody outside may ever see: what kind of key it is, and the key."""
+    """Key material that must never appear on the wire, with a description."""
 
     who: Process
     what: str
@@ -459,7 +464,7 @@ class Secret(NamedTuple):
 
 
 class KeysHeld(NamedTuple):
-    """The fingerprints of the authkeys with which a process accepts peers from now on."""
+    """The fingerprints of the authkeys that a process accepts from now on."""
 
     time: int
     who: Process
@@ -467,7 +472,7 @@ class KeysHeld(NamedTuple):
 
 
 class Sealed(NamedTuple):
-    """A process sealed something under this key with this nonce."""
+    """A process encrypted data with this key and nonce."""
 
     time: int
     who: Process
@@ -476,7 +481,7 @@ class Sealed(NamedTuple):
 
 
 class PacketSent(NamedTuple):
-    """A process sent a packet of the secure transport over a link."""
+    """A process sent a transport packet over a link."""
 
     time: int
     who: Process
@@ -486,7 +491,7 @@ class PacketSent(NamedTuple):
 
 
 class Entrusted(NamedTuple):
-    """The ring gave the secure transport a frame for `target`, or for all (0)."""
+    """The ring passed a frame to the transport for `target`, or for all nodes if it is 0."""
 
     time: int
     who: Process
@@ -495,9 +500,10 @@ class Entrusted(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """The secure transport gave the ring a frame as one of node `origin`.
+    """The transport passed a frame from node `origin` to the ring.
 
-    `seal` names key and nonce under which it came; empty when it came in more than one.
+    `seal` is the key and nonce with which it was encrypted, or empty if its fragments were
+    encrypted separately.
     """
 
     time: int
@@ -508,12 +514,12 @@ class Accepted(NamedTuple):
 
 
 class RolledBack(NamedTuple):
-    """What a process knew of its peers is again what it was some time ago."""
+    """A process's transport state was restored from a snapshot."""
 
     time: int
     who: Process
     noticed: bool
-    """Whether the process knows of it."""
+    """Whether the process detected the rollback."""
 
 
 Fact: TypeAlias = (
@@ -536,23 +542,23 @@ Fact: TypeAlias = (
     | Accepted
     | RolledBack
 )
-"""What is too frequent or too intimate for a record: neither hashed, counted nor kept."""
+"""Events that are too frequent or too low-level to be hashed, counted or stored."""
 
 Listener: TypeAlias = Callable[[Any], None]
 
 
 class Observer(Protocol):
-    """What listens to a trace."""
+    """A consumer of trace events that several checkers can share."""
 
     def attach(self, trace: "Trace") -> None:
-        """Begin to listen."""
+        """Subscribe to `trace`."""
 
 
 _Observer = TypeVar("_Observer", bound=Observer)
 
 
 class Trace:
-    """Takes records in order: hashes each, keeps the last few, tells the listeners of its type."""
+    """An event log that hashes its records, keeps the latest ones and notifies listeners."""
 
     __slots__ = ("_hash", "_lines", "_listeners", "_observers", "_watchers", "counts", "last")
 
@@ -561,24 +567,21 @@ class Trace:
         self.counts: dict[str, int] = {}
         self._hash = hashlib.blake2b(digest_size=16)
         self._lines: list[str] = []
-        """Not hashed yet."""
+        """Formatted records that have not been hashed yet."""
         self._observers: dict[type, object] = {}
         self._listeners: dict[type, list[Listener]] = {}
         self._watchers: list[Listener] = []
 
     def listen(self, kind: type, listener: Listener) -> None:
-        """Call `listener(record)` for each record of type `kind` from now on."""
+        """Call `listener` with every future record or fact of type `kind`."""
         self._listeners.setdefault(kind, []).append(listener)
 
     def watch(self, watcher: Listener) -> None:
-        """Call `watcher(record)` for each record, before the listeners."""
+        """Call `watcher` with every future record, before the listeners."""
         self._watchers.append(watcher)
 
     def observer(self, kind: type[_Observer]) -> _Observer:
-        """The one observer of that class, made and set to work when it is asked for first.
-
-        What several checkers want to know is found out once.
-        """
+        """Return the shared observer of class `kind`, creating and attaching it on first use."""
         observer = self._observers.get(kind)
         if not isinstance(observer, kind):
             observer = self._observers[kind] = kind()
@@ -590,16 +593,16 @@ class Trace:
         self._lines.clear()
 
     def subscribers(self, kind: type) -> list[Listener]:
-        """Who listens to `kind`, now and later: the same list always."""
+        """Return the live list of listeners for `kind`, which also reflects later subscriptions."""
         return self._listeners.setdefault(kind, [])
 
     def emit(self, fact: Fact) -> None:
-        """Tell the listeners of its type; whatever a listener raises passes through."""
+        """Pass a fact to its listeners. Their exceptions propagate."""
         for listener in self._listeners.get(type(fact), ()):
             listener(fact)
 
     def add(self, record: Record) -> None:
-        """Append one record; whatever a listener raises passes through."""
+        """Append a record and pass it to the watchers and listeners. Their exceptions propagate."""
         lines = self._lines
         lines.append(f"{record.time} {record}\n")
         if len(lines) >= LINES_HASHED_AT_ONCE:
@@ -614,11 +617,11 @@ class Trace:
             listener(record)
 
     def hexdigest(self) -> str:
-        """The hash of everything so far."""
+        """Return the hash of all records so far."""
         self._digest()
         return self._hash.hexdigest()
 
 
 def format_record(record: Record) -> str:
-    """One line: virtual milliseconds, then what happened."""
+    """Format a record as one line, prefixed with its virtual time in milliseconds."""
     return f"{record.time / MS:12.6f}  {record}"

@@ -1,7 +1,7 @@
-"""Trace text: what nodes and clients did, in lines that a reviewer can believe.
+"""Formatting of trace records as scenario output.
 
-Interface:   trace records in; lines out, equal lines of several subjects as one.
-Invariants:  no subject's lines are ever put in another order than they had.
+Identical lines from several nodes or clients are merged into one, without reordering the lines of
+any single node or client.
 """
 
 from unisono._base.ids import NodeId
@@ -9,26 +9,26 @@ from unisono.testing._simulator import trace
 
 
 class TraceText:
-    """What happened since the last look. `texts` and `names` give messages and clients names."""
+    """A buffer of scenario output. `texts` and `names` hold the names of messages and clients."""
 
     def __init__(self) -> None:
         self.texts: dict[int, str] = {}
         self.names: dict[trace.Member, str] = {}
         self.commits: set[int] = set()
-        """Messages whose sender tells what became of them."""
+        """The keys of the messages whose commit outcome is printed."""
         self.next_name = ""
-        """The name of the client that starts next."""
+        """The name to assign to the next client that starts."""
         self.hidden: set[str] = set()
-        """Kinds of lines, by their first word, that the reader need not see."""
+        """The first words of the lines to suppress."""
         self.count = 0
-        """Lines so far, hidden ones too."""
+        """The number of lines so far, including suppressed ones."""
         self.last = 0
-        """When the last of them was added: virtual nanoseconds."""
+        """The virtual time of the most recent line, in nanoseconds."""
         self._now = 0
         self._lines: dict[str, list[tuple[int, str]]] = {}
 
     def take(self, record: trace.Record) -> None:
-        """Remember what a reader wants to see of `record`."""
+        """Add the output line for `record`, if it has one."""
         self._now = record.time
         match record:
             case trace.Delivered():
@@ -61,7 +61,7 @@ class TraceText:
         return f"group={members}{joined}{left}"
 
     def name(self, member: trace.Member) -> str:
-        """What the scenario calls a client."""
+        """Return the scenario's name for a client."""
         return self.names.get(member, str(member))
 
     def _add(self, subject: trace.Process | trace.Member, line: str) -> None:
@@ -74,7 +74,7 @@ class TraceText:
         self._lines.setdefault(name if is_client else name.rjust(10), []).append((self.count, line))
 
     def begin_anew(self) -> None:
-        """Another cluster: its clients and messages have names of their own."""
+        """Discard all output and names in preparation for a new cluster."""
         self.flush()
         self.texts.clear()
         self.commits.clear()
@@ -82,7 +82,11 @@ class TraceText:
         self.count = self.last = 0
 
     def flush(self) -> list[str]:
-        """The lines so far; the line that most subjects have next comes first, then the oldest."""
+        """Return and clear the buffered lines.
+
+        At each step, the line shared by the most nodes or clients comes next; ties go to the
+        oldest.
+        """
         queues = {who: lines[::-1] for who, lines in sorted(self._lines.items())}
         self._lines = {}
         merged = []

@@ -1,7 +1,6 @@
-"""Workload: what simulated applications send, drawn from the seed before the run begins.
+"""The workload of a run, generated from the seed before the run starts.
 
-Interface:   `plan_messages`, `plan_clients`: lists of what happens when.
-Invariants:  sizes from one byte to a mebibyte; most are small, and most come in bursts.
+Message sizes range from one byte to one mebibyte. Most messages are small and are sent in bursts.
 """
 
 from collections.abc import Sequence
@@ -13,7 +12,7 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.limits import MESSAGE_BYTES_MAX
 
 NEAR_FAULT_NS: Final = 5 * MS
-"""How near to a fault a burst begins: what is in flight then is hard to get right."""
+"""The maximum distance of a burst from a fault. Messages in flight then are the hardest case."""
 SIZES: Final = {
     "word": (1, 40, 1),
     "line": (1, 300, 64),
@@ -21,36 +20,38 @@ SIZES: Final = {
     "page": (1_000, 9_000, 3_000),
     "file": (1, 100_000, 20_000),
 }
-"""Smallest, largest, most likely, in bytes; a packet's capacity lies within `packet`."""
+"""The (minimum, maximum, mode) of each size class, in bytes. `packet` straddles one packet's
+capacity.
+"""
 CLIENT_VERBS: Final = {"open": 3, "send": 12, "leave": 1, "die": 1, "die_sending": 1, "doze": 1}
-"""What clients do, and how often."""
+"""The client actions and their default weights."""
 DOZE_NS_MAX: Final = 3_000 * MS
 _GROUPS: Final = (b"red", b"blue")
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """How much of what; pairs are the smallest and the largest that a seed may draw."""
+    """Workload parameters. Pairs of numbers are inclusive ranges from which a seed samples."""
 
     bursts: tuple[int, int] = (0, 36)
     burst_messages: tuple[int, int] = (1, 40)
     bytes_max: int = 1_000_000
-    """Bytes that one run sends at most, but for the rare largest message."""
+    """The byte budget of a run, excluding the occasional maximum-size message."""
     sizes: tuple[str, ...] = tuple(SIZES)
     safe_shares: tuple[float, ...] = (0.0, 0.2, 0.2, 1.0)
     near_faults: float = 0.6
-    """The share of bursts that begin when something breaks."""
+    """The fraction of bursts that start close to a fault."""
     largest_share: float = 0.01
-    """The share of runs with one message of the largest size."""
+    """The fraction of runs that include a maximum-size message."""
     actions: tuple[int, int] = (0, 150)
-    """What clients do, where services stand above the ring."""
+    """The number of client actions, for stacks that run the services."""
     stream_shares: tuple[float, ...] = (0.0, 0.5, 0.5, 1.0)
     verbs: tuple[tuple[str, int], ...] = tuple(CLIENT_VERBS.items())
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """At `time`, an application on `node` sends `size` bytes."""
+    """A message of `size` bytes that an application on `node` sends at `time`."""
 
     time: int
     node: NodeId
@@ -60,11 +61,11 @@ class Message:
 
 @dataclass(frozen=True, slots=True)
 class ClientAction:
-    """At `time`, a client on `node` does `verb`, one of CLIENT_VERBS.
+    """An action, one of `CLIENT_VERBS`, that a client on `node` performs at `time`.
 
-    `choice` picks the client; `group` and `is_stream` matter for open, `sizes` and `safe` for send
-    and die_sending (which writes, and dies before the daemon has read all of it), `doze_ns` for
-    doze (the client does not read for so long).
+    `choice` selects the client. "open" uses `group` and `is_stream`. "send" and "die_sending",
+    which crashes before the daemon has read everything, use `sizes` and `safe`. "doze" stops
+    reading for `doze_ns`.
     """
 
     time: int
@@ -79,7 +80,7 @@ class ClientAction:
 
 
 def _draw_time(random: Random, length_ns: int, moments: Sequence[int], near: float) -> int:
-    """Any time, or one shortly before or after something breaks."""
+    """Return a random time, which is close to one of `moments` with probability `near`."""
     if moments and random.random() < near:
         distance = int(NEAR_FAULT_NS * 10 ** random.uniform(-3, 0))
         return max(0, random.choice(moments) + random.choice((-distance, distance)))
@@ -93,7 +94,7 @@ def plan_messages(
     moments: Sequence[int],
     workload: Workload,
 ) -> list[Message]:
-    """Bursts of messages over `length_ns`, in order of time; many near the given moments."""
+    """Return bursts of messages in time order, many of them close to the given `moments`."""
     plan: list[Message] = []
     budget = workload.bytes_max
     safe_share = random.choice(workload.safe_shares)
@@ -123,7 +124,7 @@ def plan_clients(
     moments: Sequence[int],
     workload: Workload,
 ) -> list[ClientAction]:
-    """Clients that come, send, doze, leave and die over `length_ns`, in order of time."""
+    """Return client actions in time order: joining, sending, stalling, leaving and crashing."""
     plan: list[ClientAction] = []
     budget = workload.bytes_max
     groups = random.choice((_GROUPS[:1], _GROUPS))

@@ -1,10 +1,11 @@
-"""Checkers: one class for each property, one file for each topic; they judge the merged trace only.
+"""Checkers that verify Unisono's guarantees, with one class per property.
 
-Interface:   records in; `Violation` out, with the property, the moment and what happened.
-See also:    TigerBeetle testing/cluster/*_checker.zig; Moser, Amir et al.,
-             "Extended Virtual Synchrony", ICDCS 1994.
-Invariants:  sound: legal behaviour never fires; a process that crashed owes nothing.
-Must not:    looks into a machine, a network or a node.
+A checker consumes the merged trace and raises `Violation` if its property does not hold. It never
+inspects a node, a state machine or the network. Checkers must be sound: legal behaviour never
+triggers one, and a crashed process has no obligations.
+
+See Moser, Amir et al., "Extended Virtual Synchrony", ICDCS 1994, and TigerBeetle's
+`testing/cluster/*_checker.zig`.
 """
 
 from unisono._base.config.settings import QuorumSettings
@@ -58,7 +59,7 @@ from unisono.testing._simulator.checkers.votes import PLAIN, OneQuorum, OneVerdi
 
 
 def ring_checkers() -> list[Checker]:
-    """Fresh checkers of everything that the ring promises, in the order in which they conclude."""
+    """Return new checkers for the ring's guarantees, in the order of their final checks."""
     return [
         UniqueViews(),
         SelfInclusion(),
@@ -86,9 +87,9 @@ def ring_checkers() -> list[Checker]:
 
 
 def group_checkers(quorum: QuorumSettings = PLAIN) -> list[Checker]:
-    """Fresh checkers of what the services promise: groups, the quorum, and their settings.
+    """Return new checkers for process groups, quorum and configuration reloads.
 
-    `quorum` has the options that all nodes have.
+    `quorum` holds the votequorum options that all nodes share.
     """
     return [
         GroupIntegrity(),
@@ -103,32 +104,33 @@ def group_checkers(quorum: QuorumSettings = PLAIN) -> list[Checker]:
 
 
 def secure_checkers() -> list[Checker]:
-    """Fresh checkers of what the secure transport promises, whatever the faults."""
+    """Return new checkers for the secure transport's guarantees, which hold under any fault."""
     return [WireSecrecy(), NonceUniqueness(), SingleAcceptance(), Authenticity(), CommonKey()]
 
 
 def attack_checkers() -> list[Checker]:
-    """Fresh checkers of what it promises where nothing is wrong but an attacker at work."""
+    """Return new checkers for runs in which an attacker is the only source of faults."""
     return [ViewStability()]
 
 
 def knet_checkers(*, is_calm: bool, has_clear: bool) -> list[Checker]:
-    """Fresh checkers of what transport knet promises.
+    """Return new checkers for the knet transport's guarantees.
 
-    `is_calm`: nothing goes wrong in the network, and no daemon ends; `has_clear`: some packets have
-    no seal.
+    Args:
+        is_calm: Whether the run is free of network faults and daemon failures.
+        has_clear: Whether any packets are sent without an HMAC.
     """
     checkers: list[Checker] = [] if has_clear else [Authenticity()]
     return checkers + ([ViewStability(), SingleAcceptance()] if is_calm else [])
 
 
 def cut_checkers() -> list[Checker]:
-    """Fresh checkers of what holds while nothing is wrong but that some nodes are not heard."""
+    """Return new checkers for runs in which link cuts are the only faults."""
     return [SingleQuorum(), StandingMajority()]
 
 
 def all_checkers() -> list[Checker]:
-    """One fresh checker of each kind."""
+    """Return a new instance of every checker."""
     return [
         *ring_checkers(),
         *group_checkers(),
@@ -139,7 +141,7 @@ def all_checkers() -> list[Checker]:
 
 
 def robustness_checkers() -> list[Checker]:
-    """Fresh checkers of what holds even when peers lie: no bound is broken, all find together."""
+    """Return new checkers for resource bounds and liveness, which survive Byzantine faults."""
     return [BoundedQueues(), BoundedMemory(), Liveness()]
 
 

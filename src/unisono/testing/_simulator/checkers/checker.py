@@ -1,6 +1,7 @@
-"""The shape of a checker, and the violation it raises.
+"""The base class of all checkers, and the exception that they raise.
 
-Invariants:  a checker listens to exactly the records and facts for which it has an `on_...` method.
+A checker subscribes to a type of record or fact by defining a method named after it:
+`on_token_passed` receives every `TokenPassed`.
 """
 
 import re
@@ -16,7 +17,7 @@ _METHOD_NAMES: Final = {
 
 
 class Violation(Exception):
-    """A property does not hold. `name` is the property, `time` the virtual nanosecond."""
+    """A violated property. `name` identifies it, and `time` is in virtual nanoseconds."""
 
     def __init__(self, name: str, time: int, text: str) -> None:
         super().__init__(f"{name}: at {time / MS:.6f} ms: {text}")
@@ -26,22 +27,22 @@ class Violation(Exception):
 
 
 class Checker:
-    """Base of all checkers: `on_<record>` methods while it happens, `conclude` at the end."""
+    """The base class of checkers. `on_<record>` methods run live, and `conclude` at the end."""
 
     name = ""
     properties: tuple[tuple[str, str], ...] = ()
-    """What it judges: the number (or name) of each property, and the property in a few words."""
+    """The identifier and a short description of each property that this checker verifies."""
 
     def attach(self, trace: Trace) -> None:
-        """Listen to the records of `trace`."""
+        """Subscribe this checker's `on_<record>` methods to `trace`."""
         for kind, method in _METHOD_NAMES.items():
             listener = getattr(self, method, None)
             if listener is not None:
                 trace.listen(kind, listener)
 
     def conclude(self, time: int) -> None:
-        """Judge what can be judged only when the run is over. Raises Violation."""
+        """Run the checks that need the complete trace. Raises Violation if one fails."""
 
     def fail(self, time: int, text: str) -> Violation:
-        """The exception to raise."""
+        """Return a `Violation` of this checker's property for the caller to raise."""
         return Violation(self.name, time, text)

@@ -1,7 +1,7 @@
-"""Delivery: what was sent arrives once, unchanged, in its view, at all who owe it to each other.
+"""Checkers for message delivery: integrity, completeness and safe delivery.
 
-See also:    "Extended Virtual Synchrony", specifications 1, 3, 4, 6 and 7.
-Invariants:  who crashed owes nothing; nothing is asked of processes that part.
+They cover specifications 1, 3, 4, 6 and 7 of "Extended Virtual Synchrony". A crashed process has no
+obligations, and processes that move to different views need not agree.
 """
 
 from typing import TypeAlias
@@ -13,20 +13,23 @@ from unisono.testing._simulator.messages import size_of
 from unisono.testing._simulator.trace import Crashed, Delivered, Installed, Process, Ring, Sent
 
 Place: TypeAlias = tuple[Ring | None, int, int]
-"""Ring, sequence, and how many equal messages the same packet completed before."""
+"""A position in the total order: ring, sequence number, and index among identical messages in the
+same packet.
+"""
 
 
 class Integrity(Checker):
-    """Fires on invented, changed, doubled messages, and on a place with two origins.
+    """Detects messages that were fabricated, corrupted or duplicated.
 
-    Equal contents are counted: no more places in the order than there were sends. See extended
-    virtual synchrony, specification 1 (basic delivery).
+    Messages with identical content are counted: they may not occupy more positions in the total
+    order than there were sends. Each position must also have a single origin. See extended virtual
+    synchrony, specification 1 (basic delivery).
     """
 
     name = "integrity"
     properties = (
         ("P1", "a message is delivered at most once, unchanged, and only if it was sent"),
-        ("P18", "one place in the order has one origin"),
+        ("P18", "each position in the total order has exactly one origin"),
     )
 
     def __init__(self) -> None:
@@ -36,30 +39,29 @@ class Integrity(Checker):
         self._last: dict[Process, tuple[tuple[Ring | None, int], dict[int, int]]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        """Count the content."""
         message = (record.who.node, record.key)
         self._sent[message] = self._sent.get(message, 0) + 1
 
     def on_delivered(self, record: Delivered) -> None:
-        """Find the send that this delivery belongs to."""
         message = (record.origin, record.key)
         sends = self._sent.get(message, 0)
         if not sends:
             raise self.fail(
                 record.time,
-                f"node {record.origin} never sent these {size_of(record.key)} bytes: {record}",
+                f"node {record.origin} never sent this {size_of(record.key)}-byte message: "
+                f"{record}",
             )
         spot = (record.ring, record.seq)
         if self._origin.setdefault(spot, record.origin) != record.origin:
             raise self.fail(
                 record.time,
-                f"sequence {record.seq} of ring {record.ring} came from node"
-                f" {self._origin[spot]} elsewhere: {record}",
+                f"sequence {record.seq} of ring {record.ring} was already delivered with origin "
+                f"{self._origin[spot]}: {record}",
             )
         last = self._last.get(record.who)
         if last is None or last[0] != spot:
             last = self._last[record.who] = (spot, {})
-        # How often this process has delivered the same content from the same packet before.
+        # Count earlier deliveries of the same content from the same packet at this process.
         repeats = last[1][record.key] = last[1].get(record.key, -1) + 1
         places = self._places.get(message)
         if places is None:
@@ -68,12 +70,13 @@ class Integrity(Checker):
         if len(places) > sends:
             raise self.fail(
                 record.time,
-                f"sent {sends} times, delivered at {len(places)} places of the order: {record}",
+                f"message was sent {sends} times but delivered at {len(places)} positions: "
+                f"{record}",
             )
 
 
 class DeliveryView(Checker):
-    """Fires when a message of another ring, or before the first view, is delivered.
+    """Detects a message delivered before the first view or in another ring's view.
 
     See extended virtual synchrony, specification 1 (configuration of origin).
     """
@@ -87,38 +90,37 @@ class DeliveryView(Checker):
         self._ring: dict[Process, Ring] = {}
 
     def on_installed(self, record: Installed) -> None:
-        """Between the transitional and the regular view the old ring still counts."""
+        """Track the current ring, which remains the old one during a transitional view."""
         if record.regular:
             self._ring[record.who] = record.ring
 
     def on_delivered(self, record: Delivered) -> None:
-        """The message's ring must be the one installed last."""
         ring = self._ring.get(record.who)
         if ring is None:
-            raise self.fail(record.time, f"delivered before the first view: {record}")
+            raise self.fail(record.time, f"message delivered before the first view: {record}")
         if record.ring != ring:
-            raise self.fail(record.time, f"delivered while in ring {ring}: {record}")
+            raise self.fail(
+                record.time, f"message from another ring delivered in ring {ring}: {record}"
+            )
 
 
 class SelfDelivery(Checker):
-    """Fires at the end, for a live sender whose message never came back.
+    """Detects a live sender that has not delivered its own message by the end of the run.
 
-    What belongs to an exchange after a view change is void when the view changes again. See
-    extended virtual synchrony, specification 3 (self delivery).
+    Sync messages are exempt if another view change interrupts the sync. See extended virtual
+    synchrony, specification 3 (self delivery).
     """
 
     name = "self delivery"
-    properties = (("P7", "a process delivers what it sent, unless it crashes"),)
+    properties = (("P7", "a process delivers its own messages unless it crashes"),)
 
     def __init__(self) -> None:
         self._owed: dict[Process, dict[int, list[Sent]]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        """From now on it is owed."""
         self._owed.setdefault(record.who, {}).setdefault(record.key, []).append(record)
 
     def on_delivered(self, record: Delivered) -> None:
-        """Paid."""
         if record.origin != record.who.node:
             return
         owed = self._owed.get(record.who, {})
@@ -129,76 +131,79 @@ class SelfDelivery(Checker):
                 del owed[record.key]
 
     def on_installed(self, record: Installed) -> None:
-        """Another view: the exchange about the last one need not be finished."""
+        """Discard pending sync messages, which a view change makes obsolete."""
         owed = self._owed.get(record.who)
         if owed:
             for key in [key for key, sends in owed.items() if sends[0].during_sync]:
                 del owed[key]
 
     def on_crashed(self, record: Crashed) -> None:
-        """Who crashed cannot deliver."""
         self._owed.pop(record.who, None)
 
     @property
     def paid(self) -> bool:
-        """Whether nobody owes anything."""
+        """Whether every live sender has delivered all of its own messages."""
         return not any(self._owed.values())
 
     def conclude(self, time: int) -> None:
-        """Nothing may be owed any more."""
         for who, owed in self._owed.items():
             for key, sends in owed.items():
                 raise self.fail(
                     time,
-                    f"{who} never delivered its own {size_of(key)} bytes, sent at"
-                    f" {sends[0].time} ns: {sends[0]}",
+                    f"{who} never delivered its own {size_of(key)}-byte message, sent at "
+                    f"{sends[0].time} ns: {sends[0]}",
                 )
 
 
 class GapFreedom(HistoryChecker):
-    """Fires when a process passed over a sequence at which anybody delivered something.
+    """Detects a process that skipped a message which another process delivered.
 
-    In a transitional view gaps are legal (messages of members that did not come along). See
-    extended virtual synchrony, specification 6.3; Totem paper, agreed delivery.
+    Gaps are legal in a transitional view, where messages from departed members may be missing. See
+    extended virtual synchrony, specification 6.3, and agreed delivery in the Totem paper.
     """
 
     name = "gap freedom"
-    properties = (("P9", "in a regular view a message comes after all earlier ones of its ring"),)
+    properties = (
+        ("P9", "in a regular view, a message is delivered after all earlier messages of its ring"),
+    )
 
     def __init__(self) -> None:
         self._in_regular: dict[Process, bool] = {}
         self._upto: dict[tuple[Process, Ring], Delivered] = {}
 
     def on_installed(self, record: Installed) -> None:
-        """Gaps are judged for what was delivered in a regular view."""
         self._in_regular[record.who] = record.regular
 
     def on_delivered(self, record: Delivered) -> None:
-        """Note the last."""
         if record.ring is not None and self._in_regular.get(record.who):
             self._upto[record.who, record.ring] = record
 
     def conclude(self, time: int) -> None:
-        """Compare each process's sequences with all that are known of its ring."""
+        """Compare each process's deliveries with all known deliveries on the same ring."""
         for last in self._upto.values():
             other = self._history.passed_over(last)
             if other is not None:
                 raise self.fail(
-                    last.time, f"{last.who} never delivered what came before: {other}; but: {last}"
+                    last.time,
+                    f"{last.who} skipped a message ({other}) but delivered a later one: {last}",
                 )
 
 
 class ObligationSet(HistoryChecker):
-    """Fires when a message of one who stayed behind is delivered although one before is missing.
+    """Detects delivery of a departed member's message after a gap in the sequence.
 
-    A gap is a sequence that somebody has delivered something at, and this process has not. See
-    extended virtual synchrony, specification 6.3; Totem paper, step 6 of recovery: a message
-    behind a missing one may have been caused by it, unless its sender is here.
+    A gap is a sequence number that another process delivered and this one did not. A message after
+    a gap may depend causally on the missing one, so it may be delivered only if its sender is in
+    the transitional view. See extended virtual synchrony, specification 6.3, and step 6 of recovery
+    in the Totem paper.
     """
 
     name = "obligation set"
     properties = (
-        ("P13", "messages beyond a gap of members that do not come along are not delivered"),
+        (
+            "P13",
+            "after a gap, messages from members outside the transitional view are not delivered",
+        ),
     )
 
     def __init__(self) -> None:
@@ -206,49 +211,49 @@ class ObligationSet(HistoryChecker):
         self._beyond: dict[tuple[Process, Ring], Delivered] = {}
 
     def on_installed(self, record: Installed) -> None:
-        """Only in a transitional view are gaps legal."""
+        """Track the members of the current transitional view, if any."""
         if record.regular:
             self._together.pop(record.who, None)
         else:
             self._together[record.who] = frozenset(record.members)
 
     def on_delivered(self, record: Delivered) -> None:
-        """Note the last of those that need all before."""
+        """Remember the latest message from a sender outside the transitional view."""
         together = self._together.get(record.who)
         if together is not None and record.ring is not None and record.origin not in together:
             self._beyond[record.who, record.ring] = record
 
     def conclude(self, time: int) -> None:
-        """Whatever anybody delivered before such a message must be there."""
+        """Check that no gap precedes any of the remembered messages."""
         for last in self._beyond.values():
             other = self._history.passed_over(last)
             if other is not None:
                 raise self.fail(
                     last.time,
-                    f"{last.who} lacks {other}; node {last.origin} did not come along; but: {last}",
+                    f"{last.who} skipped a message ({other}) but delivered a later one from "
+                    f"departed node {last.origin}: {last}",
                 )
 
 
 Entry: TypeAlias = tuple[int, NodeId, int]
-"""Sequence, origin and key of a delivery."""
+"""The sequence number, origin and key of a delivered message."""
 
 
 class VirtualSynchrony(HistoryChecker, CompanionsChecker[Entry]):
-    """Fires when two processes that stayed together delivered different sequences of messages.
+    """Detects processes that made the same view change but delivered different messages.
 
-    Nothing is asked of processes that part (P14), or crash before the next view. See extended
-    virtual synchrony, specification 4 (failure atomicity).
+    Processes that move to different views (P14) or crash before the next view are not compared. See
+    extended virtual synchrony, specification 4 (failure atomicity).
     """
 
     name = "virtual synchrony"
     properties = (
         ("P12", "processes that move together deliver the same messages in the same order"),
-        ("P13", "the obligation set is the same for all who move together"),
-        ("P14", "nothing is asked of processes that part"),
+        ("P13", "processes that move together have the same obligation set"),
+        ("P14", "processes that move to different views may deliver different messages"),
     )
 
     def on_delivered(self, record: Delivered) -> None:
-        """Keep the sequence of the current ring."""
         self.log(record.who, (record.seq, record.origin, record.key))
 
     def judge(
@@ -258,7 +263,7 @@ class VirtualSynchrony(HistoryChecker, CompanionsChecker[Entry]):
         one: tuple[Process, list[Entry]],
         two: tuple[Process, list[Entry]],
     ) -> None:
-        """What one of them may miss does not count."""
+        """Compare two logs, ignoring messages that either process was allowed to miss."""
         (who, log), (other, other_log) = one, two
         mine, others = set(log), set(other_log)
         may_miss = self._history.may_miss
@@ -266,12 +271,14 @@ class VirtualSynchrony(HistoryChecker, CompanionsChecker[Entry]):
         other_log = [e for e in other_log if e in mine or not may_miss(who, way[0], *e)]
         if log == other_log:
             return
-        only = [f"{who} alone: {_text(entry)}" for entry in log if entry not in others]
-        only += [f"{other} alone: {_text(entry)}" for entry in other_log if entry not in mine]
+        only = [f"only {who} delivered {_text(entry)}" for entry in log if entry not in others]
+        only += [
+            f"only {other} delivered {_text(entry)}" for entry in other_log if entry not in mine
+        ]
         raise self.fail(
             time,
-            f"{who} ({len(log)} messages) and {other} ({len(other_log)}) went together from"
-            f" {way[0]} to {way[1]}; " + ("; ".join(only[:4]) or "the orders differ"),
+            f"{who} ({len(log)} messages) and {other} ({len(other_log)} messages) both moved from "
+            f"{way[0]} to {way[1]}; " + ("; ".join(only[:4]) or "their delivery orders differ"),
         )
 
 
@@ -280,19 +287,19 @@ def _text(entry: Entry) -> str:
 
 
 Message: TypeAlias = tuple[NodeId, int, int]
-"""Origin, key, sequence."""
+"""The origin, key and sequence number of a message."""
 
 
 class SafeDelivery(HistoryChecker):
-    """Fires when a safe message was delivered as stable and a member went on without it.
+    """Detects a safe message that one member delivered in a regular view and another missed.
 
-    Who crashed before its next view, or never installed the view, owes nothing. See extended
+    A member is exempt if it never installed the view or crashed before its next one. See extended
     virtual synchrony, specification 7 (safe delivery).
     """
 
     name = "safe delivery"
     properties = (
-        ("P11", "what is delivered as safe in a regular view is delivered by all its members"),
+        ("P11", "a safe message delivered in a regular view is delivered by all of its members"),
     )
 
     def __init__(self) -> None:
@@ -304,12 +311,10 @@ class SafeDelivery(HistoryChecker):
         self._excused: set[tuple[Process, Ring]] = set()
 
     def on_sent(self, record: Sent) -> None:
-        """Note what was asked for as safe."""
         if record.safe:
             self._safe.add((record.who.node, record.key))
 
     def on_installed(self, record: Installed) -> None:
-        """Follow each process's regular view."""
         who = record.who
         if record.regular:
             self._view[who] = (record.ring, True)
@@ -318,12 +323,12 @@ class SafeDelivery(HistoryChecker):
             self._view[who] = (self._view[who][0], False)
 
     def on_crashed(self, record: Crashed) -> None:
-        """Whoever crashes in a view is excused in that view."""
+        """Exempt the process from delivering the safe messages of its current view."""
         if record.who in self._view:
             self._excused.add((record.who, self._view[record.who][0]))
 
     def on_delivered(self, record: Delivered) -> None:
-        """A safe message delivered in a regular view is owed by all who installed it."""
+        """Record the delivery. In a regular view, it obliges all other members to deliver too."""
         ring = record.ring
         if ring is None or (record.origin, record.key) not in self._safe:
             return
@@ -333,7 +338,6 @@ class SafeDelivery(HistoryChecker):
             self._stable.setdefault(ring, {}).setdefault(message, record)
 
     def conclude(self, time: int) -> None:
-        """Collect what is owed."""
         for ring, stable in self._stable.items():
             for who in self._installed[ring]:
                 if (who, ring) in self._excused:
@@ -346,6 +350,6 @@ class SafeDelivery(HistoryChecker):
                     ):
                         raise self.fail(
                             record.time,
-                            f"{who} installed {ring}, did not crash in it, and never delivered"
-                            f" what was stable: {record}",
+                            f"{who} installed {ring} and did not crash in it, but never delivered "
+                            f"this safe message: {record}",
                         )

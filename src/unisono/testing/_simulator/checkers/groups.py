@@ -1,6 +1,6 @@
-"""Groups: what the clients of closed process groups are promised.
+"""Checkers for the guarantees that closed process groups give their clients.
 
-Corosync:    exec/cpg.c; the semantics of cpg_overview(3) and cpg_mcast_joined(3).
+The reference is Corosync's exec/cpg.c, as documented in cpg_overview(3) and cpg_mcast_joined(3).
 """
 
 from typing import Any, Final, TypeAlias
@@ -27,16 +27,16 @@ from unisono.testing._simulator.trace import (
 
 
 class GroupIntegrity(Checker):
-    """Fires on invented, changed, doubled, swapped and lost messages of clients.
+    """Detects group messages that were fabricated, corrupted, duplicated, reordered or lost.
 
-    See properties P1, P7 and P10 at the level of closed process groups; cpg_mcast_joined(3).
+    This applies properties P1, P7 and P10 to closed process groups. See cpg_mcast_joined(3).
     """
 
     name = "group integrity"
     properties = (
         (
             "groups",
-            "a group's message comes once, unchanged, in its sender's order, and back to it",
+            "group messages are delivered once, intact and in FIFO order, also to their sender",
         ),
     )
 
@@ -48,54 +48,58 @@ class GroupIntegrity(Checker):
         self._owed: dict[Member, dict[int, GroupSent]] = {}
 
     def on_group_sent(self, record: GroupSent) -> None:
-        """Owed to its sender from now on."""
         ordinal = self._ordinals[record.member] = self._ordinals.get(record.member, 0) + 1
         self._sent[record.group, record.key] = (record.member, ordinal)
         self._owed.setdefault(record.member, {})[record.key] = record
 
     def on_group_delivered(self, record: GroupDelivered) -> None:
-        """Find who sent it; the sender's messages must come in the order of sending."""
+        """Check the message's sender, uniqueness and FIFO order."""
         sent = self._sent.get((record.group, record.key))
         if sent is None or sent[0] != record.sender:
             size = size_of(record.key)
-            raise self.fail(record.time, f"nobody of that name sent these {size} bytes: {record}")
+            raise self.fail(
+                record.time, f"the named sender never sent this {size}-byte message: {record}"
+            )
         if (record.member, record.key) in self._got:
-            raise self.fail(record.time, f"for the second time: {record}")
+            raise self.fail(record.time, f"duplicate delivery: {record}")
         self._got.add((record.member, record.key))
         pair = (record.member, record.sender)
         if sent[1] < self._passed.get(pair, 0):
-            raise self.fail(record.time, f"after a later message of its sender: {record}")
+            raise self.fail(
+                record.time, f"delivered after a later message from the same sender: {record}"
+            )
         self._passed[pair] = sent[1]
         if record.sender == record.member:
             self._owed[record.member].pop(record.key, None)
 
     def on_client_ended(self, record: ClientEnded) -> None:
-        """Who leaves in order must have got everything back first; who dies is owed nothing."""
+        """Check that a client that leaves cleanly has received all of its own messages."""
         owed = self._owed.pop(record.member, None)
         if owed and not record.died:
             raise self.fail(
-                record.time, f"left without its own message: {next(iter(owed.values()))}"
+                record.time,
+                f"client left before receiving its own message: {next(iter(owed.values()))}",
             )
 
     @property
     def paid(self) -> bool:
-        """Whether every live sender has its messages back."""
+        """Whether every live client has received all of its own messages."""
         return not any(self._owed.values())
 
     def conclude(self, time: int) -> None:
-        """Nothing may be lost."""
         for owed in self._owed.values():
             for record in owed.values():
-                raise self.fail(time, f"never came back: {record}")
+                raise self.fail(time, f"message was never delivered to its sender: {record}")
 
 
 Event: TypeAlias = tuple[Any, ...]
 _BY_MESSAGE = {1: "joins", 2: "leaves"}
-"""Reasons that are ordered like messages; the others belong to a change of the ring."""
+"""The change reasons that are totally ordered with messages. All others result from ring changes.
+"""
 
 
 class _Log:
-    """What one client saw in one ring."""
+    """The events that one client received on one ring."""
 
     __slots__ = ("events", "group", "left", "member", "who")
 
@@ -108,17 +112,17 @@ class _Log:
 
 
 class GroupAgreement(Checker):
-    """Fires when two clients of a group disagree about what happened while both were in it.
+    """Detects two clients of a group that received different events while both were members.
 
-    Compared from the later join to the earlier leave of two; the dead owe nothing. See CPG
-    semantics of cpg_overview(3): one order of deliveries and changes for all members.
+    Their logs are compared from the later join to the earlier leave. Clients that crashed are
+    exempt. cpg_overview(3) promises all members the same order of messages and membership changes.
     """
 
     name = "group agreement"
     properties = (
         (
             "P21",
-            "members of a group that stay together see the same messages and changes in one order",
+            "group members that stay together see the same messages and changes in the same order",
         ),
     )
 
@@ -129,11 +133,10 @@ class GroupAgreement(Checker):
         self._moved: dict[tuple[Ring, Ring, bytes], list[_Log]] = {}
 
     def on_group_delivered(self, record: GroupDelivered) -> None:
-        """One event."""
         self._note(record, ("message", record.sender, record.key))
 
     def on_group_viewed(self, record: GroupViewed) -> None:
-        """Joins and leaves that were ordered like messages are events, too."""
+        """Log the joins and leaves that are totally ordered with messages."""
         changes = [*record.joined, *record.left]
         for member, reason in changes:
             if reason in _BY_MESSAGE and record.who in self._synced:
@@ -143,7 +146,7 @@ class GroupAgreement(Checker):
         if record.member not in record.members:
             logs = self._logs.get(record.who, {})
             if record.who not in self._synced:
-                # It went before the services agreed: it was no member of what follows.
+                # The client left during sync, so it takes no part in the events on this ring.
                 logs.pop(record.member, None)
             elif record.member in logs:
                 logs[record.member].left = True
@@ -156,16 +159,16 @@ class GroupAgreement(Checker):
         log.events.append(event)
 
     def on_client_ended(self, record: ClientEnded) -> None:
-        """A client that died stopped listening at any moment."""
+        """Discard the log of a crashed client, which may have stopped reading at any point."""
         if record.died:
             self._logs.get(record.who, {}).pop(record.member, None)
 
     def on_synced(self, record: Synced) -> None:
-        """Now changes are ordered like messages."""
+        """Note that joins and leaves are totally ordered with messages from now on."""
         self._synced.add(record.who)
 
     def on_installed(self, record: Installed) -> None:
-        """At each regular view, compare with those who came the same way; then begin anew."""
+        """Compare the logs of clients that made the same ring change, then start new logs."""
         who = record.who
         if not record.regular:
             return
@@ -177,13 +180,12 @@ class GroupAgreement(Checker):
             return
         for log in logs.values():
             self._compare(record.time, before, record.ring, log)
-        # Who saw nothing is remembered by an empty log, lest silence go unnoticed.
+        # Start with empty logs, so that a client that receives nothing is still compared.
         self._logs[who] = {
             log.member: _Log(who, log.member, log.group) for log in logs.values() if not log.left
         }
 
     def conclude(self, time: int) -> None:
-        """Compare what is still going on."""
         for who, logs in self._logs.items():
             ring = self._ring[who]
             for log in logs.values():
@@ -201,15 +203,15 @@ class GroupAgreement(Checker):
                 )
                 raise self.fail(
                     time,
-                    f"clients {log.member} and {other.member} of {log.group.decode()} went from"
-                    f" {before} to {after}; at event {place} of {len(mine)} and {len(theirs)}:"
-                    f" {_text(mine, place)}, {_text(theirs, place)}",
+                    f"clients {log.member} and {other.member} of {log.group.decode()} both moved "
+                    f"from {before} to {after}, but differ at event {place} (of {len(mine)} and "
+                    f"{len(theirs)}): {_text(mine, place)} versus {_text(theirs, place)}",
                 )
         others.append(log)
 
 
 def _window(one: _Log, two: _Log) -> tuple[list[Event], list[Event]] | None:
-    """What each saw while both were members; None when they never were at once."""
+    """Return each client's events while both were members, or None if they never overlapped."""
     mine, theirs = one.events, two.events
     for member in (two.member, one.member):
         event = ("joins", member)
@@ -232,78 +234,78 @@ def _text(events: list[Event], place: int) -> str:
 
 
 class Commits(Checker):
-    """Fires when a committed message is missing at a member of its view, or had no quorum.
+    """Verifies the guarantee of `Group.commit`.
 
-    A member whose process or daemon died owes nothing; one that left in order, or is cut off
-    from the others, owes all that was committed in a view with it. Corosync: the promise of
-    `Group.commit`.
+    A committed message must have had quorum, and must reach every member of the view in which it
+    was committed. That includes members that later leave or are partitioned, but not those whose
+    process or daemon crashes.
     """
 
     name = "commits"
     properties = (
         (
             "commit",
-            "what is committed has quorum, and every member of its view that lives on gets it",
+            "a committed message had quorum and reaches every surviving member of its view",
         ),
     )
 
     def __init__(self) -> None:
         self._members: dict[Member, tuple[Member, ...]] = {}
-        """Each client's view."""
+        """The members of each client's current view."""
         self._got: dict[int, set[Member]] = {}
         self._dead: set[Member] = set()
         self._committed: dict[int, tuple[GroupCommitted, tuple[Member, ...]]] = {}
         self._quorate: dict[Process, bool] = {}
 
     def on_verdict(self, fact: Verdict) -> None:
-        """Whether the partition of this daemon has quorum."""
         self._quorate[fact.who] = fact.quorate
 
     def on_group_viewed(self, record: GroupViewed) -> None:
-        """These have to get what this client commits."""
         self._members[record.member] = record.members
 
     def on_group_delivered(self, record: GroupDelivered) -> None:
-        """Got it."""
         self._got.setdefault(record.key, set()).add(record.member)
 
     def on_client_ended(self, record: ClientEnded) -> None:
-        """The dead owe nothing."""
         if record.died:
             self._dead.add(record.member)
 
     def on_group_committed(self, record: GroupCommitted) -> None:
-        """The sender counts on it from now on."""
+        """Check quorum, and record which members must receive the committed message."""
         if record.doubt:
             return
         if not self._quorate.get(record.who, True):
-            raise self.fail(record.time, f"the partition is not quorate: {record}")
+            raise self.fail(record.time, f"message committed in an inquorate partition: {record}")
         self._committed[record.key] = (record, self._members[record.member])
 
     def conclude(self, time: int) -> None:
-        """Everybody must have it."""
         del time
         for key, (record, members) in self._committed.items():
             for member in members:
                 if member not in self._got.get(key, ()) and member not in self._dead:
-                    raise self.fail(record.time, f"{member} lived on and never got it: {record}")
+                    raise self.fail(
+                        record.time,
+                        f"surviving member {member} never received this committed message: "
+                        f"{record}",
+                    )
 
 
 NODEDOWN: Final = int(Reason.NODEDOWN)
 
 
 class NoStaleMembers(Checker):
-    """Fires on a listed member without a node, a change that does not fit, a ghost at the end.
+    """Detects group views that list stale members or do not follow from the previous view.
 
-    Judged from the moment the services agree until the next transitional view. Corosync:
-    exec/cpg.c (downlist, joinlist); CPG semantics of cpg_overview(3).
+    From the end of a sync until the next transitional view, every listed member must be on a node
+    of the ring. At the end of the run, the views must list exactly the live members. See the
+    downlist and joinlist handling in Corosync's exec/cpg.c, and cpg_overview(3).
     """
 
     name = "stale members"
     properties = (
         (
             "ghosts",
-            "who is listed in a group lives on a member of the ring; each exit is told once",
+            "every listed member runs on a node of the ring, and each departure is reported once",
         ),
     )
 
@@ -314,33 +316,30 @@ class NoStaleMembers(Checker):
         self._live: dict[Member, bytes] = {}
 
     def on_client_started(self, record: ClientStarted) -> None:
-        """A process that may be listed."""
         self._live[record.member] = record.group
 
     def on_client_ended(self, record: ClientEnded) -> None:
-        """A process that must vanish from every list."""
         self._live.pop(record.member, None)
         self._views.pop(record.member, None)
 
     def on_crashed(self, record: Crashed) -> None:
-        """Its clients end by themselves."""
         self._agreed.discard(record.who)
 
     def on_installed(self, record: Installed) -> None:
-        """The lists may be old until the services agree again."""
+        """Suspend checking, since group views may be stale until the sync completes."""
         self._agreed.discard(record.who)
         if record.regular:
             self._nodes[record.who] = frozenset(record.members)
 
     def on_synced(self, record: Synced) -> None:
-        """From here on no list of this node may name a node outside the ring."""
+        """Check that this node's group views list only nodes of the ring."""
         self._agreed.add(record.who)
         for view in self._views.values():
             if view.who == record.who:
                 self._check_nodes(view)
 
     def on_group_viewed(self, record: GroupViewed) -> None:
-        """The members must follow from the ones before, and be on nodes of the ring."""
+        """Check that the view follows from the previous one and lists only nodes of the ring."""
         members = frozenset(record.members)
         joined = {member for member, _ in record.joined}
         left = {member for member, _ in record.left}
@@ -348,7 +347,9 @@ class NoStaleMembers(Checker):
         if before is not None:
             known = frozenset(before.members)
             if joined & known or not left <= known or members != (known | joined) - left:
-                raise self.fail(record.time, f"does not follow from {before}: {record}")
+                raise self.fail(
+                    record.time, f"view is inconsistent with the previous view ({before}): {record}"
+                )
         self._check_reasons(record)
         if record.member in members:
             self._views[record.member] = record
@@ -359,18 +360,22 @@ class NoStaleMembers(Checker):
         nodes = self._nodes.get(record.who, frozenset())
         for member, reason in record.left:
             if member.node not in nodes and reason != NODEDOWN:
-                raise self.fail(record.time, f"{member} left with its node: {record}")
+                raise self.fail(
+                    record.time,
+                    f"the node of {member} left the ring, but the reason is not NODEDOWN: {record}",
+                )
 
     def _check_nodes(self, view: GroupViewed) -> None:
         nodes = self._nodes[view.who]
         ghosts = [member for member in view.members if member.node not in nodes]
         if ghosts:
             raise self.fail(
-                view.time, f"{ghosts[0]} is listed, the ring is {sorted(nodes)}: {view}"
+                view.time,
+                f"{ghosts[0]} is listed, but its node is not in the ring {sorted(nodes)}: {view}",
             )
 
     def conclude(self, time: int) -> None:
-        """At the end every list must name exactly the live members of the group."""
+        """Check that every final view lists exactly the live members of its group."""
         groups: dict[bytes, set[Member]] = {}
         for member in self._views:
             groups.setdefault(self._live[member], set()).add(member)
@@ -379,6 +384,6 @@ class NoStaleMembers(Checker):
             if real != set(view.members):
                 raise self.fail(
                     time,
-                    f"client {member} believes in {sorted(map(str, view.members))}, the group"
-                    f" is {sorted(map(str, real))}",
+                    f"client {member} sees members {sorted(map(str, view.members))}, expected "
+                    f"{sorted(map(str, real))}",
                 )

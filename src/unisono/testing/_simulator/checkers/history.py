@@ -1,8 +1,7 @@
-"""History: who was with whom, who delivered what, and what a process may therefore miss.
+"""The delivery history that the checkers of one trace share.
 
-Corosync:    exec/totempg.c: a message in packets goes on across a ring change.
-Invariants:  kept once for all checkers of a trace; only the first application message of an origin
-             in a ring can have begun before it.
+In Corosync (exec/totempg.c), a fragmented message continues across a ring change, so a new member
+can miss it. Only an origin's first application message on a ring can have started before that ring.
 """
 
 from typing import Generic, TypeVar
@@ -24,18 +23,18 @@ Entry = TypeVar("Entry")
 
 
 class History:
-    """Deliveries by ring, and which messages began before a process came to their origin.
+    """The deliveries on each ring, and the messages that a new member is allowed to miss.
 
-    In a ring with Corosync members such a message reaches the old companions only; in a ring of
-    Unisono members it is sent again, whole, so that nobody misses it.
+    On a ring with Corosync members, a message that was partly sent before a process joined reaches
+    only the older members. On an all-Unisono ring it is resent in full, so no member may miss it.
     """
 
     def __init__(self) -> None:
         self._first_delivery: dict[Ring, dict[int, Delivered]] = {}
-        """Of each sequence."""
+        """The first delivery of each sequence number, by ring."""
         self._delivered: dict[tuple[Process, Ring], set[int]] = {}
         self._since: dict[Process, dict[NodeId, int]] = {}
-        """Since when each process has been together with each node."""
+        """For each process, the time since which it has shared a ring with each node."""
         self._since_in: dict[tuple[Process, Ring], dict[NodeId, int]] = {}
         self._sent: dict[tuple[NodeId, int], Sent] = {}
         self._ring: dict[Process, Ring] = {}
@@ -43,18 +42,16 @@ class History:
         self._first_seq: dict[tuple[Ring, NodeId], int] = {}
 
     def attach(self, trace: Trace) -> None:
-        """Listen to `trace`."""
         trace.listen(Sent, self.sent)
         trace.listen(Installed, self.installed)
         trace.listen(Synced, self.synced)
         trace.listen(Delivered, self.delivered)
 
     def sent(self, record: Sent) -> None:
-        """Note when a message was accepted."""
         self._sent.setdefault((record.who.node, record.key), record)
 
     def installed(self, record: Installed) -> None:
-        """Note who is new to whom."""
+        """Record when each newly joined node entered this process's view."""
         if record.regular:
             self._ring[record.who] = record.ring
             since = dict(self._since.get(record.who, {}))
@@ -62,12 +59,12 @@ class History:
             self._since[record.who] = self._since_in[record.who, record.ring] = since
 
     def synced(self, record: Synced) -> None:
-        """In a ring of Unisono members nothing goes on half: it is sent again, whole."""
+        """Record all-Unisono rings, on which partly sent messages are resent in full."""
         if record.all_unisono:
             self._whole.add(self._ring[record.who])
 
     def delivered(self, record: Delivered) -> None:
-        """Note who got which sequence, and the first application message of each origin."""
+        """Record the delivery, and track each origin's first application message on the ring."""
         ring = record.ring
         if ring is None:
             return
@@ -82,7 +79,7 @@ class History:
             self._first_seq[at] = record.seq
 
     def may_miss(self, who: Process, ring: Ring, seq: int, origin: NodeId, key: int) -> bool:
-        """Whether `who` may lack that message of `ring`."""
+        """Return True if `process` is allowed to miss the given message of `ring`."""
         sent = self._sent.get((origin, key))
         return (
             sent is not None
@@ -93,12 +90,12 @@ class History:
         )
 
     def passed_over(self, last: Delivered) -> Delivered | None:
-        """What anybody delivered before `last` on its ring, and who delivered `last` did not.
+        """Return an earlier delivery on the ring that the process of `last` illegally skipped.
 
-        None if there is nothing that it may not miss.
+        Return None if there is no such delivery.
         """
         who, ring = last.who, last.ring
-        assert ring is not None, "only a delivery on a known ring has something before it"
+        assert ring is not None, f"delivery has no known ring: {last}"
         seqs = self._delivered[who, ring]
         for seq, other in self._first_delivery[ring].items():
             if seq in seqs or not seq_less(seq, last.seq):
@@ -109,20 +106,20 @@ class History:
 
 
 class HistoryChecker(Checker):
-    """A checker that asks the history."""
+    """A checker with access to the shared `History`."""
 
     _history: History
 
     def attach(self, trace: Trace) -> None:
-        """Listen, behind the history that all share."""
+        """Subscribe to `trace` after the shared history, so that the history is updated first."""
         self._history = trace.observer(History)
         super().attach(trace)
 
 
 class CompanionsChecker(Checker, Generic[Entry]):
-    """Compares what processes logged on the same way from one regular view to the next.
+    """A checker that compares the logs of processes that made the same view change.
 
-    Nothing is asked of processes that part, or crash before the next view.
+    Processes that move to different views, or crash before the next view, are not compared.
     """
 
     def __init__(self) -> None:
@@ -131,16 +128,15 @@ class CompanionsChecker(Checker, Generic[Entry]):
         self._moved: dict[tuple[Ring, Ring], tuple[Process, list[Entry]]] = {}
 
     def log(self, who: Process, entry: Entry) -> None:
-        """Keep it until the next regular view."""
+        """Append an entry to the process's log for its current ring."""
         self._log.setdefault(who, []).append(entry)
 
     def on_crashed(self, record: Crashed) -> None:
-        """A crashed process owes nothing."""
         self._ring.pop(record.who, None)
         self._log.pop(record.who, None)
 
     def on_installed(self, record: Installed) -> None:
-        """At the next regular view, compare with those who came the same way."""
+        """On a regular view, compare logs with the processes that made the same view change."""
         if not record.regular:
             return
         who, before = record.who, self._ring.get(record.who)
@@ -150,7 +146,7 @@ class CompanionsChecker(Checker, Generic[Entry]):
             self._compare(record.time, who, (before, record.ring), log)
 
     def conclude(self, time: int) -> None:
-        """Those who are together at the end have logged the same, too."""
+        """Compare the logs of processes that end the run on the same ring."""
         for who, ring in self._ring.items():
             self._compare(time, who, (ring, ring), self._log.get(who, []))
 
@@ -166,5 +162,5 @@ class CompanionsChecker(Checker, Generic[Entry]):
         one: tuple[Process, list[Entry]],
         two: tuple[Process, list[Entry]],
     ) -> None:
-        """Raise Violation unless the difference of the two logs is legal."""
+        """Raise Violation unless the difference between the two logs is legal."""
         raise NotImplementedError

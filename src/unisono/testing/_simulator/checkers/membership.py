@@ -1,7 +1,7 @@
-"""Membership: views are unique, consistent, and in the end one for all who live.
+"""Checkers for membership: views are unique and consistent, and eventually converge.
 
-See also:    Moser, Amir et al., "Extended Virtual Synchrony", specification 2 (configuration
-             changes); Totem paper, termination of membership.
+See Moser, Amir et al., "Extended Virtual Synchrony", specification 2 (configuration changes), and
+termination of membership in the Totem paper.
 """
 
 from unisono._base.ids import NodeId
@@ -19,58 +19,59 @@ from unisono.testing._simulator.trace import (
 
 
 class UniqueViews(Checker):
-    """Fires on a ring id with two member sets, or that does not grow.
+    """Detects a ring ID that names two different memberships or fails to increase.
 
-    A node that lost its store may use an id again; its epoch tells the two apart. See extended
-    virtual synchrony, specification 2 (configuration changes).
+    A node that lost its storage may reuse an ID; `Ring.epoch` distinguishes the two uses. See
+    extended virtual synchrony, specification 2 (configuration changes).
     """
 
     name = "unique views"
-    properties = (("P3", "one ring id names one set of members; ids grow at each process"),)
+    properties = (("P3", "a ring ID identifies one membership, and IDs increase at each process"),)
 
     def __init__(self) -> None:
         self._members: dict[Ring, frozenset[NodeId]] = {}
         self._highest: dict[NodeId, int] = {}
 
     def on_booted(self, record: Booted) -> None:
-        """A daemon with its store starts above every ring that it ever installed."""
+        """Check that the stored ring sequence exceeds that of every ring the node has installed."""
         node = record.who.node
         if not record.kept:
             self._highest.pop(node, None)
         elif record.ring_seq <= self._highest.get(node, -1):
             raise self.fail(
                 record.time,
-                f"{record.who} starts with ring sequence {record.ring_seq}, although it has"
-                f" installed {self._highest[node]}",
+                f"{record.who} started with ring sequence {record.ring_seq}, but had already "
+                f"installed {self._highest[node]}",
             )
 
     def on_installed(self, record: Installed) -> None:
-        """Compare with everybody's and with one's own earlier views."""
+        """Check the view against earlier views of this process and of all others."""
         who, members = record.who, frozenset(record.members)
         if len(members) != len(record.members):
             raise self.fail(record.time, f"a member is listed twice: {record}")
         if not record.regular:
             return
         if record.ring.rep not in members:
-            raise self.fail(record.time, f"the representative is no member: {record}")
+            raise self.fail(record.time, f"the representative is not a member: {record}")
         known = self._members.setdefault(record.ring, members)
         if known != members:
             raise self.fail(
                 record.time,
-                f"ring {record.ring} has members {sorted(known)} elsewhere, here: {record}",
+                f"ring {record.ring} was already installed with members {sorted(known)}: {record}",
             )
         if record.ring.seq <= self._highest.get(who.node, -1):
             raise self.fail(
-                record.time, f"{who} had installed {self._highest[who.node]} before: {record}"
+                record.time,
+                f"{who} had already installed ring sequence {self._highest[who.node]}: {record}",
             )
         self._highest[who.node] = record.ring.seq
 
 
 class SelfInclusion(Checker):
-    """Fires on a view without oneself, or with company before the first view.
+    """Detects a view that does not include the process that installs it.
 
-    Before its first view a process has no company, and its transitional view may be empty. See
-    extended virtual synchrony, specification 2 (configuration changes).
+    The very first transitional view may be empty, and must not contain any other node. See extended
+    virtual synchrony, specification 2 (configuration changes).
     """
 
     name = "self inclusion"
@@ -80,21 +81,22 @@ class SelfInclusion(Checker):
         self._has_view: set[Process] = set()
 
     def on_installed(self, record: Installed) -> None:
-        """Look for oneself."""
         who = record.who
         alone: tuple[NodeId, ...] = (who.node,)
         if record.regular:
             self._has_view.add(who)
         elif who not in self._has_view:
             if record.members not in ((), alone):
-                raise self.fail(record.time, f"the first view has company from before: {record}")
+                raise self.fail(
+                    record.time, f"the first transitional view contains other nodes: {record}"
+                )
             return
         if who.node not in record.members:
-            raise self.fail(record.time, f"{who} installs a view without itself: {record}")
+            raise self.fail(record.time, f"{who} is not a member of its own view: {record}")
 
 
 class _Moves:
-    """Who came to each ring, from which one and with whom."""
+    """The previous ring and transitional members of each process that entered each ring."""
 
     def __init__(self) -> None:
         self._moves: dict[Ring, dict[Process, tuple[Ring | None, frozenset[NodeId]]]] = {}
@@ -102,7 +104,7 @@ class _Moves:
     def contradiction(
         self, who: Process, ring: Ring, before: Ring | None, together: frozenset[NodeId]
     ) -> str:
-        """What speaks against it, of all that is known; empty if nothing does."""
+        """Record a view change and return how it conflicts with earlier ones, or "" if not."""
         moves = self._moves.setdefault(ring, {})
         for other, (other_before, other_together) in moves.items():
             if before is not None and before == other_before:
@@ -111,23 +113,23 @@ class _Moves:
                 is_wrong = other.node in together or who.node in other_together
             if is_wrong:
                 return (
-                    f"{who} comes from {before} with {sorted(together)}, {other} came from"
-                    f" {other_before} with {sorted(other_together)}"
+                    f"{who} came from {before} with {sorted(together)}, but {other} came from "
+                    f"{other_before} with {sorted(other_together)}"
                 )
         moves[who] = (before, together)
         return ""
 
 
 class TransitionalViews(Checker):
-    """Fires when a transitional view is missing, doubled, wrong, or not the same at all.
+    """Detects transitional views that are missing, repeated, incorrect or inconsistent.
 
-    A process that never installs the next regular view says nothing about its company. See
-    extended virtual synchrony, specification 2; corosync totem_config_change.
+    A process is compared with others only once it installs the following regular view. See extended
+    virtual synchrony, specification 2, and Corosync's totem_config_change.
     """
 
     name = "transitional views"
     properties = (
-        ("P5", "one transitional view before each regular one, of those who come together"),
+        ("P5", "each regular view follows one transitional view of the members that move together"),
     )
 
     def __init__(self) -> None:
@@ -136,7 +138,6 @@ class TransitionalViews(Checker):
         self._moves = _Moves()
 
     def on_installed(self, record: Installed) -> None:
-        """Follow the alternation; compare at each regular view."""
         if record.regular:
             self._on_regular(record)
         else:
@@ -153,29 +154,31 @@ class TransitionalViews(Checker):
         old = frozenset(before.members)
         if not members <= old:
             raise self.fail(
-                record.time, f"not all were members of the old ring {sorted(old)}: {record}"
+                record.time, f"some members were not in the old ring {sorted(old)}: {record}"
             )
         if frozenset(record.left) != old - members:
-            raise self.fail(
-                record.time, f"left should be {sorted(old - members)}, it says: {record}"
-            )
+            raise self.fail(record.time, f"expected left={sorted(old - members)}: {record}")
 
     def _on_regular(self, record: Installed) -> None:
         who, members = record.who, frozenset(record.members)
         transitional = self._pending.pop(who, None)
         if transitional is None:
-            raise self.fail(record.time, f"no transitional view precedes: {record}")
+            raise self.fail(
+                record.time, f"regular view without a preceding transitional view: {record}"
+            )
         together = frozenset(transitional.members)
         if transitional.ring != record.ring:
             raise self.fail(
-                record.time, f"the transitional view announced {transitional.ring}: {record}"
+                record.time,
+                f"the transitional view announced a different ring, {transitional.ring}: {record}",
             )
         if not together <= members:
-            raise self.fail(record.time, f"members {sorted(together - members)} got lost: {record}")
-        if frozenset(record.joined) != members - together:
             raise self.fail(
-                record.time, f"joined should be {sorted(members - together)}, it says: {record}"
+                record.time,
+                f"transitional members {sorted(together - members)} are missing: {record}",
             )
+        if frozenset(record.joined) != members - together:
+            raise self.fail(record.time, f"expected joined={sorted(members - together)}: {record}")
         before = self._regular.get(who)
         self._regular[who] = record
         text = self._moves.contradiction(
@@ -186,10 +189,10 @@ class TransitionalViews(Checker):
 
 
 class TransitionalAgreement(Checker):
-    """Fires when companions disagree about where they come from, or about who is with them.
+    """Detects members of a transitional view that disagree on its members or previous ring.
 
-    A process that never announces that transitional view says nothing about its company. See
-    extended virtual synchrony, specification 2 (configuration changes).
+    Only processes that install the transitional view are compared. See extended virtual synchrony,
+    specification 2 (configuration changes).
     """
 
     name = "transitional agreement"
@@ -202,7 +205,7 @@ class TransitionalAgreement(Checker):
         self._moves = _Moves()
 
     def on_installed(self, record: Installed) -> None:
-        """Compare with all who announced that they go to the same regular view."""
+        """Compare a transitional view with the others that lead to the same regular view."""
         who = record.who
         if record.regular:
             self._regular[who] = record.ring
@@ -214,16 +217,16 @@ class TransitionalAgreement(Checker):
 
 
 class ConfigurationConsistency(Checker):
-    """Fires when a process agrees in a view, or leaves it, with one who never installed it.
+    """Detects a process that syncs in, or moves on from, a view that a peer never installed.
 
-    A member that was cut off before it could install a view is asked for nothing, unless others
-    say that it came along, or agreed with it. See extended virtual synchrony, specification 2.1
-    to 2.4 (configuration changes).
+    A member may be partitioned before it installs a view. That is legal unless the others complete
+    the sync with it or include it in their next transitional view. See extended virtual synchrony,
+    specifications 2.1 to 2.4 (configuration changes).
     """
 
     name = "configuration consistency"
     properties = (
-        ("P15", "members that agree in a view, or go on from it together, have installed it"),
+        ("P15", "members that sync in a view, or move on from it together, have installed it"),
     )
 
     def __init__(self) -> None:
@@ -231,23 +234,24 @@ class ConfigurationConsistency(Checker):
         self._installed: dict[Ring, set[NodeId]] = {}
 
     def on_crashed(self, record: Crashed) -> None:
-        """What is over is forgotten."""
         self._view.pop(record.who, None)
 
     def on_installed(self, record: Installed) -> None:
-        """A transitional view names those who come along from the last regular one."""
+        """Check that all members of a transitional view installed the previous regular view."""
         if record.regular:
             self._view[record.who] = record
             self._installed.setdefault(record.ring, set()).add(record.who.node)
             return
         view = self._view.get(record.who)
         if view is not None:
-            self._check(record.time, view.ring, record.members, f"as one who comes along: {record}")
+            self._check(
+                record.time, view.ring, record.members, f"but is in the transitional view: {record}"
+            )
 
     def on_synced(self, record: Synced) -> None:
-        """To agree takes all members."""
+        """Check that all members installed the view, since a sync needs every one of them."""
         view = self._view[record.who]
-        self._check(record.time, view.ring, view.members, f"but it has agreed: {record}")
+        self._check(record.time, view.ring, view.members, f"but the sync completed: {record}")
 
     def _check(self, time: int, ring: Ring, members: tuple[NodeId, ...], text: str) -> None:
         strangers = [node for node in members if node not in self._installed[ring]]
@@ -256,7 +260,7 @@ class ConfigurationConsistency(Checker):
 
 
 class _Standing:
-    """Where one live process stands."""
+    """The current view and delivery progress of one live process."""
 
     __slots__ = ("last", "members", "ring", "synced")
 
@@ -275,16 +279,16 @@ class _Standing:
 
 
 class Liveness(Checker):
-    """Fires at the end when the live nodes are not in one synced view with equal deliveries.
+    """Detects live nodes that fail to converge on one synced view with the same deliveries.
 
-    `settled` is decided from the trace; the runner may stop as soon as it holds. See extended
-    virtual synchrony, specification 2.4; Totem paper, termination of membership.
+    The runner may end a run as soon as `settled` is true. See extended virtual synchrony,
+    specification 2.4, and termination of membership in the Totem paper.
     """
 
     name = "liveness"
     properties = (
-        ("P15", "when all is calm, every live process is in the view that the others are in"),
-        ("P16", "when all is calm, all live processes come to one view in bounded time"),
+        ("P15", "once faults stop, all live processes are in the same view"),
+        ("P16", "once faults stop, all live processes converge on one view in bounded time"),
     )
 
     def __init__(self) -> None:
@@ -292,15 +296,13 @@ class Liveness(Checker):
         self._calm: Calmed | None = None
 
     def on_booted(self, record: Booted) -> None:
-        """One more that must come along."""
         self._live[record.who] = _Standing()
 
     def on_crashed(self, record: Crashed) -> None:
-        """One less."""
         self._live.pop(record.who, None)
 
     def on_installed(self, record: Installed) -> None:
-        """A transitional view ends the agreement; a regular one begins anew."""
+        """Mark the process as unsynced, and reset its progress on a regular view."""
         standing = self._live[record.who]
         standing.synced = False
         if record.regular:
@@ -309,20 +311,17 @@ class Liveness(Checker):
             standing.last = 0
 
     def on_synced(self, record: Synced) -> None:
-        """This process's services agree."""
         self._live[record.who].synced = True
 
     def on_delivered(self, record: Delivered) -> None:
-        """All members of the last ring must come to the same place."""
         self._live[record.who].last = record.seq
 
     def on_calmed(self, record: Calmed) -> None:
-        """From here on time counts."""
         self._calm = record
 
     @property
     def settled(self) -> bool:
-        """Whether all live processes are in one synced view."""
+        """Whether all live processes are in the same view and have completed its sync."""
         standings = list(self._live.values())
         if not standings:
             return True
@@ -334,13 +333,15 @@ class Liveness(Checker):
 
     @property
     def level(self) -> bool:
-        """Whether all live processes have delivered up to the same place."""
+        """Whether all live processes have delivered up to the same sequence number."""
         return len({standing.last for standing in self._live.values()}) <= 1
 
     def conclude(self, time: int) -> None:
-        """After a calm, everything must have settled."""
+        """Check that the cluster has converged, provided that all faults were cleared."""
         if self._calm is not None and not (self.settled and self.level):
             lines = "; ".join(f"{who}: {standing}" for who, standing in self._live.items())
             raise self.fail(
-                time, f"not settled {(time - self._calm.time) / 1e6:.0f} ms after the calm: {lines}"
+                time,
+                f"not settled {(time - self._calm.time) / 1e6:.0f} ms after the faults "
+                f"ended: {lines}",
             )

@@ -1,6 +1,6 @@
-"""Ordering: one token, one number for each message, and one order that respects causes.
+"""Checkers for ordering: a single token, unique sequence numbers, total and causal order.
 
-See also:    Totem paper, section 3; "Extended Virtual Synchrony", specifications 5 and 6.
+See section 3 of the Totem paper, and specifications 5 and 6 of "Extended Virtual Synchrony".
 """
 
 from typing import Final
@@ -19,20 +19,20 @@ from unisono.testing._simulator.trace import (
 )
 
 REMEMBERED: Final = 1_024
-"""Tokens of each ring that are compared."""
+"""The number of recent tokens per ring that are kept for comparison."""
 
 
 class TokenUniqueness(Checker):
-    """Fires on two different tokens with one number in one ring, and on a number that falls.
+    """Detects two different tokens with the same token_seq on a ring, or a decreasing token_seq.
 
-    Whoever acts on the token numbered n sends number n + 1: two with one number mean that two
-    processes, or one twice, acted on the same token. To repeat one's last is legal. See Totem
-    paper, section 3 (token.token_seq); corosync exec/totemsrp.c, my_token_seq.
+    A process that handles token n sends token n + 1, so a duplicate number means that the same
+    token was handled twice. Retransmitting one's last token is legal. See section 3 of the Totem
+    paper, and my_token_seq in Corosync's exec/totemsrp.c.
     """
 
     name = "token uniqueness"
     properties = (
-        ("P17", "no two different tokens have one number; at most one process acts on a number"),
+        ("P17", "each token_seq identifies one token, which at most one process handles"),
     )
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class TokenUniqueness(Checker):
         self._last: dict[Process, tuple[TokenPassed, dict[int, TokenPassed]]] = {}
 
     def on_token_passed(self, fact: TokenPassed) -> None:
-        """Compare with the one of the same number, and with one's last."""
+        """Compare the token with the sender's previous one and any other with its token_seq."""
         _, who, ring, number, *_ = fact
         before = self._last.get(who)
         if before is None or before[0].ring != ring:
@@ -51,35 +51,34 @@ class TokenUniqueness(Checker):
                 return
             if number < last.token_seq and seq_less(number, last.token_seq):
                 raise self.fail(
-                    fact.time, f"{who} passed token {number} of {ring} on after {last.token_seq}"
+                    fact.time, f"{who} sent token {number} of {ring} after token {last.token_seq}"
                 )
         self._last[who] = (fact, tokens)
         other = tokens.setdefault(number, fact)
         if other is not fact:
             raise self.fail(
                 fact.time,
-                f"token {number} of {ring} was passed on by {other.who} at {other.time} ns as"
-                f" {other.datagram.hex()}, by {who} as {fact.datagram.hex()}",
+                f"token {number} of {ring} was sent by {other.who} at {other.time} ns as "
+                f"{other.datagram.hex()}, and by {who} as {fact.datagram.hex()}",
             )
         if len(tokens) > REMEMBERED:
             del tokens[next(iter(tokens))]
 
 
 class SequenceUniqueness(Checker):
-    """Fires when two different messages travel under one number.
+    """Detects two different messages with the same sequence number on a ring.
 
-    Every copy counts, the first one and those that were asked for; bytes are compared by their
-    CRC-32. See Totem paper, section 3.2 (only the token's holder numbers messages).
+    Original transmissions and retransmissions are compared by CRC-32. Only the token holder may
+    assign sequence numbers; see section 3.2 of the Totem paper.
     """
 
     name = "sequence uniqueness"
-    properties = (("P18", "one sequence number of a ring names one message"),)
+    properties = (("P18", "each sequence number on a ring identifies one message"),)
 
     def __init__(self) -> None:
         self._rings: dict[Ring, dict[int, tuple[Process, int]]] = {}
 
     def on_numbered(self, fact: Numbered) -> None:
-        """Compare with the first of that number."""
         known = self._rings.get(fact.ring)
         if known is None:
             known = self._rings[fact.ring] = {}
@@ -88,13 +87,13 @@ class SequenceUniqueness(Checker):
         if first[1] != checksum:
             raise self.fail(
                 fact.time,
-                f"{fact.who} sent {len(fact.datagram)} bytes as message {fact.seq} of {fact.ring},"
-                f" {first[0]} had sent something else under that number",
+                f"{fact.who} sent {len(fact.datagram)} bytes as message {fact.seq} of "
+                f"{fact.ring}, but {first[0]} had sent different content with that sequence number",
             )
 
 
 class _Holding:
-    """What one process can have received of one ring; all up to `upto`, and those in `beyond`."""
+    """The messages of one ring that a process may hold: all up to `upto`, plus `beyond`."""
 
     __slots__ = ("beyond", "circle", "last_taken", "ring", "token_seq", "upto", "who")
 
@@ -120,7 +119,7 @@ class _Holding:
 
 
 class _Circle:
-    """One ring: who has passed its token on, and what was known of all at least."""
+    """The token state of one ring. `floor` is the highest aru verified for all members."""
 
     __slots__ = ("aru", "floor", "holdings", "token_seq")
 
@@ -132,16 +131,19 @@ class _Circle:
 
 
 class AruSafety(Checker):
-    """Fires when an aru is above what its sender, or what any member, can have received.
+    """Detects an aru that is higher than its sender, or any member, can have received.
 
-    What a process read may be more than what it kept, never less: the check is lenient. See
-    Totem paper, section 3.2 (token.aru, safe delivery); corosync exec/totemsrp.c,
-    message_handler_orf_token.
+    The check is conservative: it counts every message that a process read, even if the process
+    discarded it. See section 3.2 of the Totem paper, and message_handler_orf_token in Corosync's
+    exec/totemsrp.c.
     """
 
     name = "aru safety"
     properties = (
-        ("P19", "a message up to the token's aru on two visits has been received by all members"),
+        (
+            "P19",
+            "a message covered by the aru on two successive visits was received by all members",
+        ),
     )
 
     def __init__(self) -> None:
@@ -149,7 +151,6 @@ class AruSafety(Checker):
         self._circles: dict[Ring, _Circle] = {}
 
     def on_heard(self, fact: Heard) -> None:
-        """Messages arrived."""
         holding = self._holdings.get(fact.who)
         if holding is None or holding.ring is not fact.ring:
             holding = self._hold(fact.who, fact.ring)
@@ -157,7 +158,7 @@ class AruSafety(Checker):
             holding.add(seq)
 
     def on_numbered(self, fact: Numbered) -> None:
-        """What one sends, one has."""
+        """Count a message as received by its own sender."""
         holding = self._holdings.get(fact.who)
         if holding is None or holding.ring is not fact.ring:
             holding = self._hold(fact.who, fact.ring)
@@ -171,7 +172,7 @@ class AruSafety(Checker):
         return holding
 
     def on_token_passed(self, fact: TokenPassed) -> None:
-        """Compare the aru with what its sender has; at each visit, with what all have."""
+        """Check the aru against the sender's messages and, on each visit, against all members'."""
         _, who, ring, number, _, aru, *_ = fact
         holding = self._holdings.get(who)
         if holding is None or holding.ring is not ring:
@@ -181,8 +182,8 @@ class AruSafety(Checker):
         if aru != holding.upto and seq_less(holding.upto, aru):
             raise self.fail(
                 fact.time,
-                f"{fact.who} passed on token {fact.token_seq} of {fact.ring} with aru {fact.aru},"
-                f" it has received all up to {holding.upto}",
+                f"{fact.who} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru}, but "
+                f"has only received messages up to {holding.upto}",
             )
         circle = holding.circle
         if circle is None:
@@ -197,7 +198,7 @@ class AruSafety(Checker):
         circle.aru = aru
 
     def _compare(self, fact: TokenPassed, circle: _Circle, taken: int, last: int) -> None:
-        """Everybody must have what was on the token twice: here it counts as safe."""
+        """Check that all members have every message that two successive arus declare safe."""
         safe = taken if seq_less(taken, last) else last
         if not seq_less(circle.floor, safe):
             return
@@ -205,21 +206,22 @@ class AruSafety(Checker):
             if seq_less(each.upto, safe):
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} had aru {last}, then {taken} on {fact.ring}, but {each.who} has"
-                    f" received all up to {each.upto} only",
+                    f"{fact.who} saw aru {last} and then {taken} on {fact.ring}, but {each.who} "
+                    f"has only received messages up to {each.upto}",
                 )
         circle.floor = safe
 
 
 class AgreedOrder(Checker):
-    """Fires when a pair of processes disagrees, or one goes back in its ring's sequence.
+    """Detects deliveries that violate the total order.
 
-    Judged twice: by content for every pair of processes, and by the sequence numbers. See
-    extended virtual synchrony, specification 6 (totally ordered delivery).
+    Every pair of processes is compared by message content, and each process's sequence numbers must
+    not decrease within a ring. See extended virtual synchrony, specification 6 (totally ordered
+    delivery).
     """
 
     name = "agreed order"
-    properties = (("P8", "any two processes deliver their common messages in one order"),)
+    properties = (("P8", "any two processes deliver their common messages in the same order"),)
 
     def __init__(self) -> None:
         self._sends: dict[tuple[NodeId, int], int] = {}
@@ -229,18 +231,18 @@ class AgreedOrder(Checker):
         self._last: dict[Process, tuple[Ring | None, int]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        """Only contents that were sent once can be compared by content."""
+        """Count sends per content, since only unique messages can be compared by content."""
         message = (record.who.node, record.key)
         self._sends[message] = self._sends.get(message, 0) + 1
 
     def on_delivered(self, record: Delivered) -> None:
-        """Each new common message must be the latest common one on both sides."""
+        """Check that the message follows all earlier common messages at both processes."""
         who, ring, seq = record.who, record.ring, record.seq
         last = self._last.get(who)
         self._last[who] = (ring, seq)
         if last is not None and seq < last[1] and last[0] == ring and seq_less(seq, last[1]):
             raise self.fail(
-                record.time, f"sequence {last[1]} of the same ring was delivered before: {record}"
+                record.time, f"delivered after sequence {last[1]} of the same ring: {record}"
             )
         message = (record.origin, record.key)
         if self._sends.get(message, 0) != 1:
@@ -256,8 +258,8 @@ class AgreedOrder(Checker):
             if other_place < highest.get(pair, -1):
                 raise self.fail(
                     record.time,
-                    f"{other} delivered this earlier than a message that {who} has delivered"
-                    f" before: {record}",
+                    f"{other} and {who} delivered this message and an earlier one in opposite "
+                    f"orders: {record}",
                 )
             highest[pair] = other_place
             highest[who, other] = place
@@ -265,15 +267,15 @@ class AgreedOrder(Checker):
 
 
 class CausalOrder(Checker):
-    """Fires when a message is ordered before what its sender knew when sending it.
+    """Detects a message that is ordered before one that causally precedes it.
 
-    Messages of a sync period have a send queue of their own; each queue keeps its order. See
+    Messages sent during sync use a separate send queue, so FIFO order is checked per queue. See
     extended virtual synchrony, specification 5 (causal delivery).
     """
 
     name = "causal order"
     properties = (
-        ("P10", "a message comes after all that its sender had delivered or sent before"),
+        ("P10", "a message follows everything that its sender had previously delivered or sent"),
     )
 
     def __init__(self) -> None:
@@ -283,14 +285,14 @@ class CausalOrder(Checker):
         self._passed: dict[tuple[Process, Process, bool], tuple[int, Delivered]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        """Note what the sender knows."""
+        """Record the sender's latest delivery at the time of sending."""
         who = record.who
         ordinal = self._ordinal[who] = self._ordinal.get(who, 0) + 1
         known = self._last.get(who, (None, 0))
         self._sends.setdefault((who.node, record.key), []).append((record, ordinal, known))
 
     def on_delivered(self, record: Delivered) -> None:
-        """The message's place must lie behind what its sender knew; senders keep their order."""
+        """Check that the message follows its sender's earlier deliveries and sends."""
         ring = record.ring
         self._last[record.who] = (ring, record.seq)
         sends = self._sends.get((record.origin, record.key), ())
@@ -302,12 +304,14 @@ class CausalOrder(Checker):
         ):
             raise self.fail(
                 record.time,
-                f"its sender had delivered {known_ring}/{known_seq} before sending: {record}",
+                f"ordered before {known_ring}/{known_seq}, which its sender had already "
+                f"delivered: {record}",
             )
         stream = (record.who, sent.who, sent.during_sync)
         passed = self._passed.get(stream)
         if passed is not None and ordinal < passed[0]:
             raise self.fail(
-                record.time, f"sent earlier than what came before it, {passed[1]}: {record}"
+                record.time,
+                f"delivered after a later message from the same sender ({passed[1]}): {record}",
             )
         self._passed[stream] = (ordinal, record)

@@ -1,6 +1,6 @@
-"""Quorum and synchronisation: services agree in phases, and at most one partition serves.
+"""Checkers for service synchronisation, configuration reloads and quorum under link cuts.
 
-Corosync:    exec/sync.c, exec/votequorum.c; votequorum(5).
+See Corosync's exec/sync.c and exec/votequorum.c, and votequorum(5).
 """
 
 from collections.abc import Collection
@@ -26,7 +26,7 @@ from unisono.testing._simulator.trace import (
 
 
 class _Exchange:
-    """The synchronisation of one process in one view."""
+    """The progress of one process's sync in one view."""
 
     __slots__ = ("heard", "members", "ring", "sent", "seq")
 
@@ -39,17 +39,20 @@ class _Exchange:
 
 
 class SyncBarrier(Checker):
-    """Fires on a round that begins, or a synchronisation that ends, before its time or apart.
+    """Detects a sync round that starts, or a sync that ends, before its barrier is complete.
 
-    Rounds are counted from what is sent and delivered: the n+1st message of a process must come
-    after the nth of every member. All end at the same place of the order. Corosync:
-    exec/sync.c (sync_barrier_handler): a service is activated when the barriers of all members
-    were delivered.
+    A process may send its message for round n + 1 only after delivering every member's message for
+    round n, and all members must finish at the same position in the total order. In Corosync's
+    exec/sync.c (sync_barrier_handler), a service is likewise activated once all members' barriers
+    have been delivered.
     """
 
     name = "sync barrier"
     properties = (
-        ("P20", "a service is activated when all members' messages of its phase are delivered"),
+        (
+            "P20",
+            "a service is activated only after all members' messages for its phase are delivered",
+        ),
     )
 
     def __init__(self) -> None:
@@ -57,43 +60,42 @@ class SyncBarrier(Checker):
         self._ends: dict[Ring, tuple[Process, int]] = {}
 
     def on_installed(self, record: Installed) -> None:
-        """A regular view begins an exchange, a transitional one ends it."""
+        """Start tracking a sync on a regular view, and abandon it on a transitional one."""
         if record.regular:
             self._exchanges[record.who] = _Exchange(record)
         else:
             self._exchanges.pop(record.who, None)
 
     def on_delivered(self, record: Delivered) -> None:
-        """Remember the place."""
         exchange = self._exchanges.get(record.who)
         if exchange is not None:
             exchange.seq = record.seq
 
     def on_round_heard(self, fact: RoundHeard) -> None:
-        """One member is through with one more round."""
+        """Count a completed round for the message's origin."""
         exchange = self._exchanges.get(fact.who)
         if exchange is not None and exchange.ring == fact.ring:
             exchange.heard[fact.origin] = exchange.heard.get(fact.origin, 0) + 1
 
     def on_round_sent(self, fact: RoundSent) -> None:
-        """Everybody must be through with the round before."""
+        """Check that all members have completed the previous round."""
         exchange = self._exchanges.get(fact.who)
         if exchange is not None and exchange.ring == fact.ring:
-            self._check(fact.time, fact.who, exchange, f"begins round {exchange.sent + 1}")
+            self._check(fact.time, fact.who, exchange, f"started round {exchange.sent + 1}")
             exchange.sent += 1
 
     def on_synced(self, record: Synced) -> None:
-        """Everybody must be through with the last round, and end at one place."""
+        """Check that all members completed the last round and finish at the same position."""
         exchange = self._exchanges.get(record.who)
         if exchange is None:
-            raise self.fail(record.time, f"without a regular view: {record}")
-        self._check(record.time, record.who, exchange, "ends")
+            raise self.fail(record.time, f"sync completed outside a regular view: {record}")
+        self._check(record.time, record.who, exchange, "reached the end")
         other, seq = self._ends.setdefault(exchange.ring, (record.who, exchange.seq))
         if seq != exchange.seq:
             raise self.fail(
                 record.time,
-                f"{record.who} ends the synchronisation of {exchange.ring} behind message"
-                f" {exchange.seq}, {other} did behind {seq}",
+                f"{record.who} finished the sync of {exchange.ring} after message {exchange.seq}, "
+                f"but {other} finished after {seq}",
             )
 
     def _check(self, time: int, who: Process, exchange: _Exchange, what: str) -> None:
@@ -102,21 +104,21 @@ class SyncBarrier(Checker):
             if rounds < exchange.sent:
                 raise self.fail(
                     time,
-                    f"{who} {what} of the synchronisation of {exchange.ring}, but node {node} was"
-                    f" heard {rounds} times of {exchange.sent}",
+                    f"{who} {what} of the sync of {exchange.ring}, but node {node} had completed "
+                    f"only {rounds} of {exchange.sent} rounds",
                 )
 
 
 class CommonSettings(CompanionsChecker[str]):
-    """Fires when one of two that stayed together went on with settings that the other has not.
+    """Detects processes that made the same view change but applied different settings.
 
-    One that comes with other settings than the rest may get theirs where they agree. Nothing is
-    asked of processes that part, or crash before the next view, nor in the company of Corosync,
-    where every node reloads for itself.
+    A process that joins with different settings may adopt those of the others during sync.
+    Processes that move to different views or crash are not compared, and neither are rings with
+    Corosync members, on which each node reloads independently.
     """
 
     name = "common settings"
-    properties = (("R1", "processes that move together take the same settings in the same order"),)
+    properties = (("R1", "processes that move together apply the same settings in the same order"),)
 
     def __init__(self) -> None:
         super().__init__()
@@ -124,22 +126,21 @@ class CommonSettings(CompanionsChecker[str]):
         self._held: dict[Process, str] = {}
 
     def on_booted(self, record: Booted) -> None:
-        """It begins with what its file says."""
         self._held[record.who] = record.settings
 
     def on_synced(self, record: Synced) -> None:
-        """From here on it is known who is Unisono."""
+        """Note whether the ring consists entirely of Unisono members."""
         if record.all_unisono:
             self._all_unisono.add(record.who)
 
     def on_reconfigured(self, record: Reconfigured) -> None:
-        """Keep what was taken since the last regular view."""
+        """Log the new settings if the ring consists entirely of Unisono members."""
         self._held[record.who] = record.what
         if record.who in self._all_unisono:
             self.log(record.who, record.what)
 
     def on_installed(self, record: Installed) -> None:
-        """It is not known any more who the others are; the log begins with what it has."""
+        """On a regular view, start a new log with the process's current settings."""
         super().on_installed(record)
         if record.regular:
             self._all_unisono.discard(record.who)
@@ -152,31 +153,34 @@ class CommonSettings(CompanionsChecker[str]):
         one: tuple[Process, list[str]],
         two: tuple[Process, list[str]],
     ) -> None:
-        """Every difference counts, but for what they came with."""
+        """Compare two logs, ignoring the settings with which each process joined."""
         shorter, longer = sorted((one[1], two[1]), key=len)
         if one[1][1:] != two[1][1:] and longer[-len(shorter) :] != shorter:
             raise self.fail(
                 time,
-                f"{one[0]} had {one[1]} and {two[0]} had {two[1]} on the way from {way[0]} to"
-                f" {way[1]}",
+                f"{one[0]} applied {one[1]} but {two[0]} applied {two[1]} between {way[0]} and "
+                f"{way[1]}",
             )
 
 
 TIMEOUTS_NS: Final = 2_200 * MS
-"""Token and consensus time-out of a ring with a token time-out of a second."""
+"""The sum of the token and consensus timeouts when the token timeout is one second."""
 
 
 class SingleQuorum(Checker):
-    """Fires when two processes on different rings said for too long that they are quorate.
+    """Detects two processes on different rings that both report quorum for too long.
 
-    Judged by what the daemons tell their clients; for runs in which the network alone is at
-    fault: a process that stands still cannot take anything back. Corosync:
-    exec/votequorum.c, whose node goes on being quorate while it has no ring.
+    It uses the quorum state that daemons report to their clients. It applies only to runs with
+    network faults alone, since a paused process cannot retract its report. In Corosync's
+    exec/votequorum.c, by contrast, a node remains quorate while it has no ring.
     """
 
     name = "single quorum"
     properties = (
-        ("single quorum", "no two rings are quorate for longer than token and consensus time-out"),
+        (
+            "single quorum",
+            "two rings are never both quorate for longer than the token and consensus timeouts",
+        ),
     )
 
     def __init__(self, limit_ns: int = TIMEOUTS_NS) -> None:
@@ -184,16 +188,14 @@ class SingleQuorum(Checker):
         self._rings: dict[Process, Ring] = {}
         self._quorate: set[Process] = set()
         self._since: dict[frozenset[Process], int] = {}
-        """Since when two processes have been quorate on different rings."""
+        """For each pair of processes that are quorate on different rings, the time this began."""
 
     def on_installed(self, record: Installed) -> None:
-        """It may be with others now, or no longer."""
         if record.regular:
             self._rings[record.who] = record.ring
             self._compare(record.time)
 
     def on_claimed(self, fact: Claimed) -> None:
-        """What its clients hear from now on."""
         if fact.quorate:
             self._quorate.add(fact.who)
         else:
@@ -201,12 +203,10 @@ class SingleQuorum(Checker):
         self._compare(fact.time)
 
     def on_crashed(self, record: Crashed) -> None:
-        """It says nothing any more."""
         self._quorate.discard(record.who)
         self._compare(record.time)
 
     def conclude(self, time: int) -> None:
-        """What still lasts has lasted until now."""
         self._compare(time)
 
     def _compare(self, time: int) -> None:
@@ -220,68 +220,66 @@ class SingleQuorum(Checker):
         for pair, since in before.items():
             if time - since > self._limit_ns:
                 rings = ", ".join(f"{who} on {self._rings[who]}" for who in sorted(pair))
-                raise self.fail(time, f"both quorate for {(time - since) / MS:g} ms: {rings}")
+                raise self.fail(
+                    time,
+                    f"two rings were quorate for {(time - since) / MS:g} ms (limit "
+                    f"{self._limit_ns / MS:g} ms): {rings}",
+                )
 
 
 PATIENCE = 3
-"""The times of a token and a consensus time-out within which a majority has to serve."""
+"""The time a majority has to form a stable ring, in multiples of token plus consensus timeout."""
 
 
 class StandingMajority(Checker):
-    """Fires at the end unless one quorate ring has stood since soon after the last fault.
+    """Detects the lack of a quorate ring that formed soon after the last fault and stayed up.
 
-    For runs over the secure transport in which some pairs are cut and nothing else is wrong,
-    and a majority without a cut pair is left. See knet, which calls a node down that it cannot
-    ask; corosync#659, #760 where it can.
+    It applies to secure-transport runs in which link cuts are the only faults and a fully connected
+    majority remains. Compare knet, which declares a node down if it gets no reply from it, and
+    corosync issues 659 and 760.
     """
 
     name = "standing majority"
-    properties = (
-        ("standing majority", "a majority that hears each other serves, and its ring stays"),
-    )
+    properties = (("standing majority", "a fully connected majority forms a stable, quorate ring"),)
 
     def __init__(
         self, limit_ns: int = TIMEOUTS_NS, cut: Collection[tuple[NodeId, NodeId]] = ()
     ) -> None:
-        """`cut`: the pairs that do not hear each other both ways."""
+        """Create the checker. `cut` lists the node pairs that lack two-way connectivity."""
         self._limit_ns = PATIENCE * limit_ns
         self._cut = cut
         self._begun = 0
         self._views: dict[Process, tuple[Ring, frozenset[NodeId]]] = {}
         self._serves_since: dict[Process, int] = {}
-        """Who is quorate, and since when on the ring that it has now."""
+        """For each quorate process, the time at which it became quorate on its current ring."""
 
     def on_faulted(self, record: Faulted) -> None:
-        """From now on time counts."""
         self._begun = record.time
 
     def on_installed(self, record: Installed) -> None:
-        """The services have to agree anew."""
         self._serves_since.pop(record.who, None)
         if record.regular:
             self._views[record.who] = record.ring, frozenset(record.members)
 
     def on_claimed(self, fact: Claimed) -> None:
-        """They do, or have lost their ring."""
         if fact.quorate:
             self._serves_since.setdefault(fact.who, fact.time)
         else:
             self._serves_since.pop(fact.who, None)
 
     def conclude(self, time: int) -> None:
-        """Look for the ring."""
         if not any(map(self._stands, set(self._views.values()))):
             found = "; ".join(
-                f"{who} {'serves' if who in self._serves_since else 'does not serve'} on {ring}"
-                f" of {sorted(members)} since {self._serves_since.get(who, 0) / MS:g} ms"
+                f"{who} {'quorate' if who in self._serves_since else 'inquorate'} on {ring} of "
+                f"{sorted(members)} since {self._serves_since.get(who, 0) / MS:g} ms"
                 for who, (ring, members) in sorted(self._views.items())
             )
             raise self.fail(
-                time, f"no majority since {self._begun / MS:g} ms, the last fault: {found}"
+                time, f"no stable majority after the last fault at {self._begun / MS:g} ms: {found}"
             )
 
     def _stands(self, view: tuple[Ring, frozenset[NodeId]]) -> bool:
-        """Whether all its members serve on it, in time, and hear each other."""
+        """Return True if the view's members are fully connected and all became quorate in time."""
         members = view[1]
         standing = {
             who.node

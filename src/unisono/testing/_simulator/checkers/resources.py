@@ -1,7 +1,7 @@
-"""Resources: queues and memory have bounds, and an idle cluster does next to nothing.
+"""Checkers for resource use: bounded queues, bounded memory and a quiet idle ring.
 
-Corosync:    exec/totemsrp.c (QUEUE_RTR_ITEMS_SIZE_MAX, RETRANSMIT_ENTRIES_MAX, MESSAGE_QUEUE_MAX,
-             token_hold, seqno_unchanged_const, merge detect).
+The limits correspond to QUEUE_RTR_ITEMS_SIZE_MAX, RETRANSMIT_ENTRIES_MAX, MESSAGE_QUEUE_MAX,
+token_hold, seqno_unchanged_const and merge detection in Corosync's exec/totemsrp.c.
 """
 
 from typing import Final
@@ -23,16 +23,15 @@ from unisono.testing._simulator.trace import (
 
 
 class BoundedQueues(Checker):
-    """Fires on a measurement above its bound.
+    """Detects a queue that exceeds its limit.
 
-    Corosync: exec/totemsrp.c (QUEUE_RTR_ITEMS_SIZE_MAX, MESSAGE_QUEUE_MAX).
+    Compare QUEUE_RTR_ITEMS_SIZE_MAX and MESSAGE_QUEUE_MAX in Corosync's exec/totemsrp.c.
     """
 
     name = "bounded queues"
     properties = (("P22", "no queue grows beyond its bound"),)
 
     def on_measured(self, record: Measured) -> None:
-        """Compare."""
         if record.value > record.bound:
             raise self.fail(record.time, str(record))
 
@@ -43,51 +42,58 @@ OBJECTS_BASE: Final = {
     "clients' requests": 10,
     "transport": 100,
 }
-"""Objects that an idle part needs at most in a cluster of nobody: about twice what it needs."""
+"""The object budget of each idle component, independent of cluster size; about twice actual use."""
 OBJECTS_PER_NODE: Final = 20
 TRANSPORT: Final = "transport"
 TRANSPORT_OBJECTS_PER_NODE: Final = 400
-"""Sessions, keys, links with their pings on the way, and frames of which a piece is missing."""
+"""Covers sessions, keys, links with outstanding pings, and partly reassembled frames."""
 TRANSPORT_PAYLOAD: Final = 70_000
-"""A large frame of each peer of which a piece is missing: it may still come."""
+"""Allows for one large, partly reassembled frame per peer."""
 OBJECTS_PER_GROUP: Final = 1_500
 OBJECTS_PER_CLIENT: Final = 280
 PAYLOAD_BASE: Final = 4_096
 PAYLOAD_PER_NODE: Final = 512
 PAYLOAD_PER_GROUP: Final = 52_000
 PAYLOAD_PER_CLIENT: Final = 13_000
-"""Each group knows the headers of 256 deliveries, each local client those of 64 messages: in
-neither is more kept than DeliverHeaders.KNOWN_MAX and McastHeaders.KNOWN_MAX say."""
+"""Covers the header caches: 256 entries per group (`DeliverHeaders.KNOWN_MAX`) and 64 per local
+client (`McastHeaders.KNOWN_MAX`).
+"""
 
 
 class BoundedMemory(Checker):
-    """Fires on a token that asks for too much to be kept, and on an idle process that grew.
+    """Detects tokens that imply too many stored messages, and memory leaks in idle processes.
 
-    A message must be kept while its number is above the token's aru; an idle process holds what
-    its cluster's size explains, not what it has been through. Corosync:
-    exec/totemsrp.c (QUEUE_RTR_ITEMS_SIZE_MAX, RETRANSMIT_ENTRIES_MAX).
+    Every message above the token's aru must be stored. An idle process's memory may depend on the
+    size of the cluster, but not on its history. Compare QUEUE_RTR_ITEMS_SIZE_MAX and
+    RETRANSMIT_ENTRIES_MAX in Corosync's exec/totemsrp.c.
     """
 
     name = "bounded memory"
     properties = (
-        ("P22", "stored messages and requests are bounded; memory is back to base when idle"),
+        (
+            "P22",
+            "stored messages and retransmit requests are bounded, and idle memory does not grow",
+        ),
     )
 
     def on_token_passed(self, fact: TokenPassed) -> None:
-        """The token tells what must be kept."""
+        """Check the token's retransmit list and the distance between its aru and seq."""
         if 0 <= fact.seq - fact.aru <= STORED_MESSAGES_MAX and fact.rtr <= RTR_ENTRIES_MAX:
             return
         if fact.rtr > RTR_ENTRIES_MAX:
-            raise self.fail(fact.time, f"{fact.who} asks for {fact.rtr} messages at once")
+            raise self.fail(
+                fact.time,
+                f"{fact.who} requested {fact.rtr} retransmissions (maximum {RTR_ENTRIES_MAX})",
+            )
         if seq_distance(fact.aru, fact.seq) > STORED_MESSAGES_MAX:
             raise self.fail(
                 fact.time,
-                f"{fact.who} passed token {fact.token_seq} of {fact.ring} on with aru {fact.aru}"
-                f" and seq {fact.seq}: nobody can keep so many",
+                f"{fact.who} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru} and "
+                f"seq {fact.seq}, but at most {STORED_MESSAGES_MAX} messages can be stored",
             )
 
     def on_memory_measured(self, fact: MemoryMeasured) -> None:
-        """Compare with what a cluster of that size needs."""
+        """Check a component's memory against the budget for a cluster of this size."""
         objects = OBJECTS_BASE[fact.part] + OBJECTS_PER_NODE * fact.nodes
         payload = PAYLOAD_BASE + PAYLOAD_PER_NODE * fact.nodes
         if fact.part == TRANSPORT:
@@ -99,27 +105,27 @@ class BoundedMemory(Checker):
         if fact.objects > objects or fact.payload > payload:
             raise self.fail(
                 fact.time,
-                f"{fact.who} is idle, but its {fact.part} hold {fact.objects} objects (bound"
-                f" {objects}) and {fact.payload} bytes (bound {payload})",
+                f"{fact.who} is idle, but retains {fact.objects} objects (limit {objects}) and "
+                f"{fact.payload} bytes (limit {payload}) in its {fact.part}",
             )
 
 
 TURNS_SPARE: Final = 2
-"""A turn that has begun before, and one that ends after."""
+"""Allows for the partial rotations at the start and end of the measurement."""
 LOG_EVENTS_PER_DATAGRAM_MAX: Final = 1
 
 
 class Quiescence(Checker):
-    """Fires when an idle cluster sends, or tells its log, more than its rest allows.
+    """Detects an idle cluster that sends or logs more than the token hold time permits.
 
-    Judged after the calm only, when nothing was sent and nothing installed. Corosync:
-    exec/totemsrp.c (token_hold, seqno_unchanged_const, merge detect); among Unisono members the
-    token rests with its last sender.
+    It applies only after the faults have ended, to intervals without sends or view changes. Compare
+    token_hold, seqno_unchanged_const and merge detection in Corosync's exec/totemsrp.c. On an
+    all-Unisono ring, the last sender holds the token.
     """
 
     name = "quiescence"
     properties = (
-        ("P23", "an idle ring turns once per hold period, with one merge detect per turn"),
+        ("P23", "on an idle ring, the token rotates once per hold period, with one merge detect"),
     )
 
     def __init__(self) -> None:
@@ -127,28 +133,24 @@ class Quiescence(Checker):
         self._all_unisono = False
 
     def on_booted(self, record: Booted) -> None:
-        """Something happens."""
         self._busy = record.time
 
     def on_sent(self, record: Sent) -> None:
-        """Something happens."""
         self._busy = record.time
 
     def on_installed(self, record: Installed) -> None:
-        """Something happens."""
         self._busy = record.time
 
     def on_faulted(self, record: Faulted) -> None:
-        """Something happens."""
         self._busy = record.time
 
     def on_synced(self, record: Synced) -> None:
-        """Whether the token may rest at any member."""
+        """Note whether the ring is all-Unisono, in which case any member may hold the token."""
         self._busy = record.time
         self._all_unisono = record.all_unisono
 
     def on_idled(self, fact: Idled) -> None:
-        """Count the turns for which there was time."""
+        """Check the traffic against the number of token rotations that fit in the interval."""
         if self._busy >= fact.since:
             return
         period = fact.rest_ns if self._all_unisono else fact.hold_ns
@@ -156,8 +158,8 @@ class Quiescence(Checker):
         turns = length // period + TURNS_SPARE
         detections = length // max(period, fact.merge_ns) + TURNS_SPARE
         bound = fact.nodes * turns + (fact.nodes - 1) * detections if fact.nodes > 1 else 0
-        text = f"in {length / 1e6:.0f} ms an idle cluster of {fact.nodes}"
+        text = f"in {length / 1e6:.0f} ms, an idle cluster of {fact.nodes} nodes"
         if fact.datagrams > bound:
-            raise self.fail(fact.time, f"{text} sent {fact.datagrams} datagrams, bound {bound}")
+            raise self.fail(fact.time, f"{text} sent {fact.datagrams} datagrams (limit {bound})")
         if fact.log_events > bound * LOG_EVENTS_PER_DATAGRAM_MAX:
-            raise self.fail(fact.time, f"{text} left {fact.log_events} log events, bound {bound}")
+            raise self.fail(fact.time, f"{text} logged {fact.log_events} events (limit {bound})")

@@ -1,6 +1,6 @@
-"""Secure transport: nothing is read, forged, replayed or moved by who has no key.
+"""Checkers for the secure transport: confidentiality, authenticity and replay protection.
 
-See also:    docs/explanation/security.md; NIST SP 800-38D, section 8; RFC 6479.
+See docs/explanation/security.md, section 8 of NIST SP 800-38D, and RFC 6479.
 """
 
 from hashlib import blake2b
@@ -31,37 +31,37 @@ from unisono.testing._simulator.trace import (
 
 PROBE_BYTES: Final = 16
 VARIED_MIN: Final = 6
-"""Bytes that differ, for a probe to be somebody's."""
+"""The number of distinct byte values that a probe needs in order to be distinctive."""
 _WORD: Final = 8
 _PROBES_MAX: Final = 20_000
-"""Messages of which a probe is kept: the first ones of a run."""
+"""The maximum number of probes. Messages later in the run are not searched for."""
 
 
 class WireSecrecy(Checker):
-    """Fires on a packet with a piece of a message or of a key in it, or without any seal.
+    """Detects packets that leak plaintext or key material, or that have no transport header.
 
-    Only what cannot be in a packet by chance is looked for: sixteen bytes that vary. Corosync:
-    the first promise of any encrypted transport; knet's crypto modules.
+    It searches for probes of 16 varied bytes, which are too long to appear in a packet by chance.
     """
 
     name = "wire secrecy"
-    properties = (("secrecy", "no packet shows a message, an authkey or a key made of entropy"),)
+    properties = (("secrecy", "no packet reveals a message, an authkey or a generated key"),)
 
     def __init__(self) -> None:
         self._probes: dict[int, tuple[str, bytes]] = {}
-        """By any eight bytes of a probe: one such word stands on an eighth place of a packet."""
+        """The probes, indexed by each 8-byte substring. One of these is 8-byte aligned in any leak.
+        """
         self._known: set[bytes] = set()
         self._clean: set[bytes] = set()
-        """Packets of this instant in which nothing was found: copies go over each link to each."""
+        """Packets already checked at this instant. The same packet goes to every peer and link."""
         self._time = -1
 
     def on_secret(self, fact: Secret) -> None:
-        """Every part of a key is a secret."""
+        """Add a probe for each 16-byte block of the key."""
         for begin in range(0, len(fact.key) - PROBE_BYTES + 1, PROBE_BYTES):
             self._look_for(fact.what, fact.key[begin : begin + PROBE_BYTES])
 
     def on_message_sent(self, fact: MessageSent) -> None:
-        """Of a message, some bytes behind the number at its beginning."""
+        """Add a probe for the bytes that follow the message's serial number."""
         if len(self._known) < _PROBES_MAX:
             self._look_for("a message", fact.payload[_WORD : _WORD + PROBE_BYTES])
 
@@ -74,7 +74,7 @@ class WireSecrecy(Checker):
             self._probes[word] = what, probe
 
     def on_packet_sent(self, fact: PacketSent) -> None:
-        """Compare every eighth place with what must not be there."""
+        """Look up each aligned 8-byte word of the packet among the probes."""
         packet = fact.packet
         if fact.time != self._time:
             self._time = fact.time
@@ -83,7 +83,9 @@ class WireSecrecy(Checker):
             return
         self._clean.add(packet)
         if len(packet) < HEADER_BYTES or packet[0] != MAGIC:
-            raise self.fail(fact.time, f"{fact.who} sent {len(packet)} bytes without a header")
+            raise self.fail(
+                fact.time, f"{fact.who} sent a {len(packet)}-byte packet without a transport header"
+            )
         words = _words(len(packet) // _WORD).unpack_from(packet)
         if self._probes.keys().isdisjoint(words):
             return
@@ -92,8 +94,8 @@ class WireSecrecy(Checker):
             if what and probe in packet:
                 raise self.fail(
                     fact.time,
-                    f"{what} can be read in a packet of {len(packet)} bytes from {fact.who}"
-                    f" to {fact.target} over link {fact.link}",
+                    f"{what} is readable in a {len(packet)}-byte packet from {fact.who} to "
+                    f"{fact.target} on link {fact.link}",
                 )
 
 
@@ -114,14 +116,16 @@ _MAC2_BYTES = 16
 
 
 class NonceUniqueness(Checker):
-    """Fires on a second seal with one key and nonce, and on an ephemeral key in two handshakes.
+    """Detects reuse of a nonce under the same key, and reuse of an ephemeral key.
 
-    Seals are noted where they are made; handshakes and sessions are seen on the wire, too. See
-    NIST SP 800-38D, section 8: a repeated nonce gives AES-GCM away.
+    Encryptions are recorded at the cipher; handshakes and session packets are also checked on the
+    wire. A repeated nonce breaks AES-GCM; see section 8 of NIST SP 800-38D.
     """
 
     name = "nonce uniqueness"
-    properties = (("nonces", "no key seals twice with one nonce, no ephemeral key comes twice"),)
+    properties = (
+        ("nonces", "no nonce is reused under the same key, and no ephemeral key is reused"),
+    )
 
     def __init__(self) -> None:
         self._nonces: dict[bytes, set[bytes]] = {}
@@ -130,53 +134,58 @@ class NonceUniqueness(Checker):
         self._pairs: dict[tuple[Process, NodeId, bytes], bytes] = {}
 
     def on_sealed(self, fact: Sealed) -> None:
-        """The key has one writer, who has not used this nonce."""
+        """Check that only one node encrypts with this key, and that the nonce is new."""
         writer = self._writers.setdefault(fact.key, fact.who.node)
         nonces = self._nonces.setdefault(fact.key, set())
         if writer != fact.who.node or fact.nonce in nonces:
             raise self.fail(
                 fact.time,
-                f"{fact.who} seals with nonce {fact.nonce.hex()} under a key of node {writer}"
-                f" that has sealed {len(nonces)} times",
+                f"{fact.who} reused nonce {fact.nonce.hex()} or a key owned by node {writer} (key "
+                f"used {len(nonces)} times)",
             )
         nonces.add(fact.nonce)
 
     def on_packet_sent(self, fact: PacketSent) -> None:
-        """Handshakes have fresh keys; in a session each place seals one packet."""
+        """Check that handshakes use fresh keys and that session counters are not reused."""
         kind = packet_type(fact.packet)
         if kind is PacketType.PAIR:
-            # Header: whose session, who sends, salt and counter; a copy over two links is the same.
+            # The header holds session, sender, salt and counter. Copies on different links are
+            # identical.
             place = (fact.who, fact.target, fact.packet[4:HEADER_BYTES])
             before = self._pairs.setdefault(place, fact.packet)
             if before != fact.packet:
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} sealed two packets for {fact.target} under one session's number,"
-                    f" salt and counter {fact.packet[12:HEADER_BYTES].hex()}",
+                    f"{fact.who} sent two different packets to {fact.target} with the same "
+                    f"session, salt and counter {fact.packet[12:HEADER_BYTES].hex()}",
                 )
         elif kind in (PacketType.HELLO, PacketType.ANSWER):
             self._on_handshake(fact, PacketType(kind))
 
     def _on_handshake(self, fact: PacketSent, kind: PacketType) -> None:
         if len(fact.packet) != _SIZE_OF[kind]:
-            raise self.fail(fact.time, f"{kind.name} of {len(fact.packet)} bytes")
+            raise self.fail(
+                fact.time, f"{kind.name} has {len(fact.packet)} bytes, expected {_SIZE_OF[kind]}"
+            )
         begin = _NOISE_AT[kind]
         ephemeral = fact.packet[begin : begin + _EPHEMERAL_BYTES]
         said = fact.packet[:-_MAC2_BYTES]
         if self._ephemerals.setdefault(ephemeral, said) != said:
-            raise self.fail(fact.time, f"{fact.who} uses an ephemeral key in two handshakes")
+            raise self.fail(fact.time, f"{fact.who} used the same ephemeral key in two handshakes")
 
 
 class SingleAcceptance(Checker):
-    """Fires on a frame that the ring is given twice from one seal, or oftener than it was sent.
+    """Detects a replayed frame that reaches the ring.
 
-    Who was rolled back has forgotten what it accepted: it begins anew. What was sealed before a
-    daemon started is not for it: its keys begin behind that. A sender that was rolled back
-    without noticing it cannot know what it had sealed before. See RFC 6479, IPsec anti-replay.
+    A receiver must not accept the same ciphertext twice, accept a frame more often than it was
+    sent, or accept one that was encrypted before the receiver started. A receiver that was rolled
+    back has lost its replay state and starts afresh. The last rule is waived for a sender that was
+    rolled back without noticing, since it cannot know what it had encrypted. See RFC 6479 (IPsec
+    anti-replay).
     """
 
     name = "single acceptance"
-    properties = (("replay", "no receiver accepts a frame twice, nor oftener than it was sent"),)
+    properties = (("replay", "no receiver accepts a frame twice or more often than it was sent"),)
 
     def __init__(self) -> None:
         self._seals: dict[Process, set[bytes]] = {}
@@ -187,20 +196,17 @@ class SingleAcceptance(Checker):
         self._taken: dict[tuple[Process, NodeId, bytes], int] = {}
 
     def on_booted(self, record: Booted) -> None:
-        """Nothing older is for this life."""
         self._born[record.who] = record.time
 
     def on_sealed(self, fact: Sealed) -> None:
-        """Remember when."""
         self._made[fact.key + fact.nonce] = fact.time
 
     def on_entrusted(self, fact: Entrusted) -> None:
-        """One more that anybody may accept."""
         frame = (fact.who.node, _digest(fact.frame))
         self._sent[frame] = self._sent.get(frame, 0) + 1
 
     def on_rolled_back(self, fact: RolledBack) -> None:
-        """It does not know what it has accepted."""
+        """Forget which frames the process has accepted, as the process itself has."""
         if not fact.noticed:
             self._undone.add(fact.who.node)
         self._seals.pop(fact.who, None)
@@ -208,20 +214,20 @@ class SingleAcceptance(Checker):
             del self._taken[key]
 
     def on_accepted(self, fact: Accepted) -> None:
-        """Look whether it was there before."""
+        """Check that the frame is not a replay."""
         if fact.seal:
             seals = self._seals.setdefault(fact.who, set())
             if fact.seal in seals:
                 raise self.fail(
-                    fact.time, f"{fact.who} accepts a frame of {fact.origin} for the second time"
+                    fact.time, f"{fact.who} accepted the same frame from {fact.origin} twice"
                 )
             seals.add(fact.seal)
             made = self._made.get(fact.seal, fact.time)
             if made < self._born.get(fact.who, 0) and fact.origin not in self._undone:
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} accepts a frame of {fact.origin} that was sealed at {made} ns,"
-                    " before it lived",
+                    f"{fact.who} accepted a frame from {fact.origin} that was encrypted at {made} "
+                    "ns, before the receiver started",
                 )
         digest = _digest(fact.frame)
         key = (fact.who, fact.origin, digest)
@@ -230,8 +236,8 @@ class SingleAcceptance(Checker):
         if taken > sent:
             raise self.fail(
                 fact.time,
-                f"{fact.who} accepts {len(fact.frame)} bytes of {fact.origin} {taken} times,"
-                f" sent {sent} times",
+                f"{fact.who} accepted a {len(fact.frame)}-byte frame from {fact.origin} {taken} "
+                f"times, but it was sent {sent} times",
             )
 
 
@@ -243,68 +249,64 @@ EVERYBODY = NodeId(0)
 
 
 class Authenticity(Checker):
-    """Fires on a frame that its sender's ring did not send, or sent to somebody else.
+    """Detects an accepted frame that its claimed sender never sent to this receiver.
 
-    Frames are compared by content; who sent one may be dead when it arrives. See DESIGN D4:
-    nothing unauthenticated reaches a decoder of Totem.
+    Frames are compared by content, because the sender may have crashed before one arrives. This
+    verifies design decision D4: no unauthenticated data reaches a Totem decoder.
     """
 
     name = "authenticity"
     properties = (
-        ("authenticity", "every frame was sent by the ring of its sender, to who has it"),
+        ("authenticity", "every accepted frame was sent by its claimed sender to its receiver"),
     )
 
     def __init__(self) -> None:
         self._sent: dict[tuple[NodeId, bytes], set[NodeId]] = {}
 
     def on_entrusted(self, fact: Entrusted) -> None:
-        """Remember to whom."""
         self._sent.setdefault((fact.who.node, _digest(fact.frame)), set()).add(fact.target)
 
     def on_accepted(self, fact: Accepted) -> None:
-        """Look who sent it, and to whom."""
         targets = self._sent.get((fact.origin, _digest(fact.frame)))
         if targets is None:
             raise self.fail(
                 fact.time,
-                f"{fact.who} reads {len(fact.frame)} bytes that {fact.origin} never sent",
+                f"{fact.who} accepted a {len(fact.frame)}-byte frame that {fact.origin} never sent",
             )
         if EVERYBODY not in targets and fact.who.node not in targets:
             raise self.fail(
                 fact.time,
-                f"{fact.who} reads {len(fact.frame)} bytes that {fact.origin} sent to"
-                f" {sorted(targets)} only",
+                f"{fact.who} accepted a {len(fact.frame)}-byte frame that {fact.origin} sent only "
+                f"to {sorted(targets)}",
             )
 
 
 class CommonKey(Checker):
-    """Fires on a regular view in which the one who installs it shares no key with a member.
+    """Detects a regular view with a member that shares no authkey with the installing process.
 
-    A key that was held at any time of this life counts: sessions outlive a removed key. See
-    section "wrong keys" of docs/explanation/security.md; corosync.conf(5), secauth.
+    Any key held since the process started counts, because sessions outlive a removed key. See
+    docs/explanation/security.md on wrong keys, and secauth in corosync.conf(5).
     """
 
     name = "common key"
-    properties = (("keys", "members of one configuration have an authkey in common"),)
+    properties = (("keys", "the members of a configuration share an authkey"),)
 
     def __init__(self) -> None:
         self._held: dict[Process, frozenset[bytes]] = {}
         self._live: dict[NodeId, set[Process]] = {}
 
     def on_booted(self, record: Booted) -> None:
-        """One that may be in a view."""
         self._live.setdefault(record.who.node, set()).add(record.who)
 
     def on_crashed(self, record: Crashed) -> None:
-        """A member that has just died may still be listed: it is not judged."""
+        """Exempt the crashed process, which may still appear in views."""
         self._live.get(record.who.node, set()).discard(record.who)
 
     def on_keys_held(self, fact: KeysHeld) -> None:
-        """Add to what this process has held."""
         self._held[fact.who] = self._held.get(fact.who, frozenset()) | fact.kids
 
     def on_installed(self, record: Installed) -> None:
-        """Compare with every member that lives."""
+        """Check that the process shares a key with every live member."""
         own = self._held.get(record.who)
         if own is None or not record.regular:
             return
@@ -312,19 +314,23 @@ class CommonKey(Checker):
             lives = self._live.get(node, set())
             theirs = [self._held.get(life, frozenset()) for life in lives]
             if lives and not any(own & each for each in theirs):
-                raise self.fail(record.time, f"{node} holds none of the keys of: {record}")
+                raise self.fail(
+                    record.time,
+                    f"node {node} shares no authkey with the process that installed this "
+                    f"view: {record}",
+                )
 
 
 class ViewStability(Checker):
-    """Fires on any configuration that is installed while all are together.
+    """Detects any view change after all live nodes have converged.
 
-    Judged from the moment when all who live are together in one synced view, until one starts
-    or ends; for runs in which nothing else breaks (`attacks.is_harmless`).
+    The check applies from the moment all live nodes share a synced view until one starts or stops.
+    Use it only for runs whose faults all satisfy `attacks.is_harmless`.
     """
 
     name = "view stability"
     properties = (
-        ("steadfast", "replayed, forged, flooded and lost handshakes change no view of a ring"),
+        ("steadfast", "replayed, forged, flooded or dropped handshakes cause no view change"),
     )
 
     def __init__(self) -> None:
@@ -333,25 +339,24 @@ class ViewStability(Checker):
         self._synced: set[Process] = set()
 
     def on_booted(self, record: Booted) -> None:
-        """All must find together anew."""
         self._live.add(record.who)
 
     def on_crashed(self, record: Crashed) -> None:
-        """The others may do without."""
         self._live.discard(record.who)
         self._views.clear()
         self._synced.clear()
 
     def on_installed(self, record: Installed) -> None:
-        """Not when all are together."""
+        """Fail if the cluster had already converged."""
         if self._are_together():
-            raise self.fail(record.time, f"nothing but an attacker can have caused this: {record}")
+            raise self.fail(
+                record.time, f"view change on a converged ring with only harmless faults: {record}"
+            )
         self._synced.discard(record.who)
         if record.regular:
             self._views[record.who] = (record.ring, frozenset(record.members))
 
     def on_synced(self, record: Synced) -> None:
-        """One more that is settled."""
         self._synced.add(record.who)
 
     def _are_together(self) -> bool:

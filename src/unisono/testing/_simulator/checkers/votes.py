@@ -1,7 +1,7 @@
-"""Votes: what the members of a ring make of them, with whatever options of votequorum(5).
+"""Checkers for quorum decisions under any combination of votequorum(5) options.
 
-Corosync:    exec/votequorum.c; votequorum(5); Pacemaker's vqsim in spirit.
-Invariants:  verdicts are taken from the end of each synchronisation, in the order of time.
+Each process's decision is sampled at the end of every sync, in time order. The reference is
+Corosync's exec/votequorum.c, and the approach resembles vqsim.
 """
 
 from typing import Final
@@ -17,16 +17,16 @@ PLAIN: Final = QuorumSettings()
 
 
 class Quorum(Checker):
-    """Fires on a verdict that the votes do not give, and on two quorate views without a bridge.
+    """Detects quorum decisions that contradict the votes, and disjoint quorate views.
 
-    An oracle of its own counts the votes that were delivered; it judges where all members state
-    the same expected votes, which makes one version of the configuration, and where no option
-    makes fewer votes than a majority of all enough.
+    An independent oracle counts the delivered votes. It verifies the decision when all members
+    report the same expected votes, meaning that they share a configuration, and when no option
+    allows quorum without a majority.
     """
 
     name = "quorum"
     properties = (
-        ("quorum", "no two disjoint quorate views; every verdict as an independent count has it"),
+        ("quorum", "quorate views overlap, and every decision matches an independent vote count"),
     )
 
     def __init__(self, options: QuorumSettings = PLAIN) -> None:
@@ -34,29 +34,34 @@ class Quorum(Checker):
         self._views: dict[Process, Installed] = {}
         self._votes: dict[Process, dict[NodeId, Voted]] = {}
         self._quorate: dict[int, dict[Ring, frozenset[NodeId]]] = {}
-        """By expected votes: the quorate views so far."""
+        """The quorate views so far, grouped by expected votes."""
 
     def on_installed(self, record: Installed) -> None:
-        """Everybody tells its votes again in each regular view."""
+        """Reset the votes, which every member announces again in each regular view."""
         if record.regular:
             self._views[record.who] = record
             self._votes[record.who] = {}
 
     def on_voted(self, fact: Voted) -> None:
-        """A member's votes; what it said last counts."""
+        """Record a member's votes, replacing any earlier announcement."""
         self._votes.setdefault(fact.who, {})[fact.origin] = fact
 
     def on_verdict(self, fact: Verdict) -> None:
-        """Count again, and compare with all other quorate views."""
+        """Recount the votes, and compare the view with all earlier quorate views."""
         view = self._views[fact.who]
         told = self._votes[fact.who]
         silent = [node for node in view.members if node not in told]
         if silent:
-            raise self.fail(fact.time, f"{fact.who} judges, but {silent[0]} told no votes: {fact}")
+            raise self.fail(
+                fact.time,
+                f"{fact.who} evaluated quorum without the votes of node {silent[0]}: {fact}",
+            )
         votes = [told[node] for node in view.members]
         total = sum(vote.votes for vote in votes)
         if total != fact.total:
-            raise self.fail(fact.time, f"{total} votes in {view}, {fact.who} counts {fact.total}")
+            raise self.fail(
+                fact.time, f"{fact.who} counted {fact.total} votes, expected {total}: {view}"
+            )
         if self._is_majority:
             self._judge(fact, view, votes)
             if fact.quorate and fact.quorum > 1:
@@ -72,19 +77,19 @@ class Quorum(Checker):
         if fact.quorum != majority and not two_node:
             raise self.fail(
                 fact.time,
-                f"{majority} of {fact.expected} votes are a majority, for {fact.who} it is"
-                f" {fact.quorum}",
+                f"{fact.who} computed a quorum of {fact.quorum}, expected {majority} of "
+                f"{fact.expected} votes",
             )
         waits = self._waits(fact.who, votes) and total < fact.expected
         if fact.quorate != (total >= fact.quorum and not waits):
             raise self.fail(
                 fact.time,
-                f"{fact.who} says {'' if fact.quorate else 'not '}quorate with {total} of"
-                f" {fact.expected} votes, quorum {fact.quorum}: {view}",
+                f"{fact.who} is {'' if fact.quorate else 'not '}quorate with {total} of "
+                f"{fact.expected} votes and a quorum of {fact.quorum}: {view}",
             )
 
     def _waits(self, who: Process, votes: list[Voted]) -> bool:
-        """Whether it waits for all still, and nobody has told it that this is over."""
+        """Return True if wait_for_all still applies: no quorate member has already cleared it."""
         own = next(vote for vote in votes if vote.origin == who.node)
         return own.waits and not any(vote.claims and not vote.waits for vote in votes)
 
@@ -97,48 +102,47 @@ class Quorum(Checker):
             if not members & others:
                 raise self.fail(
                     fact.time,
-                    f"{ring} of {sorted(others)} was quorate as well, with the same"
-                    f" {fact.expected} expected votes: {view}",
+                    f"disjoint ring {ring} of {sorted(others)} was also quorate with "
+                    f"{fact.expected} expected votes: {view}",
                 )
 
 
 class OneVerdict(Checker):
-    """Fires when two members of one ring do not agree about votes and quorum.
+    """Detects members of one ring that disagree about votes or quorum.
 
-    Corosync: with last_man_standing and wait_for_all, members of one ring can expect different
-    votes after a second restart.
+    In Corosync, with last_man_standing and wait_for_all, members of one ring can have different
+    expected votes after a second restart.
     """
 
     name = "one verdict"
-    properties = (("one verdict", "the members of a ring agree about expected votes and quorum"),)
+    properties = (("one verdict", "the members of a ring agree on expected votes and quorum"),)
 
     def __init__(self) -> None:
         self._rings: dict[Process, Ring] = {}
         self._verdicts: dict[Ring, Verdict] = {}
 
     def on_installed(self, record: Installed) -> None:
-        """The verdict to come is about this ring."""
         if record.regular:
             self._rings[record.who] = record.ring
 
     def on_verdict(self, fact: Verdict) -> None:
-        """The first one is the measure of all others."""
+        """Compare the decision with the first one made on the same ring."""
         ring = self._rings[fact.who]
         first = self._verdicts.setdefault(ring, fact)
         if fact[2:] != first[2:]:
-            raise self.fail(fact.time, f"on {ring}: {first}, but {fact}")
+            raise self.fail(fact.time, f"members of {ring} disagree: {first} versus {fact}")
 
 
 class OneQuorum(Checker):
-    """Fires when a view is quorate that has no node in common with the quorate view before it.
+    """Detects a quorate view that shares no node with the previous quorate view.
 
-    For options that promise one quorate partition at a time. A quorum goes from view to view: each
-    has somebody who can tell of the last one.
+    It applies to options that guarantee at most one quorate partition at a time. Successive quorate
+    views must overlap, so that each has a member that knows about its predecessor.
     """
 
     name = "one quorum"
     properties = (
-        ("one quorum", "no two disjoint partitions are quorate, whatever options promise it"),
+        ("one quorum", "successive quorate views overlap, under all options that guarantee it"),
     )
 
     def __init__(self, options: QuorumSettings = PLAIN) -> None:
@@ -148,16 +152,17 @@ class OneQuorum(Checker):
         self._seen: set[Ring] = set()
 
     def on_installed(self, record: Installed) -> None:
-        """The verdict to come is about this view."""
         if record.regular:
             self._views[record.who] = record
 
     def on_verdict(self, fact: Verdict) -> None:
-        """Compare each quorate view with the one before it, once."""
+        """Compare each new quorate view with the previous one."""
         view, last = self._views[fact.who], self._last
         if not (self._is_promised and fact.quorate) or view.ring in self._seen:
             return
         self._seen.add(view.ring)
         self._last = view
         if last is not None and not set(view.members) & set(last.members):
-            raise self.fail(fact.time, f"{last} was quorate, then {view}")
+            raise self.fail(
+                fact.time, f"successive quorate views are disjoint: {last}, then {view}"
+            )

@@ -1,9 +1,8 @@
-"""Fault profiles: which faults and which work come together, one file for each kind.
+"""Fault profiles, which combine a set of faults with a workload.
 
-Interface:   `load_fault_profiles()`, `read_fault_profile(name, text)`,
-             `draw_fault_profile(random, name)`.
-See also:    FoundationDB tests/fast/*.toml: a test is a list of workloads that run at once.
-Invariants:  a file is read strictly: an unknown key or a value out of range names file, key, range.
+Each profile is a TOML file in this package, similar to FoundationDB's `tests/fast/*.toml`. Files
+are validated strictly: an unknown key or an invalid value raises an error that names the file, the
+key and the allowed values.
 """
 
 import tomllib
@@ -27,33 +26,33 @@ _T = TypeVar("_T")
 
 
 class FaultProfileError(ValueError):
-    """A fault profile is wrong; the text names file, key and what is allowed."""
+    """Raised for an invalid or unknown fault profile."""
 
 
 @dataclass(frozen=True, slots=True)
 class FaultProfile:
-    """One file. Pairs of numbers are the smallest and the largest that a seed may draw."""
+    """A parsed fault profile. Pairs of numbers are inclusive ranges from which a seed samples."""
 
     name: str
     summary: str
     weight: int
-    """How often seeds draw it, beside the others; 0 is on demand only."""
+    """The relative probability of selecting this profile. 0 means only on request."""
     nodes: tuple[int, int]
     token_ms: tuple[int, ...]
-    """Time-outs of the ring, one of which is drawn."""
+    """The token timeouts from which one is chosen."""
     length_tokens: tuple[int, int]
-    """How long the faults last, in token time-outs."""
+    """The length of the fault phase, in token timeouts."""
     faults: tuple[int, int]
     generators: tuple[tuple[str, int], ...]
-    """Names in `faults.GENERATORS`, and how often each comes beside the others."""
+    """The names of fault generators in `GENERATORS`, with their relative weights."""
     workload: Workload
     stack: str = ""
-    """What must stand there for it to mean anything; empty is whatever is drawn."""
+    """The protocol stack that this profile requires, or "" for any."""
 
 
 @cache
 def load_fault_profiles() -> tuple[FaultProfile, ...]:
-    """Every kind, by name. Raises FaultProfileError."""
+    """Return all fault profiles, sorted by name. Raises FaultProfileError if one is invalid."""
     kinds = []
     for entry in files(__package__).iterdir():
         name, dot, ending = entry.name.partition(".")
@@ -63,7 +62,10 @@ def load_fault_profiles() -> tuple[FaultProfile, ...]:
 
 
 def draw_fault_profile(random: Random, name: str = "", stack: str = "") -> FaultProfile:
-    """The kind of that name, or one for `stack` drawn by weight; the dice fall once either way."""
+    """Return the named profile, or a weighted random choice among those that suit `stack`.
+
+    One random number is consumed either way, so naming a profile does not shift later choices.
+    """
     everything = load_fault_profiles()
     kinds = [kind for kind in everything if kind.stack in ("", stack)]
     (drawn,) = random.choices(kinds, [kind.weight for kind in kinds])
@@ -73,12 +75,12 @@ def draw_fault_profile(random: Random, name: str = "", stack: str = "") -> Fault
         if kind.name == name:
             return kind
     raise FaultProfileError(
-        f"{name}: no such profile; there are {', '.join(k.name for k in everything)}"
+        f"unknown profile {name!r}: expected one of {', '.join(k.name for k in everything)}"
     )
 
 
 def read_fault_profile(name: str, text: str) -> FaultProfile:
-    """The kind that a file `name`.toml describes. Raises FaultProfileError."""
+    """Parse the contents of `name`.toml. Raises FaultProfileError if they are invalid."""
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -123,7 +125,7 @@ def _read_workload(messages: "_Table", clients: "_Table") -> Workload:
 
 
 class _Table:
-    """A table of a file, of which every key must be asked for."""
+    """A validating reader for a TOML table, which rejects keys that are never read."""
 
     def __init__(self, file: str, path: str, values: Mapping[str, Any]) -> None:
         self._file = file
@@ -137,10 +139,12 @@ class _Table:
         return _Table(self._file, f"{self._path}{key}.", value)
 
     def text(self, key: str, usual: str | None = None) -> str:
-        return self._take(key, lambda v: v if isinstance(v, str) and v else None, "a text", usual)
+        return self._take(
+            key, lambda v: v if isinstance(v, str) and v else None, "a non-empty string", usual
+        )
 
     def whole(self, key: str, least: int, most: int, usual: int | None = None) -> int:
-        allowed = f"a whole number from {least} to {most}"
+        allowed = f"an integer from {least} to {most}"
         return self._take(key, lambda v: v if _is_whole(v, least, most) else None, allowed, usual)
 
     def wholes(self, key: str, least: int, most: int) -> tuple[int, ...]:
@@ -149,7 +153,7 @@ class _Table:
                 return None
             return tuple(value) if all(_is_whole(each, least, most) for each in value) else None
 
-        return self._take(key, read, f"a list of whole numbers from {least} to {most}")
+        return self._take(key, read, f"a list of integers from {least} to {most}")
 
     def pair(
         self, key: str, least: int, most: int, usual: tuple[int, int] | None = None
@@ -162,7 +166,7 @@ class _Table:
                 return None
             return (first, last) if first <= last else None
 
-        allowed = f"two whole numbers from {least} to {most}, the smaller first"
+        allowed = f"two integers from {least} to {most}, in ascending order"
         return self._take(key, read, allowed, usual)
 
     def share(self, key: str, usual: float) -> float:
@@ -190,7 +194,7 @@ class _Table:
     def weights(
         self, known: Mapping[str, object], usual: tuple[tuple[str, int], ...] = ()
     ) -> tuple[tuple[str, int], ...]:
-        """Every key of the table: a known name and how often it comes; `usual` without any."""
+        """Return the table's (name, weight) pairs, or `default` if it is empty."""
         read = tuple(
             (name, self.whole(name, 1, WEIGHT_MAX)) for name in self._values if name in known
         )
@@ -199,12 +203,12 @@ class _Table:
         return read or usual
 
     def finish(self) -> None:
-        """Refuse what nobody asked for."""
+        """Raise FaultProfileError if the table contains a key that was never read."""
         for key in self._values:
             if key not in self._asked:
                 allowed = ", ".join(self._asked)
                 raise FaultProfileError(
-                    f"{self._file}.toml: {self._path}{key}: unknown; allowed: {allowed}"
+                    f"{self._file}.toml: {self._path}{key}: unknown key; expected one of {allowed}"
                 )
 
     def _take(
@@ -215,9 +219,9 @@ class _Table:
             return usual
         value = read(self._values.get(key))
         if value is None:
-            given = self._values.get(key, "absent")
+            given = self._values.get(key, "no value")
             raise FaultProfileError(
-                f"{self._file}.toml: {self._path}{key}: {given}; allowed: {allowed}"
+                f"{self._file}.toml: {self._path}{key}: expected {allowed}, got {given}"
             )
         return value
 
