@@ -8,7 +8,7 @@ from tests.base.config.texts import conf, node
 from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.reload_interface import ReadConfiguration
-from unisono._engine.driver.config_files import read_configuration, reader_of
+from unisono._engine.driver.config_files import make_config_loader, read_configuration
 from unisono._runtime.host import SystemResolver
 from unisono._runtime.instance import Instance
 
@@ -27,7 +27,7 @@ def test_reader_when_started_as_corosync_then_it_reads_knet_and_the_key_that_is_
     file = tmp_path / "corosync.conf"
     text = conf("secauth: on\nkeyfile: authkey", node("127.0.0.1", 1))
     file.write_text(text.replace("transport: udpu\n", ""))
-    read = reader_of(file, None, tmp_path, Instance(tmp_path / "state"), as_corosync=True)
+    read = make_config_loader(file, None, tmp_path, Instance(tmp_path / "state"), as_corosync=True)
     for key in (bytes(range(128)), bytes(range(5, 255)) * 20):
         put_key(tmp_path / "authkey", key)
         knet = read(ReadConfiguration(1)).settings.transport.knet
@@ -61,7 +61,7 @@ def test_reader_when_a_client_sets_a_key_then_what_else_has_changed_waits_for_a_
         file.write_text(conf(f"token: {token}\nsecauth: on\nkeyfile: authkey", nodes, LOG, "knet"))
 
     write(2000)
-    read = reader_of(file, 1, tmp_path, Instance(tmp_path / "state"))
+    read = make_config_loader(file, 1, tmp_path, Instance(tmp_path / "state"))
     running = read(ReadConfiguration(1)).settings
     write(9000)
     put_key(tmp_path / "authkey", bytes([1]) * 128)

@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.embedded.loop_watch import OTHERS_CODE
+from unisono._engine.embedded.loop_watch import LIBRARY_PATHS
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.simulated_socket import Watched
 
@@ -70,7 +70,7 @@ def place_of(task: asyncio.Task[Any]) -> str:
     waiting: object = task.get_coro()
     while isinstance(waiting, CoroutineType):
         frame = waiting.cr_frame
-        if frame is not None and not frame.f_code.co_filename.startswith(OTHERS_CODE):
+        if frame is not None and not frame.f_code.co_filename.startswith(LIBRARY_PATHS):
             place = f"{frame.f_code.co_filename}:{frame.f_lineno}"
         waiting = waiting.cr_await
     return place

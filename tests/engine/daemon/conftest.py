@@ -1,4 +1,4 @@
-"""Real daemons: in this process (`Ring`) and as processes (`Daemon`), on loopback addresses."""
+"""Fixtures that run real daemons on loopback, in this process (`Ring`) or another (`Host`)."""
 
 import asyncio
 import os
@@ -28,7 +28,7 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.daemon.node import Node
-from unisono._engine.driver.config_reloader import Load, nothing_to_read
+from unisono._engine.driver.config_reloader import Load, no_config_file
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog
@@ -42,16 +42,16 @@ QUICK = RingSettings(
     consensus_ns=1200 * MS,
 )
 PATIENT = replace(QUICK, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
-"""Where none may be missed: whatever is waited for comes before any time-out, or never."""
+"""Settings whose timeouts never expire during a test."""
 
 
 class Watched(Node):
-    """A node that tells a test when something is logged."""
+    """A node that records its log events, so that tests can wait for them."""
 
     __slots__ = ("log_events", "marked")
 
     def __init__(
-        self, settings: Settings, instance: Instance, log: DaemonLog, load: Load = nothing_to_read
+        self, settings: Settings, instance: Instance, log: DaemonLog, load: Load = no_config_file
     ) -> None:
         self.log_events: list[Log] = []
         self.marked = asyncio.Event()
@@ -72,14 +72,14 @@ class Watched(Node):
 
 
 class Ring:
-    """Nodes of one ring in this process, LOOP.0.x, each with an instance directory."""
+    """In-process nodes of one ring on LOOP.0.x, each with its own instance directory."""
 
     def __init__(self, directory: Path, size: int) -> None:
         self.directory = directory
         self.size = size
         self.nodes: dict[int, Watched] = {}
         self.files: dict[int, Callable[[Settings], Settings]] = {}
-        """What makes of a node's settings those that it reads again."""
+        """For each node, a function that turns its initial settings into those that it reloads."""
 
     def read(self, node: int) -> Loaded:
         edit = self.files.get(node, lambda settings: settings)
@@ -115,13 +115,13 @@ class Ring:
             self.make(number, **changes).start()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        """For what no log event tells."""
+        """Poll for a condition that no log event announces."""
         async with asyncio.timeout(SECONDS_MAX):
             while not condition():
                 await asyncio.sleep(0.001)
 
     async def until_agreed(self, *members: int) -> None:
-        """Until these nodes have one view of themselves and serve clients."""
+        """Wait until exactly these nodes form a ring and serve clients."""
         wanted = f"Members[{len(members)}]: {' '.join(map(str, members))}"
         for number in members:
             node = self.nodes[number]
@@ -177,7 +177,7 @@ def children(pid: int) -> list[int]:
 
 
 class Host:
-    """A configuration, an instance directory, and `unisonod` run with them."""
+    """A configuration file and an instance directory for running `unisonod` as a process."""
 
     def __init__(self, directory: Path) -> None:
         self.config = directory / "corosync.conf"
@@ -203,13 +203,13 @@ class Host:
         return forked.run(*self.command(*options)[1:], timeout=SECONDS_MAX)
 
     def stop(self) -> None:
-        """Kill what still runs; wait until its ports are free and its crash dumper has written."""
+        """Kill any remaining daemons, and wait for them and their crash dumpers to exit."""
         for pid in self.started:
             try:
                 watches = [pidfd_open(pid)]
             except ProcessLookupError:
                 continue
-            with suppress(OSError):  # it has just ended
+            with suppress(OSError):  # the daemon has just exited
                 watches.extend(map(pidfd_open, children(pid)))
             pidfd_send_signal(watches[0], signal.SIGKILL)
             for watch in watches:

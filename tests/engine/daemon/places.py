@@ -1,6 +1,6 @@
-"""Where the daemons of the tests are: every process of a test runner has addresses of its own."""
+"""Per-process loopback addresses, so that concurrent test runs do not collide."""
 
 import os
 
 LOOP = f"127.{8 + os.getpid() % 240}"
-"""The first half of loopback addresses that no other process uses, of this test run or another."""
+"""The first two octets of this process's loopback addresses."""

@@ -1,4 +1,4 @@
-"""Being somebody else for a moment, as the kernel sees it."""
+"""A helper for acting as an unprivileged user."""
 
 import contextlib
 import os
@@ -9,7 +9,7 @@ NOBODY = 65_534
 
 @contextlib.contextmanager
 def as_nobody() -> Iterator[None]:
-    """Open and connect as a user without rights; a daemon is told who it was by the kernel."""
+    """Temporarily switch the effective uid and gid to `NOBODY`."""
     os.setegid(NOBODY)
     os.seteuid(NOBODY)
     try:

@@ -1,4 +1,4 @@
-"""Nodes that were never met: one line says which, where, and what to compare."""
+"""Tests of the warning about configured nodes that have never joined."""
 
 import asyncio
 from dataclasses import replace
@@ -14,7 +14,7 @@ from unisono._engine.daemon.absent_nodes import LOOK_SECONDS, PATIENCE_SECONDS, 
 
 
 class Watched:
-    """A watch whose looks a test makes itself."""
+    """An `AbsentNodes` instance that the test polls by hand."""
 
     def __init__(self, ring: Ring) -> None:
         self.settings = ring.settings(1)
@@ -28,27 +28,27 @@ class Watched:
         )
 
     def look(self, seconds: int) -> list[str]:
-        """What is said when so many more seconds have gone by."""
+        """Simulate `seconds` of polling and return the messages logged."""
         self.log_events.clear()
         for _ in range(seconds // LOOK_SECONDS):
             self.watch.look()
         return [marked.text for marked in self.log_events]
 
 
-async def test_nodes_when_never_met_then_named_once_with_address_and_port(ring: Ring) -> None:
+async def test_absent_nodes_are_reported_once_with_their_addresses(ring: Ring) -> None:
     watched = Watched(ring)
     assert watched.look(PATIENCE_SECONDS) == []
     [line] = watched.look(LOOK_SECONDS)
     port = ring.settings(1).transport.port
     addresses = [node.addresses[0] for node in ring.settings(1).nodes]
     assert line.startswith(
-        f"Not reached for 30 s: node 2 ({addresses[1]}:{port}), node 3 ({addresses[2]}:{port}). "
-        "If unisonod runs there, compare transport, ringN_addr, nodeid and mcastport"
+        f"Not reachable for 30 s: node 2 ({addresses[1]}:{port}), node 3 ({addresses[2]}:{port}). "
+        "If unisonod is running there, compare transport, ringN_addr, nodeid and mcastport"
     )
     assert watched.look(1000) == []
 
 
-async def test_node_when_it_was_a_member_then_its_absence_is_no_news(ring: Ring) -> None:
+async def test_former_member_is_not_reported(ring: Ring) -> None:
     watched = Watched(ring)
     watched.members = {1, 2, 3}
     assert watched.look(10) == []
@@ -56,7 +56,7 @@ async def test_node_when_it_was_a_member_then_its_absence_is_no_news(ring: Ring)
     assert watched.look(1000) == []
 
 
-async def test_node_when_it_is_new_in_the_list_then_it_has_as_long_as_the_others(
+async def test_newly_configured_node_gets_the_full_timeout(
     ring: Ring,
 ) -> None:
     watched = Watched(ring)
@@ -68,7 +68,7 @@ async def test_node_when_it_is_new_in_the_list_then_it_has_as_long_as_the_others
     assert "s: node 3 (" in watched.look(LOOK_SECONDS)[0]
 
 
-async def test_daemon_when_it_runs_then_it_looks(ring: Ring) -> None:
+async def test_daemon_reports_absent_nodes(ring: Ring) -> None:
     ring.start(1)
     await ring.until_agreed(1)
     watch = ring.nodes[1]._absence
@@ -78,9 +78,7 @@ async def test_daemon_when_it_runs_then_it_looks(ring: Ring) -> None:
 
 
 @pytest.mark.long
-async def test_addresses_when_exchanged_in_one_file_then_each_is_named_once(
-    ring: Ring, tmp_path: Path
-) -> None:
+async def test_swapped_addresses_are_each_reported_once(ring: Ring, tmp_path: Path) -> None:
     ring.start(1, 2)
     first, second, third = ring.settings(3).nodes
     exchanged = (

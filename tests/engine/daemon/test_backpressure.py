@@ -1,4 +1,4 @@
-"""The brakes: a full ring pauses clients, a slow client holds the ring, nothing is lost."""
+"""Tests of back-pressure between the ring and local clients."""
 
 import asyncio
 import gc
@@ -20,7 +20,7 @@ from unisono._runtime.gc_policy import (
 SECONDS_MAX = 30
 
 
-async def test_multicasts_when_the_ring_refuses_some_then_all_come_in_order(ring):
+async def test_multicasts_refused_by_a_full_ring_are_delivered_in_order(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node, delivered = ring.nodes[1], []
@@ -41,7 +41,7 @@ async def test_multicasts_when_the_ring_refuses_some_then_all_come_in_order(ring
     assert node._core.refused == 0
 
 
-async def test_clients_when_paused_then_a_quorum_device_is_still_heard(ring):
+async def test_quorum_device_is_served_while_clients_are_paused(ring):
     ring.start(1)
     await ring.until_agreed(1)
     servers = ring.nodes[1]._ipc
@@ -55,8 +55,8 @@ async def test_clients_when_paused_then_a_quorum_device_is_still_heard(ring):
     assert not any(server.paused for server in servers._servers.values())
 
 
-async def test_multicasts_when_a_queue_of_batches_becomes_single_messages_then_all_wait(ring):
-    """What a client queued in the smallest messages, before a Corosync member came."""
+async def test_large_backlog_of_tiny_multicasts_is_delivered(ring):
+    """Such a backlog arises when a Corosync member joins and batches must be split up."""
     ring.start(1)
     await ring.until_agreed(1)
     node, count, delivered = ring.nodes[1], 66_000, []
@@ -69,7 +69,7 @@ async def test_multicasts_when_a_queue_of_batches_becomes_single_messages_then_a
     await node.until(lambda: len(delivered) == count)
 
 
-async def test_client_when_it_does_not_read_holds_the_ring_until_it_does(ring):
+async def test_slow_client_throttles_the_ring_until_it_reads(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
@@ -94,7 +94,7 @@ async def test_client_when_it_does_not_read_holds_the_ring_until_it_does(ring):
             assert not node._totem._ordering.throttle
 
 
-async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_is_named(ring):
+async def test_stalled_client_is_reported_and_stops_throttling_the_ring(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
@@ -116,7 +116,7 @@ async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_i
             assert node._engine.status()["groups_held"] == []
             (told,) = node.facts()["unread"]
             assert (told["who"], told["reads"]) == (f"pid {os.getpid()}, group g", False)
-            # It gets what it has left unread, and what comes while it does not read.
+            # The client still receives its backlog and everything sent in the meantime.
             await loop.sock_sendall(lazy, message)
             received = 0
             while received < 61 * 100_000:
@@ -125,7 +125,7 @@ async def test_client_when_it_has_stopped_reading_then_the_ring_goes_on_and_it_i
             assert node.facts()["unread"] == []
 
 
-async def test_collector_collects_when_idle_and_not_under_load():
+async def test_garbage_is_collected_only_when_idle():
     work = 0
     collector = IdleGarbageCollector(asyncio.get_running_loop(), lambda: work)
     collector.start()
@@ -136,7 +136,7 @@ async def test_collector_collects_when_idle_and_not_under_load():
         assert not collector.check()
         work += 10
         assert collector.check()
-        assert not collector.check()  # nothing new
+        assert not collector.check()  # no new allocations
         del kept
     finally:
         collector.stop()

@@ -1,4 +1,4 @@
-"""The blackbox of a real daemon: what is left of it, and for whom."""
+"""Tests of a real daemon's blackbox: when dumps are written, and who may read them."""
 
 import asyncio
 import contextlib
@@ -31,12 +31,10 @@ DEATHS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
 
 @pytest.fixture
 def start():
-    """Starts the daemon of a host in the foreground, ready; gives its process."""
+    """Return a function that starts a foreground daemon and waits until it is ready."""
     with contextlib.ExitStack() as ends:
         dumpers = []
-        ends.callback(
-            await_ends, dumpers
-        )  # last: a crash dumper still writes when its daemon is gone
+        ends.callback(await_ends, dumpers)  # runs last, because crash dumpers outlive their daemons
 
         def begin(host):
             command = host.command("-f")[1:]
@@ -60,7 +58,7 @@ def await_ends(watches):
 
 @pytest.fixture
 def shared_host():
-    """A host whose directories others may enter, and who may connect."""
+    """Create a host whose daemon `NOBODY` can reach and is allowed to connect to."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)  # noqa: S103  others must get to the socket in it
         made = Host(Path(directory))
@@ -87,7 +85,7 @@ def blackbox(host, *options, **how):
 
 
 @pytest.mark.parametrize("name", DEATHS)
-def test_bb7_bb8_daemon_when_a_signal_kills_it_then_its_last_records_can_be_read(host, start, name):
+def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
     process = start(host)
     process.send_signal(getattr(signal, name))
     process.wait(SECONDS_MAX)
@@ -102,7 +100,7 @@ def test_bb7_bb8_daemon_when_a_signal_kills_it_then_its_last_records_can_be_read
         assert "most recent call first" in ran.stdout
 
 
-def test_bb8_daemon_when_it_dies_in_the_background_then_the_dump_ends_with_the_fatal_record(host):
+def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     assert host.run().returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
     host.started.append(pid)
@@ -115,7 +113,7 @@ def test_bb8_daemon_when_it_dies_in_the_background_then_the_dump_ends_with_the_f
     assert ran.stdout.splitlines()[-1].startswith("crit ")
 
 
-def test_daemon_when_it_ends_cleanly_then_nothing_is_left(host, start):
+def test_clean_exit_leaves_no_dump_or_dumper(host, start):
     process = start(host)
     dumpers = children(process.pid)
     assert len(dumpers) == 1
@@ -127,7 +125,7 @@ def test_daemon_when_it_ends_cleanly_then_nothing_is_left(host, start):
     assert os.listdir(host.instance) == ["ringid_1"]
 
 
-def test_daemon_when_the_recorder_is_off_then_there_is_no_dumper(host, start):
+def test_disabled_blackbox_starts_no_dumper(host, start):
     text = host.config.read_text()
     host.config.write_text(text + "logging {\n    to_stderr: yes\n    blackbox: off\n}\n")
     process = start(host)
@@ -139,7 +137,7 @@ def test_daemon_when_the_recorder_is_off_then_there_is_no_dumper(host, start):
     assert process.wait(SECONDS_MAX) == 0
 
 
-def test_dump_when_asked_for_then_made_and_the_daemon_goes_on(host, start):
+def test_requested_dump_leaves_the_daemon_running(host, start):
     process = start(host)
     ran = blackbox(host, "--request")
     assert ran.returncode == 0, ran.stderr
@@ -152,7 +150,7 @@ def test_dump_when_asked_for_then_made_and_the_daemon_goes_on(host, start):
 
 
 @pytest.mark.root
-def test_bb12_dump_when_somebody_else_asks_then_refused_and_not_shown(shared_host, start, capsys):
+def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsys):
     host = shared_host
     start(host)
     with as_nobody():
@@ -165,7 +163,7 @@ def test_bb12_dump_when_somebody_else_asks_then_refused_and_not_shown(shared_hos
     assert "Permission denied" in capsys.readouterr().err
 
 
-def test_bb20_messages_when_they_were_sent_then_no_byte_of_them_is_in_the_dump(host, start):
+def test_bb20_dump_contains_no_message_payloads(host, start):
     process = start(host)
     secret = b"the-marker-that-must-not-be-seen"
     with unisono.blocking.connect(instance=host.instance) as node, node.group("g") as group:
@@ -183,7 +181,7 @@ def test_bb20_messages_when_they_were_sent_then_no_byte_of_them_is_in_the_dump(h
     assert b"membership" in data
 
 
-async def test_recorder_when_it_is_off_then_marks_are_counted_and_told_all_the_same(tmp_path):
+async def test_events_are_counted_and_logged_with_blackbox_disabled(tmp_path):
     recording = BlackboxControl(
         LoggingSettings(blackbox=False),
         1,
@@ -207,7 +205,7 @@ async def test_recorder_when_it_is_off_then_marks_are_counted_and_told_all_the_s
     assert recording.status()["missed"] == 0
 
 
-def test_dumper_when_it_is_killed_then_the_log_says_so_and_the_daemon_goes_on(host, start):
+def test_daemon_logs_and_survives_a_killed_dumper(host, start):
     process = start(host)
     os.kill(children(process.pid)[0], signal.SIGKILL)
     for line in process.stderr:

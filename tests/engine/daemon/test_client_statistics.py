@@ -1,4 +1,4 @@
-"""What the map of statistics says of local clients and of pauses."""
+"""Tests of the CMAP statistics about local clients and pauses."""
 
 import os
 from types import SimpleNamespace
@@ -17,8 +17,8 @@ from unisono._engine.ipc.connection import Connection
 
 
 def client_of(clients: Clients, pid: int, *, is_behind: bool = False) -> Connection:
-    """A connected client without a socket."""
-    number = clients.next_number()
+    """Register a fake connection without a socket."""
+    number = clients.next_client_id()
     found = SimpleNamespace(
         client=number,
         credentials=Credentials(Pid(pid), 0, 0),
@@ -30,7 +30,7 @@ def client_of(clients: Clients, pid: int, *, is_behind: bool = False) -> Connect
     return clients.connections[number]
 
 
-def test_clients_when_read_then_each_has_its_keys_and_its_name_is_read_once() -> None:
+def test_each_client_has_keys_and_a_cached_process_name() -> None:
     clients = Clients()
     asked: list[int] = []
 
@@ -64,7 +64,7 @@ def test_clients_when_read_then_each_has_its_keys_and_its_name_is_read_once() ->
     }
 
 
-def test_clients_when_one_is_asked_for_then_the_others_are_not_looked_at() -> None:
+def test_query_for_one_client_skips_the_others() -> None:
     clients = Clients()
     asked: list[int] = []
 
@@ -82,12 +82,12 @@ def test_clients_when_one_is_asked_for_then_the_others_are_not_looked_at() -> No
         assert not [name for name, _, _ in statistics.keys(wrong) if "service" in name]
 
 
-def test_process_name_when_the_process_lives_then_as_the_kernel_says() -> None:
+def test_process_name_is_empty_for_a_missing_process() -> None:
     assert process_name(os.getpid())
     assert process_name(2**31 - 1) == ""
 
 
-def test_pauses_when_many_then_the_newest_come_first_and_old_ones_go() -> None:
+def test_only_recent_pauses_are_kept_newest_first() -> None:
     statistics = PauseStatistics(clock=lambda: 5.25)
     for delay in range(PAUSES_KEPT + 2):
         statistics.note(delay)

@@ -1,4 +1,4 @@
-"""The file with the most votes that were ever expected."""
+"""Tests of the file that stores the highest expected votes."""
 
 import struct
 
@@ -10,7 +10,7 @@ from unisono._base.ring_interface import Log
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 
 
-def test_votes_when_stored_then_loaded_in_corosyncs_form(tmp_path):
+def test_votes_round_trip_in_corosync_format(tmp_path):
     told: list[Log] = []
     file = ExpectedVotesFile(str(tmp_path), told.append)
     assert file.load() == 0
@@ -24,7 +24,7 @@ def test_votes_when_stored_then_loaded_in_corosyncs_form(tmp_path):
 
 
 @pytest.mark.parametrize("content", [b"", b"abc", bytes(5)])
-def test_file_when_damaged_then_it_says_so_and_counts_as_none(tmp_path, content):
+def test_corrupt_file_is_logged_and_ignored(tmp_path, content):
     told: list[Log] = []
     file = ExpectedVotesFile(str(tmp_path), told.append)
     file.path.write_bytes(content)
@@ -32,7 +32,7 @@ def test_file_when_damaged_then_it_says_so_and_counts_as_none(tmp_path, content)
     assert [log.event for log in told] == [LogEvent.EXPECTED_VOTES_FILE]
 
 
-def test_votes_when_they_cannot_be_stored_then_the_log_says_why(tmp_path):
+def test_write_failure_is_logged(tmp_path):
     told: list[Log] = []
     file = ExpectedVotesFile(str(tmp_path / "absent"), told.append)
     file.store(StoreExpectedVotes(5))

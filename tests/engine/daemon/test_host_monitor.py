@@ -1,4 +1,4 @@
-"""When a node is of no use any more: what the monitor wants of its watchdog, in virtual time."""
+"""Tests of the host monitor's resource checks and watchdog decisions, in virtual time."""
 
 from typing import Any
 
@@ -22,7 +22,7 @@ DEVICE = "/dev/watchdog"
 
 
 class Host:
-    """The monitor with its host: each resource has the value that a test gives it."""
+    """A driver for the monitor, with resource values set by the test."""
 
     def __init__(self, **settings: Any) -> None:
         self.monitor = HostMonitor(WatchdogSettings(**settings))
@@ -31,7 +31,7 @@ class Host:
         self.done: list[tuple[float, object]] = []
 
     def run(self, seconds: float) -> list[object]:
-        """Let time pass; what was done in it, but for measuring."""
+        """Advance time and return all effects other than measurements."""
         end = self.now + int(seconds * SECOND)
         self.done.clear()
         self._carry_out()
@@ -58,7 +58,7 @@ class Host:
         return keys[f"resources.system.{resource}.state"]
 
 
-def test_watchdog_when_the_node_is_no_member_yet_then_not_armed() -> None:
+def test_watchdog_is_armed_on_first_join_only() -> None:
     host = Host(device=DEVICE)
     assert host.run(60) == []
     host.monitor.submit(Joined(), host.now)
@@ -68,7 +68,7 @@ def test_watchdog_when_the_node_is_no_member_yet_then_not_armed() -> None:
     assert Arm(6) not in host.run(9)
 
 
-def test_watchdog_when_there_is_none_then_there_is_nothing_to_do() -> None:
+def test_monitor_is_idle_without_watchdog_or_limits() -> None:
     host = Host()
     host.monitor.submit(Joined(), host.now)
     assert host.run(60) == []
@@ -77,7 +77,7 @@ def test_watchdog_when_there_is_none_then_there_is_nothing_to_do() -> None:
 
 
 @pytest.mark.parametrize("recovery", ["none", "watchdog"])
-def test_resource_when_above_its_limit_then_failed_and_fed_only_if_it_may_not_reset(
+def test_failed_resource_stops_feeding_only_with_watchdog_recovery(
     recovery: str,
 ) -> None:
     host = Host(device=DEVICE, memory_max_percent=90, memory_recovery=recovery)
@@ -95,12 +95,12 @@ def test_resource_when_above_its_limit_then_failed_and_fed_only_if_it_may_not_re
     assert Feed() in host.run(4)
 
 
-def test_resource_when_measured_then_its_keys_tell_value_and_time() -> None:
+def test_cmap_keys_show_the_last_measurement() -> None:
     host = Host(load_max=12.5)
     host.values["load_15min"] = 12.75
     (log,) = host.run(0)
     assert isinstance(log, Log)
-    assert log.text == "load_15min is 12.75, its limit 12.5"
+    assert log.text == "load_15min is 12.75 (limit 12.5)"
     keys = {
         name.split(".", 3)[3]: value
         for name, _, value in host.monitor.cmap_keys()

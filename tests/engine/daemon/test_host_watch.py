@@ -1,4 +1,4 @@
-"""The daemon and its watchdog: a file in place of the device, which keeps what is written."""
+"""Tests of the watchdog driver, with a regular file standing in for the device."""
 
 import asyncio
 import errno
@@ -12,7 +12,7 @@ from unisono._base.config.settings import WatchdogSettings
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.daemon.host_watch import SENSORS, HostWatch
+from unisono._engine.daemon.host_watch import SENSORS, HostMonitorDriver
 from unisono._linux.watchdog import Watchdog
 
 
@@ -21,12 +21,12 @@ def accept(_descriptor: int, _request: int, argument: bytes) -> bytes:
 
 
 class Daemon:
-    """What a daemon gives to its watch."""
+    """The callbacks that a daemon provides to its `HostMonitorDriver`."""
 
     def __init__(self, device: Path, load_max: float = 0) -> None:
         self.events: list[LogEvent] = []
         self.measured = 0
-        self.watch = HostWatch(
+        self.watch = HostMonitorDriver(
             WatchdogSettings(device=str(device), timeout_ns=SECOND, load_max=load_max),
             on_log=self._on_log,
             on_measured=self._on_measured,
@@ -42,7 +42,7 @@ class Daemon:
         self.events.append(entry.event)
 
 
-async def test_watchdog_when_the_node_joins_then_fed_until_a_clean_end(tmp_path: Path) -> None:
+async def test_watchdog_is_fed_from_join_until_clean_shutdown(tmp_path: Path) -> None:
     device = tmp_path / "watchdog"
     device.touch()
     daemon = Daemon(device)
@@ -56,7 +56,7 @@ async def test_watchdog_when_the_node_joins_then_fed_until_a_clean_end(tmp_path:
     assert daemon.events == [LogEvent.WATCHDOG_ARMED, LogEvent.WATCHDOG_DISARMED]
 
 
-async def test_watchdog_when_the_daemon_fails_then_it_stays_armed(tmp_path: Path) -> None:
+async def test_watchdog_stays_armed_after_a_failure(tmp_path: Path) -> None:
     device = tmp_path / "watchdog"
     device.touch()
     daemon = Daemon(device)
@@ -65,14 +65,14 @@ async def test_watchdog_when_the_daemon_fails_then_it_stays_armed(tmp_path: Path
     assert device.read_bytes() == b""
 
 
-async def test_watchdog_when_there_is_no_device_then_the_log_says_so(tmp_path: Path) -> None:
+async def test_missing_watchdog_device_is_logged(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path / "none")
     daemon.watch.joined()
     daemon.watch.close(clean=True)
     assert daemon.events == [LogEvent.WATCHDOG_FAILED]
 
 
-async def test_resource_when_it_has_a_limit_then_measured_at_once(tmp_path: Path) -> None:
+async def test_limited_resource_is_measured_at_start(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path / "none", load_max=1e6)
     daemon.watch.start()
     assert daemon.measured == 1
@@ -81,7 +81,7 @@ async def test_resource_when_it_has_a_limit_then_measured_at_once(tmp_path: Path
     daemon.watch.close(clean=True)
 
 
-async def test_resource_when_the_host_does_not_tell_then_said_once_and_the_daemon_goes_on(
+async def test_sensor_failure_is_logged_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse() -> float:
@@ -99,6 +99,6 @@ async def test_resource_when_the_host_does_not_tell_then_said_once_and_the_daemo
     daemon.watch.close(clean=True)
 
 
-def test_sensors_when_read_then_they_have_values_of_this_host() -> None:
+def test_sensors_return_plausible_values() -> None:
     assert 0 < SENSORS["memory_used"]() <= 100
     assert SENSORS["load_15min"]() >= 0

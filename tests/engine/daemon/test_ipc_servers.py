@@ -1,4 +1,4 @@
-"""The servers of local clients, all together."""
+"""Tests of the daemon's set of IPC servers."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from unisono._engine.ipc.directory import ConnectionDirectory
 from unisono._runtime.instance import Instance
 
 
-def test_start_when_a_killed_daemon_left_shared_memory_then_it_is_given_back(
+def test_start_removes_shared_memory_of_dead_daemons(
     tmp_path: Path,
 ) -> None:
     own = ConnectionDirectory(Credentials(Pid(1), os.geteuid(), os.getegid()), 3)

@@ -1,4 +1,4 @@
-"""Keys from their files: what is read, what is refused, and that nothing of a key is shown."""
+"""Tests of key loading and validation, and that errors never reveal a key."""
 
 import re
 from dataclasses import replace
@@ -41,10 +41,10 @@ def refusal(secure: SecureSettings, config: Path = NO_FILE) -> str:
     return str(caught.value)
 
 
-# -- the cluster's key -----------------------------------------------------------------------------
+# -- cluster key -----------------------------------------------------------------------------------
 
 
-def test_keyring_when_there_is_a_key_file_then_its_keys_are_of_this_cluster(
+def test_keys_are_derived_from_key_file_and_cluster_name(
     secure: SecureSettings,
 ) -> None:
     ring = load_keyring(secure, "demo", NO_FILE, alone=False)
@@ -53,7 +53,7 @@ def test_keyring_when_there_is_a_key_file_then_its_keys_are_of_this_cluster(
     assert (ring.next, ring.previous) == (None, None)
 
 
-def test_keyring_when_keys_change_then_those_beside_the_file_are_known_too(
+def test_next_and_previous_keys_are_loaded(
     secure: SecureSettings,
 ) -> None:
     path = Path(secure.key_file)
@@ -71,14 +71,14 @@ def test_keyring_when_keys_change_then_those_beside_the_file_are_known_too(
     ]
 
 
-def test_keyring_when_a_file_beside_holds_the_same_key_then_it_counts_once(
+def test_duplicate_next_key_is_ignored(
     secure: SecureSettings,
 ) -> None:
     put(next_path(Path(secure.key_file)), KEY)
     assert load_keyring(secure, "demo", NO_FILE, alone=False).next is None
 
 
-def test_keyring_when_the_file_is_missing_then_the_way_to_one_is_told(tmp_path: Path) -> None:
+def test_missing_key_file_error_suggests_keygen(tmp_path: Path) -> None:
     path = tmp_path / "authkey"
     assert refusal(SecureSettings(key_file=str(path))) == (
         f"the key file {path} is missing: copy it from another node; if the cluster has none yet, "
@@ -86,7 +86,7 @@ def test_keyring_when_the_file_is_missing_then_the_way_to_one_is_told(tmp_path: 
     )
 
 
-def test_keyring_when_a_file_cannot_be_looked_at_then_the_reason_is_told(tmp_path: Path) -> None:
+def test_inaccessible_file_error_includes_the_cause(tmp_path: Path) -> None:
     path = put(tmp_path / "file", b"") / "authkey"
     assert refusal(SecureSettings(key_file=str(path))) == (
         f"cannot read the key file {path}: Not a directory"
@@ -95,9 +95,7 @@ def test_keyring_when_a_file_cannot_be_looked_at_then_the_reason_is_told(tmp_pat
 
 
 @pytest.mark.parametrize("name", ["authkey", "authkey.next", "authkey.previous"])
-def test_keyring_when_others_can_read_a_key_then_the_command_is_told(
-    secure: SecureSettings, name: str
-) -> None:
+def test_readable_key_file_error_suggests_chmod(secure: SecureSettings, name: str) -> None:
     path = Path(secure.key_file).with_name(name)
     path.unlink(missing_ok=True)
     put(path, KEY, 0o440)
@@ -106,18 +104,18 @@ def test_keyring_when_others_can_read_a_key_then_the_command_is_told(
 
 @pytest.mark.parametrize("name", ["authkey", "authkey.next", "authkey.previous"])
 @pytest.mark.parametrize(
-    ("content", "size"), [(SHORT, "45"), (b"", "0"), (b"tell-tale" * 456, "more")]
+    ("content", "size"), [(SHORT, "45"), (b"", "0"), (b"tell-tale" * 456, "too many")]
 )
-def test_keyring_when_a_key_has_a_wrong_size_then_only_its_size_is_told(
+def test_wrong_key_size_error_reveals_only_the_size(
     secure: SecureSettings, name: str, content: bytes, size: str
 ) -> None:
     path = Path(secure.key_file).with_name(name)
     path.unlink(missing_ok=True)
     put(path, content)
-    assert refusal(secure) == f"the key file {path} has {size} bytes; allowed: 128..4096"
+    assert refusal(secure) == f"the key file {path} has {size} bytes: expected 128 to 4096"
 
 
-def test_keyring_when_the_configuration_holds_the_key_then_no_file_is_read(tmp_path: Path) -> None:
+def test_inline_key_needs_no_key_file(tmp_path: Path) -> None:
     config = put(tmp_path / "corosync.conf", b"", 0o600)
     secure = SecureSettings(key_file=str(NO_FILE), key="é" * 64)
     ring = load_keyring(secure, "demo", config, alone=False)
@@ -125,9 +123,7 @@ def test_keyring_when_the_configuration_holds_the_key_then_no_file_is_read(tmp_p
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o644])
-def test_keyring_when_others_can_read_the_configuration_that_holds_it_then_refused(
-    tmp_path: Path, mode: int
-) -> None:
+def test_inline_key_in_readable_configuration_is_refused(tmp_path: Path, mode: int) -> None:
     config = put(tmp_path / "corosync.conf", b"", mode)
     assert refusal(SecureSettings(key="tell-tale" * 20), config) == (
         f"{config} holds totem.key and others can read it (mode {mode:04o}): "
@@ -135,7 +131,7 @@ def test_keyring_when_others_can_read_the_configuration_that_holds_it_then_refus
     )
 
 
-def test_keyring_when_printed_then_it_shows_fingerprints_only(secure: SecureSettings) -> None:
+def test_keyring_repr_shows_only_fingerprints(secure: SecureSettings) -> None:
     ring = load_keyring(secure, "demo", NO_FILE, alone=False)
     shown = repr(ring)
     assert repr(ring.active.kid) in shown
@@ -143,13 +139,13 @@ def test_keyring_when_printed_then_it_shows_fingerprints_only(secure: SecureSett
         assert repr(secret)[2:-1] not in shown
 
 
-def test_bounds_when_the_configuration_checks_a_key_then_they_are_those_of_the_keys() -> None:
+def test_configuration_and_crypto_agree_on_key_sizes() -> None:
     assert security.KEY_BYTES_MIN == cluster_keys.AUTHKEY_BYTES_MIN
     assert security.KEY_BYTES_MAX == cluster_keys.AUTHKEY_BYTES_MAX
     assert security.PUBLIC_KEY_BYTES == cluster_keys.KEY_BYTES
 
 
-# -- level 2 ---------------------------------------------------------------------------------------
+# -- per-node keys ---------------------------------------------------------------------------------
 
 SECRETS = {NodeId(1): b"1" * 32, NodeId(2): b"2" * 32, NodeId(3): b"3" * 32}
 
@@ -170,11 +166,11 @@ def level_2(secure: SecureSettings, tmp_path: Path) -> SecureSettings:
     return replace(secure, private_key_file=str(path))
 
 
-def test_static_keys_when_level_1_then_none(secure: SecureSettings) -> None:
+def test_no_static_keys_without_a_private_key_file(secure: SecureSettings) -> None:
     assert load_static_keys(secure, NODES, NodeId(1)) == {}
 
 
-def test_static_keys_when_level_2_then_both_sides_of_a_pair_agree(
+def test_static_keys_of_two_nodes_complete_a_handshake(
     level_2: SecureSettings, tmp_path: Path
 ) -> None:
     mine = load_static_keys(level_2, NODES, NodeId(1))
@@ -188,7 +184,7 @@ def test_static_keys_when_level_2_then_both_sides_of_a_pair_agree(
     assert "1111" not in repr(mine)
 
 
-def test_static_keys_when_the_own_public_key_is_another_then_the_right_one_is_told(
+def test_mismatched_public_key_error_shows_the_correct_one(
     level_2: SecureSettings,
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -200,24 +196,22 @@ def test_static_keys_when_the_own_public_key_is_another_then_the_right_one_is_to
 
 
 @pytest.mark.parametrize("point", [bytes(32), b"\1" + bytes(31)])
-def test_static_keys_when_a_peers_is_a_point_of_small_order_then_refused(
-    level_2: SecureSettings, point: bytes
-) -> None:
+def test_low_order_public_key_is_refused(level_2: SecureSettings, point: bytes) -> None:
     nodes = [*NODES[:2], replace(NODES[2], public_key=point)]
-    with pytest.raises(ConfigError, match="ust_pubkey of node 3 is no public key"):
+    with pytest.raises(ConfigError, match="ust_pubkey of node 3 is not a valid public key"):
         load_static_keys(level_2, nodes, NodeId(1))
 
 
 @pytest.mark.parametrize(
     ("content", "mode", "error"),
     [
-        (b"tell-tale" * 3, 0o400, "is no private key: it has not 32 bytes"),
-        (b"tell-tale" * 4, 0o400, "is no private key: it has not 32 bytes"),
+        (b"tell-tale" * 3, 0o400, "expected exactly 32 bytes"),
+        (b"tell-tale" * 4, 0o400, "expected exactly 32 bytes"),
         (b"1" * 32, 0o404, "run chmod 0400"),
         (None, 0, "private is missing: run `unisono keygen --node` on this node"),
     ],
 )
-def test_static_keys_when_the_private_key_is_wrong_then_the_remedy_is_told(
+def test_invalid_private_key_error_explains_the_problem(
     level_2: SecureSettings, content: bytes | None, mode: int, error: str
 ) -> None:
     path = Path(level_2.private_key_file)
@@ -229,7 +223,7 @@ def test_static_keys_when_the_private_key_is_wrong_then_the_remedy_is_told(
     assert "tell-tale" not in str(caught.value)
 
 
-def test_check_when_several_keys_are_wrong_then_each_is_told(level_2: SecureSettings) -> None:
+def test_check_keys_reports_every_error(level_2: SecureSettings) -> None:
     settings = Settings(NodeId(1), tuple(NODES), TransportSettings("ust", "", secure=level_2))
     assert check_keys(settings, NO_FILE) == []
     for path in (level_2.key_file, level_2.private_key_file):
@@ -249,7 +243,7 @@ def secured(host, *lines: str) -> None:
     host.config.write_text(text)
 
 
-def test_test_when_the_key_files_are_good_then_so_is_the_configuration(host, tmp_path) -> None:
+def test_config_check_accepts_valid_key_files(host, tmp_path) -> None:
     path = put(tmp_path / "authkey", KEY)
     secured(host, f"keyfile: {path}")
     ran = host.run("-t")
@@ -257,7 +251,7 @@ def test_test_when_the_key_files_are_good_then_so_is_the_configuration(host, tmp
     assert ran.stdout.startswith(f"{host.config}: good\ntransport ust: ")
 
 
-def test_test_when_the_key_file_is_missing_then_it_says_so(host, tmp_path) -> None:
+def test_config_check_reports_a_missing_key_file(host, tmp_path) -> None:
     secured(host, f"keyfile: {tmp_path}/none")
     ran = host.run("-t")
     assert ran.returncode == 1
@@ -265,7 +259,7 @@ def test_test_when_the_key_file_is_missing_then_it_says_so(host, tmp_path) -> No
     assert ran.stderr.startswith(f"unisonod: the key file {tmp_path}/none is missing: copy it from")
 
 
-def test_test_when_the_key_is_in_a_file_for_all_eyes_then_it_says_so(host) -> None:
+def test_config_check_rejects_a_world_readable_inline_key(host) -> None:
     secured(host, "transport: ust", "key: " + "tell-tale" * 20)
     host.config.chmod(0o644)
     ran = host.run("-t")
@@ -276,7 +270,7 @@ def test_test_when_the_key_is_in_a_file_for_all_eyes_then_it_says_so(host) -> No
     assert host.run("-t").returncode == 0
 
 
-def test_test_when_keygen_made_the_keys_then_level_2_is_good(host, tmp_path, capsys) -> None:
+def test_config_check_accepts_node_keys_from_keygen(host, tmp_path, capsys) -> None:
     authkey, private = tmp_path / "authkey", tmp_path / "private"
     assert keygen.run(["-k", str(authkey)]) == 0
     assert keygen.run(["--node", "-k", str(private)]) == 0
@@ -290,7 +284,7 @@ def test_test_when_keygen_made_the_keys_then_level_2_is_good(host, tmp_path, cap
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
-def test_load_keyring_when_alone_and_no_file_is_there_then_a_key_for_this_life(
+def test_single_node_without_key_file_gets_an_ephemeral_key(
     tmp_path: Path,
 ) -> None:
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))

@@ -1,4 +1,4 @@
-"""Keys that change while the ring turns: real nodes, files, sockets, and the command."""
+"""Tests of key rotation on a running ring, with real nodes, files and the command line."""
 
 import asyncio
 import json
@@ -42,7 +42,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
 
 
 async def keyring(ring: SecureRing, node: int, *arguments: str) -> tuple[int, str, str]:
-    """Run `unisono keyring` against the node: status, output, errors."""
+    """Run `unisono keyring` against a node and return its exit status, stdout and stderr."""
     verb, *rest = arguments
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "unisono._cli.main", "keyring", verb,
@@ -69,7 +69,7 @@ def new_key(ring: SecureRing) -> str:
 
 
 @pytest.mark.long
-async def test_rotation_under_load_loses_no_message_and_changes_no_view(ring):
+async def test_rotation_under_load_keeps_all_messages_and_the_view(ring):
     ring.start(1, 2, 3, ring=PATIENT)
     await ring.until_agreed(1, 2, 3)
     views = {
@@ -126,7 +126,7 @@ async def test_rotation_under_load_loses_no_message_and_changes_no_view(ring):
         assert not key_file(ring, number, ".previous").exists()
 
 
-async def test_node_that_was_down_comes_back_with_the_old_key_and_learns_the_new_one(ring):
+async def test_restarted_node_catches_up_with_a_rotated_key(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     ring.nodes.pop(3).close()
@@ -147,7 +147,7 @@ async def test_node_that_was_down_comes_back_with_the_old_key_and_learns_the_new
 
 
 @pytest.mark.long
-async def test_node_that_was_down_until_the_old_key_was_removed_is_refused_and_named(ring):
+async def test_node_with_a_retired_key_is_rejected_and_logged(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     ring.nodes.pop(3).close()
@@ -169,7 +169,7 @@ async def test_node_that_was_down_until_the_old_key_was_removed_is_refused_and_n
 
 
 @pytest.mark.long
-async def test_command_says_who_has_not_acknowledged(ring):
+async def test_command_lists_nodes_that_have_not_acknowledged(ring):
     config = ring.settings(3).transport
     key = "k" * 128
     assert config.secure is not None
@@ -193,7 +193,7 @@ async def test_command_says_who_has_not_acknowledged(ring):
     assert "do not hold it yet" in errors
 
 
-async def test_show_as_json_has_fingerprints_alone(ring):
+async def test_json_output_contains_only_fingerprints(ring):
     ring.start(1)
     await ring.until_agreed(1)
     await keyring(ring, 1, "install", "--generate")
@@ -206,7 +206,7 @@ async def test_show_as_json_has_fingerprints_alone(ring):
 
 
 @pytest.mark.root
-async def test_change_by_another_user_is_refused_even_if_it_may_connect(ring):
+async def test_unprivileged_client_cannot_change_keys(ring):
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)  # noqa: S103  others must get to the socket in it
         ring.directory = Path(directory)
@@ -230,7 +230,7 @@ async def test_change_by_another_user_is_refused_even_if_it_may_connect(ring):
         assert not key_file(ring, 1, ".next").exists()
 
 
-# -- the files -------------------------------------------------------------------------------------
+# -- key files -------------------------------------------------------------------------------------
 
 STATES = [
     Authkeys(OLD_KEY),
@@ -250,11 +250,11 @@ STEPS = [
 
 
 class Crash(Exception):
-    """The power fails."""
+    """A simulated power failure."""
 
 
 @pytest.mark.parametrize(("before", "after"), STEPS)
-def test_files_when_the_power_fails_between_any_two_then_a_key_of_then_or_now_is_active(
+def test_crash_between_writes_leaves_the_old_or_new_key_active(
     tmp_path, monkeypatch, before, after
 ):
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
@@ -293,7 +293,7 @@ def test_files_when_the_power_fails_between_any_two_then_a_key_of_then_or_now_is
     raise AssertionError("no end")
 
 
-def test_files_when_written_then_for_the_owner_alone(tmp_path):
+def test_key_files_are_readable_only_by_their_owner(tmp_path):
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
     start = Authkeys(Authkey.of(b"x" * 200, ""))
     KeyFiles(secure, start).store(Authkeys(NEW_KEY, OTHER_KEY, OLD_KEY, (b"abcd",)))
@@ -302,7 +302,7 @@ def test_files_when_written_then_for_the_owner_alone(tmp_path):
     assert modes == dict.fromkeys(names, 0o400)
 
 
-def test_files_when_the_directory_is_gone_then_the_reason_is_told(tmp_path):
+def test_missing_key_directory_is_reported(tmp_path):
     secure = SecureSettings(key_file=str(tmp_path / "none" / "authkey"))
     problem = KeyFiles(secure, Authkeys(OLD_KEY)).store(Authkeys(NEW_KEY))
     assert "No such file" in problem

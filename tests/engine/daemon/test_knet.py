@@ -1,4 +1,4 @@
-"""Transport knet in the daemon: its keys, what it tells, and what a reload changes."""
+"""Tests of the daemon's knet transport: key changes, link changes and statistics."""
 
 from dataclasses import replace
 from typing import Any
@@ -32,7 +32,7 @@ async def form(ring: Ring) -> None:
 
 
 def read_again(ring: Ring, change: Any) -> None:
-    """What each node's file says from now on."""
+    """Make each node reload its current settings with `change` applied."""
     for number, node in ring.nodes.items():
         ring.files[number] = lambda _settings, node=node: change(node._settings)
 
@@ -45,7 +45,7 @@ async def reload(ring: Ring) -> None:
     assert node.texts(LogEvent.RELOAD_ENDED)[-1] == "done"
 
 
-async def test_keys_when_the_files_have_others_then_all_change_and_the_ring_stays(
+async def test_reload_changes_keys_without_reforming_the_ring(
     ring: Ring,
 ) -> None:
     await form(ring)
@@ -65,7 +65,7 @@ async def test_keys_when_the_files_have_others_then_all_change_and_the_ring_stay
     assert all(node.facts()["transport"]["complaints"] == [] for node in ring.nodes.values())
 
 
-async def test_link_when_the_files_have_one_more_or_less_then_it_comes_and_goes(
+async def test_reload_adds_and_removes_links(
     ring: Ring,
 ) -> None:
     await form(ring)
@@ -103,7 +103,7 @@ async def test_link_when_the_files_have_one_more_or_less_then_it_comes_and_goes(
     await ring.until_agreed(1, 2, 3)
 
 
-async def test_statistics_when_read_and_cleared_then_counts_begin_anew(ring: Ring) -> None:
+async def test_clearing_statistics_resets_counters_but_not_gauges(ring: Ring) -> None:
     await form(ring)
     node = ring.nodes[1]
     source = node._engine.cmap.statistics.sources["knet"]

@@ -1,4 +1,4 @@
-"""Transport knet in a daemon: what strangers can make it read, and what it makes of that."""
+"""Tests of how the knet network reacts to unauthenticated packets."""
 
 import asyncio
 import socket
@@ -40,7 +40,7 @@ def over(knet: KnetSettings) -> Settings:
 
 @contextmanager
 def network_of(knet: KnetSettings, load: Mock | None = None) -> Iterator[KnetNetwork]:
-    """Node 1's."""
+    """Open the network of node 1."""
     network = KnetNetwork(
         over(knet),
         knet,
@@ -59,7 +59,7 @@ def network_of(knet: KnetSettings, load: Mock | None = None) -> Iterator[KnetNet
 
 
 async def dropped_after_ping(network: KnetNetwork, port: int) -> dict[str, int]:
-    """What was dropped, by reason, when a ping in clear has come from this port of the peer."""
+    """Send an unencrypted ping from the peer's `port` and return the drop counts by reason."""
     before = network.transport.counters.received
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as peer:
         peer.bind((PEER, port))
@@ -72,8 +72,8 @@ async def dropped_after_ping(network: KnetNetwork, port: int) -> dict[str, int]:
     return {reason: count for reason, count in dropped.items() if count}
 
 
-async def test_packet_when_it_does_not_open_then_the_file_is_read_once() -> None:
-    """The order to reload may have been lost on its way here."""
+async def test_undecryptable_packets_trigger_one_reload() -> None:
+    """The reload request may have been lost on its way to this node."""
     load = Mock(side_effect=ConfigErrors(["it is being written"]))
     with (
         network_of(SEALED, load) as network,
@@ -88,24 +88,22 @@ async def test_packet_when_it_does_not_open_then_the_file_is_read_once() -> None
     assert load.call_count == 1
 
 
-async def test_file_when_it_says_clear_text_and_nobody_ordered_a_reload_then_none_is_read() -> None:
-    """A packet that does not open makes the node read its file: anybody can send one."""
+async def test_unprompted_reload_never_disables_encryption() -> None:
+    """Anyone can trigger such a reload by sending an undecryptable packet."""
     with network_of(SEALED) as network:
         network._on_read(ConfigurationRead(0, compare(over(SEALED), over(CLEAR))))
         assert await dropped_after_ping(network, PORT) == {"unreadable": 1}
         assert network.transport.status()["crypto"] == "aes256/sha256"
 
 
-async def test_node_when_a_peer_would_watch_its_daemon_then_there_is_nothing_to_connect_to() -> (
-    None
-):
-    """libknet does not know our way to notice that a daemon has ended."""
+async def test_knet_opens_no_failure_detector_port() -> None:
+    """libknet does not implement our TCP failure detector."""
     with network_of(SEALED), pytest.raises(ConnectionRefusedError):
         socket.create_connection((ME, PORT))
 
 
-async def test_packet_when_from_another_port_of_a_node_then_it_is_not_that_nodes() -> None:
-    """Every user of its host can send those."""
+async def test_packet_from_the_wrong_source_port_is_dropped() -> None:
+    """Any user on the peer's host could send such a packet."""
     with network_of(CLEAR) as network:
         assert await dropped_after_ping(network, PORT) == {}
         assert await dropped_after_ping(network, PORT + 1) == {"stranger": 1}

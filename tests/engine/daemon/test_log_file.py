@@ -1,4 +1,4 @@
-"""The log of a daemon as a process: whose lines they are, in the foreground and behind it."""
+"""Tests of the daemon's log file in foreground and background mode."""
 
 import os
 import re
@@ -21,10 +21,8 @@ def await_gone(pid: int) -> None:
 
 @pytest.mark.parametrize("mode", ["foreground", "background"])
 @pytest.mark.long
-def test_log_file_when_written_then_every_line_has_the_pid_of_the_pid_file(
-    host: Host, tmp_path: Path, mode: str
-) -> None:
-    """BB16."""
+def test_log_lines_carry_the_pid_from_the_pid_file(host: Host, tmp_path: Path, mode: str) -> None:
+    """This covers requirement BB16."""
     log = tmp_path / "log"
     text = host.config.read_text()
     targets = f"to_logfile: yes\n    logfile: {log}\n    to_syslog: no"

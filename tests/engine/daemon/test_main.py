@@ -1,4 +1,4 @@
-"""`unisonod` as a process: options, exit statuses, signals, becoming a daemon."""
+"""Tests of the `unisonod` process: options, exit statuses, signals and daemonising."""
 
 import os
 import re
@@ -22,7 +22,7 @@ TERMINATIONS = [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT]
 
 
 def start(host, *options):
-    """A daemon in the foreground, from its first line to "ready to provide service"."""
+    """Start a foreground daemon, wait until it is ready, and return it with its output so far."""
     process = forked.start(*host.command("-f", *options)[1:], stderr=subprocess.PIPE, text=True)
     host.started.append(process.pid)
     lines = []
@@ -38,7 +38,7 @@ def finish(process):
     return process.returncode, output
 
 
-def test_transport_without_authentication_is_warned_of_once(host):
+def test_unauthenticated_transport_warns_once(host):
     process, lines = start(host)
     process.terminate()
     status, rest = finish(process)
@@ -46,7 +46,7 @@ def test_transport_without_authentication_is_warned_of_once(host):
     assert "".join([*lines, rest]).count("has no authentication") == 1
 
 
-def test_version_prints_and_touches_nothing(host):
+def test_version_option_has_no_side_effects(host):
     ran = host.run("-v")
     assert (ran.returncode, ran.stderr) == (0, "")
     assert ran.stdout.startswith("unisonod ")
@@ -54,8 +54,8 @@ def test_version_prints_and_touches_nothing(host):
 
 
 @pytest.mark.parametrize("is_secure", [False, True])
-def test_daemon_when_it_has_loaded_lacks_what_costs_memory_and_is_of_no_use(is_secure):
-    """`cryptography` contains an OpenSSL; shutil loads three libraries that compress."""
+def test_daemon_does_not_import_unneeded_heavy_modules(is_secure):
+    """`cryptography` bundles its own OpenSSL, and shutil loads three compression libraries."""
     load = "import sys; from unisono._engine.daemon.__main__ import run; sys.argv[1:] = ['-v']"
     more = "import unisono._engine.driver.secure_network" if is_secure else "pass"
     code = f"{load}; run(); {more}; print(*(name for name in sys.modules if sys.modules[name]))"
@@ -66,14 +66,14 @@ def test_daemon_when_it_has_loaded_lacks_what_costs_memory_and_is_of_no_use(is_s
     assert not {"_ssl", "_hashlib", "shutil", "datetime"}.intersection(loaded)
 
 
-def test_test_when_the_configuration_is_good_exits_0_and_creates_nothing(host):
+def test_config_check_succeeds_without_creating_files(host):
     ran = host.run("-t")
     assert ran.returncode == 0
     assert ran.stdout == f"{host.config}: good\ntransport udpu: totem.transport\n"
     assert not host.instance.exists()
 
 
-def test_test_when_it_is_bad_prints_each_error_on_its_own_line(host):
+def test_config_check_prints_one_line_per_error(host):
     text = host.config.read_text().replace("token: 1000", "token: soon\n    join: 1")
     host.config.write_text(text)
     ran = host.run("-t")
@@ -84,13 +84,13 @@ def test_test_when_it_is_bad_prints_each_error_on_its_own_line(host):
     assert "Traceback" not in ran.stderr
 
 
-def test_option_when_unknown_exits_1(host):
+def test_unknown_option_exits_1(host):
     ran = host.run("--no-such-option")
     assert ran.returncode == 1
     assert "--no-such-option" in ran.stderr
 
 
-def test_start_when_the_working_directory_was_deleted_exits_1_with_one_line(host, tmp_path):
+def test_deleted_working_directory_exits_1(host, tmp_path):
     script = 'mkdir "$0" && cd "$0" && rmdir "$0" && exec "$@"'
     command = ["sh", "-c", script, str(tmp_path / "deleted"), *host.command("-f")]
     ran = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
@@ -99,7 +99,7 @@ def test_start_when_the_working_directory_was_deleted_exits_1_with_one_line(host
     assert ran.stderr.count("\n") == 1
 
 
-def test_configuration_when_missing_exits_1_with_one_line(host):
+def test_missing_configuration_exits_1(host):
     host.config.unlink()
     ran = host.run("-f")
     assert ran.returncode == 1
@@ -114,7 +114,7 @@ def test_configuration_when_missing_exits_1_with_one_line(host):
     ],
     ids=["node id twice", "no address"],
 )
-def test_configuration_when_impossible_exits_1_with_one_line(host, before, after, expected):
+def test_invalid_configuration_exits_1(host, before, after, expected):
     host.config.write_text(host.config.read_text().replace(before, after))
     ran = host.run("-f")
     assert ran.returncode == 1
@@ -122,7 +122,7 @@ def test_configuration_when_impossible_exits_1_with_one_line(host, before, after
     assert expected in ran.stderr
 
 
-def test_address_in_use_exits_with_a_status_that_is_tried_again_and_says_so(host):
+def test_address_in_use_exits_with_tempfail(host):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
         ran = host.run("-f")
@@ -132,7 +132,7 @@ def test_address_in_use_exits_with_a_status_that_is_tried_again_and_says_so(host
     assert not (host.instance / "unisonod.pid").exists()
 
 
-def test_daemon_when_started_logs_what_administrators_know(host):
+def test_startup_log_matches_corosync(host):
     process, lines = start(host)
     process.terminate()
     finish(process)
@@ -148,7 +148,7 @@ def test_daemon_when_started_logs_what_administrators_know(host):
 
 
 @pytest.mark.parametrize("number", TERMINATIONS, ids=lambda number: number.name)
-def test_signal_leaves_the_ring_and_cleans_up(host, number):
+def test_termination_signal_shuts_down_cleanly(host, number):
     process, _ = start(host)
     assert (host.instance / "unisonod.pid").read_text() == f"{process.pid}\n"
     process.send_signal(number)
@@ -159,7 +159,7 @@ def test_signal_leaves_the_ring_and_cleans_up(host, number):
     assert struct.unpack("=Q", (host.instance / "ringid_1").read_bytes()) == (5,)
 
 
-def test_signal_that_means_nothing_yet_does_not_kill(host):
+def test_other_signals_do_not_kill_the_daemon(host):
     process, _ = start(host)
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE):
         process.send_signal(number)
@@ -170,9 +170,7 @@ def test_signal_that_means_nothing_yet_does_not_kill(host):
 @pytest.mark.parametrize(
     ("tool", "waits"), [("cmapctl -T my.", "to finish"), ("notifyd -f -o", "is now quorate")]
 )
-def test_tool_when_it_waits_for_changes_over_datagrams_then_it_ends_with_the_daemon(
-    host, tool, waits
-):
+def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
     host.config.write_text(host.config.read_text() + "system {\n    qb_ipc_type: socket\n}\n")
     daemon, _ = start(host)
     command = ["-m", "unisono._cli.main", *tool.split(), "--instance", str(host.instance)]
@@ -196,7 +194,7 @@ def test_second_daemon_of_an_instance_exits_18(host):
     assert finish(process)[0] == 0
 
 
-def test_pid_file_when_stale_does_not_batch(host):
+def test_stale_pid_file_does_not_prevent_startup(host):
     process, _ = start(host)
     process.kill()
     finish(process)
@@ -207,7 +205,7 @@ def test_pid_file_when_stale_does_not_batch(host):
     assert finish(process)[0] == 0
 
 
-def test_state_directory_when_its_parent_is_missing_exits_16_with_the_command(host):
+def test_missing_state_directory_parent_exits_16(host):
     directory = f"{host.config.parent}/none/below"
     host.config.write_text(host.config.read_text() + f"system {{\n    state_dir: {directory}\n}}\n")
     command = [
@@ -218,7 +216,7 @@ def test_state_directory_when_its_parent_is_missing_exits_16_with_the_command(ho
     assert f"run `mkdir -p {directory}` as root" in ran.stderr
 
 
-def test_ring_sequence_when_it_cannot_be_kept_exits_21(host):
+def test_unwritable_ring_id_file_exits_21(host):
     host.instance.mkdir(mode=0o755)
     (host.instance / "ringid_1").mkdir()
     ran = host.run("-f")
@@ -226,15 +224,15 @@ def test_ring_sequence_when_it_cannot_be_kept_exits_21(host):
     assert "ringid_1" in ran.stderr.splitlines()[-1]
 
 
-def test_daemon_when_it_comes_up_detaches_and_the_starter_exits_0(host):
+def test_background_daemon_detaches_and_parent_exits_0(host):
     ran = host.run()
     assert ran.returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
     host.started.append(pid)
     status = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     assert int(status[1]) != os.getpid()
-    assert int(status[3]) not in (pid, os.getsid(0))  # session: left ours, does not lead its own
-    assert status[4] == "0"  # no terminal
+    assert int(status[3]) not in (pid, os.getsid(0))  # in a new session, but not its leader
+    assert status[4] == "0"  # no controlling terminal
     assert os.readlink(f"/proc/{pid}/cwd") == str(host.instance)
     assert {os.readlink(f"/proc/{pid}/fd/{number}") for number in (0, 1, 2)} == {os.devnull}
     watch = pidfd_open(pid)
@@ -246,7 +244,7 @@ def test_daemon_when_it_comes_up_detaches_and_the_starter_exits_0(host):
     assert not (host.instance / "unisonod.pid").exists()
 
 
-def test_daemon_when_its_starter_has_closed_the_streams_then_they_lead_nowhere(host):
+def test_closed_standard_streams_are_reopened_on_dev_null(host):
     command = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh", *host.command()]
     assert subprocess.run(command, timeout=SECONDS_MAX).returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
@@ -254,7 +252,7 @@ def test_daemon_when_its_starter_has_closed_the_streams_then_they_lead_nowhere(h
     assert {os.readlink(f"/proc/{pid}/fd/{stream}") for stream in range(3)} == {os.devnull}
 
 
-def test_daemon_when_it_cannot_come_up_tells_the_starter_why(host):
+def test_background_startup_error_reaches_the_parent(host):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
         ran = host.run()
@@ -262,7 +260,7 @@ def test_daemon_when_it_cannot_come_up_tells_the_starter_why(host):
     assert f"cannot bind to {LOOP}.1.1:26415" in ran.stderr
 
 
-def test_module_and_command_are_one(host):
+def test_module_and_script_print_the_same_version(host):
     command = Path(sys.executable).with_name("unisonod")
     by_name, as_module = (
         subprocess.run([*start, "-v"], capture_output=True, text=True, timeout=SECONDS_MAX)
@@ -274,7 +272,7 @@ def test_module_and_command_are_one(host):
 @pytest.mark.parametrize("delay_ms", [0, 5, 20, 60, 150])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=lambda number: number.name)
 @pytest.mark.long
-def test_signal_while_starting_ends_the_daemon_cleanly(host, number, delay_ms):
+def test_signal_during_startup_exits_cleanly(host, number, delay_ms):
     process = subprocess.Popen(host.command("-f"), stderr=subprocess.PIPE, text=True)
     host.started.append(process.pid)
     output = process.stderr.readline()
@@ -286,7 +284,7 @@ def test_signal_while_starting_ends_the_daemon_cleanly(host, number, delay_ms):
     assert "unisonod.pid" not in os.listdir(host.instance)
 
 
-def test_starter_waits_until_the_daemon_is_in_a_configuration(host):
+def test_parent_waits_for_the_first_membership(host):
     log = host.config.parent / "unisonod.log"
     text = host.config.read_text()
     host.config.write_text(f"{text}\nlogging {{\n    to_logfile: yes\n    logfile: {log}\n}}\n")
@@ -297,8 +295,8 @@ def test_starter_waits_until_the_daemon_is_in_a_configuration(host):
     assert "Members[1]: 1" in told
 
 
-def test_starter_when_the_daemon_ends_before_it_was_a_member_exits_1(host):
-    late = "token: 20000\n    send_join: 4294967295"  # a random pause, of weeks
+def test_parent_exits_1_if_daemon_stops_before_joining(host):
+    late = "token: 20000\n    send_join: 4294967295"  # a random delay of up to several weeks
     host.config.write_text(host.config.read_text().replace("token: 1000", late))
     starter = subprocess.Popen(host.command(), stderr=subprocess.PIPE, text=True)
     pid_file = host.instance / "unisonod.pid"
@@ -316,7 +314,7 @@ def test_starter_when_the_daemon_ends_before_it_was_a_member_exits_1(host):
     )
 
 
-def test_service_manager_hears_when_the_daemon_is_ready_lives_and_stops(host):
+def test_systemd_is_notified_of_readiness_liveness_and_shutdown(host):
     name = str(host.config.parent / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(name)

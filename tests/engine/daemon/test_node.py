@@ -1,4 +1,4 @@
-"""The wiring, with real sockets, real machines and real clients in one process."""
+"""Tests of whole nodes with real sockets and clients, all in one process."""
 
 import asyncio
 import json
@@ -21,7 +21,7 @@ from unisono._runtime.logs.daemon_log import failure_text
 SECONDS_MAX = 60
 
 
-async def test_node_when_alone_forms_a_ring_of_itself(ring):
+async def test_single_node_forms_a_ring(ring):
     ring.start(1)
     await ring.until_agreed(1)
     assert ring.nodes[1].texts(LogEvent.VIEW_INSTALLED) == [
@@ -32,7 +32,7 @@ async def test_node_when_alone_forms_a_ring_of_itself(ring):
     assert RingIdFile(str(ring.path(1)), 1).load() == 5
 
 
-async def test_node_when_started_again_never_repeats_a_ring_id(ring):
+async def test_restart_never_reuses_a_ring_id(ring):
     ring.start(1)
     await ring.until_agreed(1)
     ring.nodes[1].close()
@@ -41,14 +41,14 @@ async def test_node_when_started_again_never_repeats_a_ring_id(ring):
     assert ring.nodes[1].facts()["ring"] == "1.a"
 
 
-async def test_three_nodes_form_one_ring_and_agree(ring):
+async def test_three_nodes_form_one_ring(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     assert len({node.facts()["ring"] for node in ring.nodes.values()}) == 1
     assert all(node.facts()["all_unisono"] for node in ring.nodes.values())
 
 
-async def test_clients_of_three_nodes_receive_the_same_messages_in_the_same_order(ring):
+async def test_clients_on_all_nodes_see_the_same_message_order(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     count = 200
@@ -78,10 +78,10 @@ async def test_clients_of_three_nodes_receive_the_same_messages_in_the_same_orde
         assert own == [b"%d:%d" % (number, index) for index in range(count)]
 
 
-async def test_stop_when_clean_leaves_without_a_token_timeout(ring):
+async def test_clean_stop_causes_no_token_loss(ring):
     ring.start(1, 2, 3, ring=PATIENT)
     await ring.until_agreed(1, 2, 3)
-    lost = ring.nodes[1].counters.of(LogEvent.TOKEN_LOST)  # while the ring formed
+    lost = ring.nodes[1].counters.of(LogEvent.TOKEN_LOST)  # tokens may be lost while the ring forms
     ring.nodes[3].stop("Node was shut down by a signal")
     assert await ring.nodes[3].stopped == 0
     ring.nodes[3].close()
@@ -91,7 +91,7 @@ async def test_stop_when_clean_leaves_without_a_token_timeout(ring):
 
 
 @pytest.mark.long
-async def test_node_that_vanishes_is_left_out_and_joins_again(ring):
+async def test_crashed_node_is_removed_and_can_rejoin(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     ring.nodes[2].close()
@@ -101,7 +101,7 @@ async def test_node_that_vanishes_is_left_out_and_joins_again(ring):
     await ring.until_agreed(1, 2, 3)
 
 
-async def test_status_when_asked_tells_what_ring_and_transport_did(ring):
+async def test_status_reports_ring_and_transport_state(ring):
     ring.start(1)
     await ring.until_agreed(1)
     async with unisono.connect(instance=ring.path(1)) as node:
@@ -113,7 +113,7 @@ async def test_status_when_asked_tells_what_ring_and_transport_did(ring):
     json.dumps(ring.nodes[1].facts())
 
 
-async def test_admit_refuses_strangers_always_and_everybody_while_the_ring_changes(ring):
+async def test_admission_checks_credentials_and_ring_state(ring):
     node = ring.make(1)
     root, stranger = Credentials(Pid(1), 0, 0), Credentials(Pid(1), 12345, 12345)
     assert node.admit(Service.CPG, root) == 11
@@ -124,7 +124,7 @@ async def test_admit_refuses_strangers_always_and_everybody_while_the_ring_chang
     assert node.admit(Service.CPG, stranger) == 13
 
 
-async def test_start_when_the_address_is_in_use_raises_and_leaves_nothing_open(ring):
+async def test_start_with_address_in_use_fails_and_cleans_up(ring):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.0.1", ring.settings(1).transport.port))
         with pytest.raises(ConfigError, match="Address already in use"):
@@ -132,7 +132,7 @@ async def test_start_when_the_address_is_in_use_raises_and_leaves_nothing_open(r
     assert not (ring.path(1) / "unisono.sock").exists()
 
 
-async def test_start_when_another_daemon_serves_the_instance_raises(ring):
+async def test_start_fails_if_ipc_socket_is_in_use(ring):
     ring.start(1)
     other = ring.make(2)
     other.close()
@@ -141,9 +141,7 @@ async def test_start_when_another_daemon_serves_the_instance_raises(ring):
         ring.start(2)
 
 
-async def test_ring_sequence_when_it_cannot_be_stored_then_told_once_and_stored_later(
-    ring, monkeypatch
-):
+async def test_failed_ring_sequence_write_is_logged_once_and_retried(ring, monkeypatch):
     monkeypatch.setattr(ring_id_file, "RETRY_SECONDS", 0.01)
     node, other = ring.make(1), ring.make(2)
     with monkeypatch.context() as patch:
@@ -163,7 +161,7 @@ async def test_ring_sequence_when_it_cannot_be_stored_then_told_once_and_stored_
     assert RingIdFile(str(ring.path(1)), 1).load() == node._totem.ring.seq
 
 
-async def test_stop_when_the_failure_has_no_text_then_the_log_has_a_reason(ring):
+async def test_exception_without_message_is_logged_with_a_reason(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
@@ -172,7 +170,7 @@ async def test_stop_when_the_failure_has_no_text_then_the_log_has_a_reason(ring)
     assert failure_text(KeyError()) == "KeyError"
 
 
-async def test_shut_down_ordered_by_a_service_ends_with_its_status(ring):
+async def test_shutdown_effect_sets_the_exit_status(ring):
     ring.start(1)
     await ring.until_agreed(1)
     ring.nodes[1]._on_end(ShutDown("killed", clean=False, status=255))
@@ -180,18 +178,16 @@ async def test_shut_down_ordered_by_a_service_ends_with_its_status(ring):
         assert await ring.nodes[1].stopped == 255
 
 
-async def test_failure_of_a_machine_ends_the_node_at_once(ring):
+async def test_unexpected_exception_stops_the_node(ring):
     ring.start(1)
     await ring.until_agreed(1)
     node = ring.nodes[1]
-    node._driver._core = None  # the next look at it raises
+    node._driver._core = None  # the next access raises
     async with asyncio.timeout(SECONDS_MAX):
         assert await node.stopped == 15
 
 
-async def test_watchdog_when_the_node_becomes_a_member_then_it_is_opened_and_not_before(
-    ring, tmp_path
-):
+async def test_watchdog_is_opened_only_after_joining(ring, tmp_path):
     file = tmp_path / "no-watchdog"
     file.touch()
     node = ring.make(1, watchdog=WatchdogSettings(device=str(file)))

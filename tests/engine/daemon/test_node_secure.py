@@ -1,4 +1,4 @@
-"""Whole nodes on the secure transport, in one process, with real sockets and files."""
+"""Tests of whole nodes on the secure transport, with real sockets and key files."""
 
 import asyncio
 import json
@@ -27,7 +27,7 @@ KEY = bytes(range(1, 251))
 
 
 class SecureRing(Ring):
-    """The same with `transport: ust`, two links, and a key file per node."""
+    """A `Ring` that uses `transport: ust` with two links and a key file per node."""
 
     def settings(self, node: int) -> Settings:
         nodes = tuple(
@@ -69,7 +69,7 @@ def tokens_lost(ring: SecureRing, *numbers: int) -> int:
     return sum(ring.nodes[number].counters.of(LogEvent.TOKEN_LOST) for number in numbers)
 
 
-async def test_node_that_vanishes_is_left_out_before_the_token_is_missed(ring):
+async def test_crashed_node_is_removed_without_token_loss(ring):
     ring.start(1, 2, 3, ring=PATIENT)
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1, 3)
@@ -81,27 +81,28 @@ async def test_node_that_vanishes_is_left_out_before_the_token_is_missed(ring):
 
 
 def is_gone(ring: SecureRing, number: int, peer: int) -> bool:
-    """Whether node `number` was told that its peer has stopped."""
+    """Return True if node `number` knows that `peer` has stopped."""
     peers = {each["node"]: each for each in ring.nodes[number].facts()["transport"]["peers"]}
     return bool(peers[peer]["gone"])
 
 
-async def test_stop_when_clean_tells_the_peers_too(ring):
+async def test_clean_stop_notifies_the_peers(ring):
     ring.start(1, 2, 3, ring=PATIENT)
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1)
     ring.nodes[3].stop("Node was shut down by a signal")
     assert await ring.nodes[3].stopped == 0
     await ring.until_agreed(1, 2)
-    # The goodbye may come behind the new ring; until it has, there is no closed socket to notice.
+    # The shutdown notice may arrive after the new ring has formed, so wait for it before closing
+    # the sockets.
     await ring.until(lambda: all(is_gone(ring, number, 3) for number in (1, 2)))
     ring.nodes[3].close()
-    for number in (1, 2):  # nothing had to be found out
+    for number in (1, 2):  # the failure detector was not needed
         assert ring.nodes[number].counters.of(LogEvent.PEER_GONE) == 0
     assert tokens_lost(ring, 1) == lost
 
 
-async def test_facts_tell_of_peers_and_links_and_never_of_keys(ring):
+async def test_status_lists_peers_and_links_but_no_keys(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     transport = ring.nodes[1].facts()["transport"]
@@ -113,7 +114,7 @@ async def test_facts_tell_of_peers_and_links_and_never_of_keys(ring):
         assert secret not in text
 
 
-async def test_nodes_with_different_keys_never_share_a_ring_and_both_complain(ring):
+async def test_nodes_with_different_keys_stay_apart_and_log_it(ring):
     ring.give_key(2, KEY[::-1])
     ring.start(1, 2)
     await ring.until_agreed(1)
@@ -129,7 +130,7 @@ async def test_nodes_with_different_keys_never_share_a_ring_and_both_complain(ri
         assert node.facts()["members"] == [number]
 
 
-async def test_start_without_a_key_file_raises_and_leaves_nothing_open(ring):
+async def test_start_without_a_key_file_fails(ring):
     settings = ring.settings(1)
     (ring.path(1) / "authkey").unlink()
     secure = settings.transport.secure
@@ -140,7 +141,7 @@ async def test_start_without_a_key_file_raises_and_leaves_nothing_open(ring):
         node.start()
 
 
-async def test_failure_of_the_machine_ends_the_node_at_once(ring):
+async def test_transport_exception_stops_the_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     node = ring.nodes[1]

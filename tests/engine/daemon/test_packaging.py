@@ -1,4 +1,4 @@
-"""What packages install: the init script at work, and the unit against the daemon's promises."""
+"""Tests of the packaged init script and systemd units."""
 
 import re
 import shutil
@@ -23,11 +23,11 @@ PACKAGING = Path(__file__).resolve().parents[3] / "packaging"
 SCRIPT = PACKAGING / "init" / "unisono"
 SECONDS_MAX = 40
 STATUSES_TO_MEND = {STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING}
-"""Of a daemon that starts only when the administrator has changed something."""
+"""Exit statuses for which a restart is pointless until the administrator intervenes."""
 
 
 class Script:
-    """The init script, for a daemon of the test's own."""
+    """A runner for the init script that targets the test's own daemon."""
 
     def __init__(self, host):
         program = host.config.parent / "unisonod"
@@ -61,7 +61,7 @@ class Script:
 
 @pytest.fixture
 def script(host):
-    # The daemon is recognised by its name, which here stands in the path of its configuration.
+    # The script identifies the daemon by name, so put that name in the configuration path.
     home = host.config.parent / "unisonod.d"
     home.mkdir()
     host.config = host.config.rename(home / "corosync.conf")
@@ -69,7 +69,7 @@ def script(host):
 
 
 @pytest.mark.long
-def test_script_when_used_through_a_life_then_each_step_tells_the_truth(script):
+def test_init_script_starts_restarts_reloads_and_stops_the_daemon(script):
     assert script.run("status") == (3, "unisonod is not running\n")
     status, output = script.run("start")
     assert status == 0
@@ -86,7 +86,7 @@ def test_script_when_used_through_a_life_then_each_step_tells_the_truth(script):
     assert script.run("stop") == (0, "unisonod is not running\n")
 
 
-def test_script_when_the_pid_file_is_stale_then_nobody_else_is_ended(script):
+def test_init_script_ignores_a_stale_pid_file(script):
     with subprocess.Popen(["sleep", "60"]) as bystander:
         script.pid_file.parent.mkdir()
         script.pid_file.write_text(f"{bystander.pid}\n")
@@ -97,21 +97,21 @@ def test_script_when_the_pid_file_is_stale_then_nobody_else_is_ended(script):
         bystander.kill()
 
 
-def test_script_when_the_daemon_does_not_start_then_says_why(script):
+def test_init_script_reports_startup_errors(script):
     script.host.config.write_text("totem {\n    version: 3\n}\n")
     status, output = script.run("start")
     assert status == 1
     assert "totem.version" in output
 
 
-def test_script_when_asked_for_nonsense_then_usage():
+def test_init_script_prints_usage_for_an_unknown_action():
     ran = subprocess.run(["sh", str(SCRIPT), "dance"], capture_output=True, text=True, timeout=10)
     assert ran.returncode == 2
     assert "usage" in ran.stderr
 
 
 def read_unit(name):
-    unit = ConfigParser(interpolation=None, strict=False)  # some keys are written twice on purpose
+    unit = ConfigParser(interpolation=None, strict=False)  # units repeat some keys deliberately
     unit.optionxform = str
     unit.read(PACKAGING / "systemd" / name)
     return unit
@@ -121,12 +121,12 @@ def statuses_without_restart(service):
     return {int(number) for number in service["RestartPreventExitStatus"].split()}
 
 
-def test_unit_when_read_then_it_fits_the_daemon():
+def test_ring_unit_matches_the_daemon():
     service = read_unit("unisono.service")["Service"]
     assert service["Type"] == "notify"
     assert service["ExecStart"].endswith("unisonod -f")
     assert float(service["WatchdogSec"]) > 0
-    # Else SO_RCVBUFFORCE is refused, and the ring has the small buffers of the kernel's default.
+    # Without this capability SO_RCVBUFFORCE fails and the socket buffers stay small.
     assert "CAP_NET_ADMIN" in service["CapabilityBoundingSet"].split()
 
 
@@ -157,7 +157,7 @@ for is_dead in (False, True):
 
 
 @pytest.mark.root
-def test_unit_when_a_client_of_another_user_ends_then_its_rights_suffice_to_free_the_memory():
+def test_unit_capabilities_allow_removing_client_files():
     unit = read_unit("unisono.service")["Service"]["CapabilityBoundingSet"].lower()
     rights = ",".join(["-all", *(f"+{right.removeprefix('cap_')}" for right in unit.split())])
     command = ["setpriv", "--no-new-privs", "--bounding-set", rights, sys.executable, "-c", CLIENT]
@@ -165,7 +165,7 @@ def test_unit_when_a_client_of_another_user_ends_then_its_rights_suffice_to_free
     assert (ran.stdout, ran.stderr) == ("False\nFalse\n", "")
 
 
-def test_units_when_they_name_ours_then_those_are_there():
+def test_all_referenced_units_exist():
     there = {path.name for path in (PACKAGING / "systemd").iterdir()}
     for name in there:
         text = (PACKAGING / "systemd" / name).read_text()
@@ -174,12 +174,12 @@ def test_units_when_they_name_ours_then_those_are_there():
         assert {*re.findall(r"unisono/systemd/(\S+\.service)", page.read_text())} <= there, (
             page.name
         )
-    for file in (PACKAGING.parent / "src" / "unisono").rglob("*.py"):  # what commands advise
+    for file in (PACKAGING.parent / "src" / "unisono").rglob("*.py"):  # units named in messages
         units = re.findall(r"(?:systemctl [a-z-]+|journalctl -u) (unisono[\w-]*)", file.read_text())
         assert {f"{unit}.service" for unit in units} <= there, file
 
 
-def test_fenced_unit_when_read_then_it_fits_the_daemon():
+def test_fenced_unit_matches_the_daemon():
     service = read_unit("unisono-fenced.service")["Service"]
     program, *options = service["ExecStart"].split()
     assert (program, service["Type"]) == (fenced.NAME, "notify")
@@ -192,7 +192,7 @@ def test_fenced_unit_when_read_then_it_fits_the_daemon():
     assert statuses_without_restart(service) == STATUSES_TO_MEND
 
 
-def test_ais_unit_when_read_then_it_fits_the_daemon_and_its_user():
+def test_ais_unit_matches_the_daemon_and_its_user():
     service = read_unit("unisono-aisd.service")["Service"]
     program, *options = service["ExecStart"].split()
     assert (program, service["Type"]) == (aisd.NAME, "notify")
@@ -203,7 +203,7 @@ def test_ais_unit_when_read_then_it_fits_the_daemon_and_its_user():
     assert statuses_without_restart(service) == STATUSES_TO_MEND
 
 
-def test_metrics_unit_when_read_then_it_fits_the_command_and_its_user():
+def test_metrics_unit_matches_the_command_and_its_user():
     service = read_unit("unisono-metrics.service")["Service"]
     program, command, option, listen = service["ExecStart"].split()
     assert (program, command) == ("unisono", "metrics")
@@ -212,7 +212,7 @@ def test_metrics_unit_when_read_then_it_fits_the_command_and_its_user():
     assert listen == f"${{{name}}}"
     given = metrics_command.parser().parse_args([option, address])
     assert read_loopback(given.listen) == ("127.0.0.1", 9166)
-    # The daemon's socket has an abstract name, which another network namespace does not see.
+    # The daemon's abstract socket is not visible from another network namespace.
     assert "PrivateNetwork" not in service
     assert "AF_UNIX" in service["RestrictAddressFamilies"].split()
     users = (PACKAGING / "sysusers" / "unisono-metrics.conf").read_text().splitlines()
@@ -229,8 +229,8 @@ def test_metrics_unit_when_read_then_it_fits_the_command_and_its_user():
         "unisono-aisd.service",
     ],
 )
-def test_unit_when_systemd_reads_it_then_it_has_nothing_to_say(name, tmp_path):
-    # What it starts is not installed here, and that would be said.
+def test_units_pass_systemd_analyze_verify(name, tmp_path):
+    # The executable is not installed here, which would cause a warning.
     text = (PACKAGING / "systemd" / name).read_text()
     (tmp_path / name).write_text(re.sub("(?m)^(ExecStart=)[^ ]+", r"\1/bin/true", text))
     ran = subprocess.run(
@@ -243,7 +243,7 @@ def test_unit_when_systemd_reads_it_then_it_has_nothing_to_say(name, tmp_path):
 
 
 @pytest.mark.long
-def test_wheel_when_built_then_it_has_units_manuals_and_completion(tmp_path):
+def test_wheel_contains_units_manuals_and_completion(tmp_path):
     command = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation", "-w"]
     subprocess.run([*command, tmp_path, PACKAGING.parent], check=True, capture_output=True)
     (wheel,) = tmp_path.glob("*.whl")

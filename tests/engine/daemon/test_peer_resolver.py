@@ -1,4 +1,4 @@
-"""Names that are looked up again, with a resolver of the test's own."""
+"""Tests of periodic name resolution, with a fake resolver."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ def node(number, *names, addresses=None):
 
 
 class Watch:
-    """A watch over some nodes; `answers` is what the resolver says, or raises."""
+    """A `PeerResolver` whose lookups return, or raise, the entries of `answers`."""
 
     def __init__(self, *nodes, patience=SECONDS_MAX, resolve=None):
         self.answers = {}
@@ -75,7 +75,7 @@ class Watch:
         self.watch.close()
 
 
-async def test_node_that_has_moved_is_followed_and_marked_once():
+async def test_changed_address_is_applied_and_logged_once():
     with contextlib.closing(Watch(node(1, "one"), node(2, "10.0.0.2", "two"))) as watch:
         watch.answers["two"] = ["10.0.1.22", "10.0.1.23"]
         await watch.until(lambda: watch.moves)
@@ -90,7 +90,7 @@ async def test_node_that_has_moved_is_followed_and_marked_once():
         assert watch.moves[1] == (2, 1, "10.0.1.2")
 
 
-async def test_only_names_of_other_nodes_are_asked_for_in_the_family_in_use():
+async def test_only_peer_names_are_resolved_in_their_address_family():
     six = node(3, "three", addresses=("fd77::3",))
     nodes = (node(1, "one"), node(2, "two"), six, node(4, "10.0.0.4"), node(5, "fe80::5%eth0"))
     with contextlib.closing(Watch(*nodes)) as watch:
@@ -100,7 +100,7 @@ async def test_only_names_of_other_nodes_are_asked_for_in_the_family_in_use():
         assert (watch.moves, watch.log_events) == ([], [])
 
 
-async def test_address_that_is_still_among_the_answers_stays():
+async def test_address_is_kept_while_it_still_resolves():
     with contextlib.closing(Watch(node(1, ""), node(2, "two"))) as watch:
         watch.answers["two"] = ["10.0.0.9", "10.0.0.2"]
         await watch.rounds(4)
@@ -112,10 +112,10 @@ async def test_address_that_is_still_among_the_answers_stays():
     [
         (socket.gaierror(-2, "Name or service not known"), "Name or service not known"),
         (UnicodeError("label too long"), "label too long"),
-        ([], "it has no address"),
+        ([], "no address found"),
     ],
 )
-async def test_failure_keeps_the_address_and_is_marked_once_until_it_works_again(answer, reason):
+async def test_lookup_failure_keeps_the_address_and_is_logged_once(answer, reason):
     with contextlib.closing(Watch(node(1, ""), node(2, "two"))) as watch:
         watch.answers["two"] = answer
         await watch.until(lambda: watch.log_events)
@@ -130,7 +130,7 @@ async def test_failure_keeps_the_address_and_is_marked_once_until_it_works_again
         assert watch.moves == []
 
 
-async def test_answer_that_takes_too_long_is_a_failure_and_moves_nobody_later():
+async def test_late_answer_is_discarded():
     released = threading.Event()
     asked = []
 
@@ -147,9 +147,9 @@ async def test_answer_that_takes_too_long_is_a_failure_and_moves_nobody_later():
         await watch.until(lambda: len(watch.log_events) == 2)
         assert [
             each.text for each in watch.log_events if each.event is LogEvent.NAME_UNRESOLVED
-        ] == ["cannot resolve two: no answer in time; still using 10.0.0.2"]
+        ] == ["cannot resolve two: lookup timed out; still using 10.0.0.2"]
         async with asyncio.timeout(SECONDS_MAX):
-            while asked.count("three") < 10:  # the others are asked for, round by round
+            while asked.count("three") < 10:  # other names are still resolved in every round
                 await asyncio.sleep(QUICK)
             assert asked.count("two") == 1
             released.set()
@@ -157,7 +157,7 @@ async def test_answer_that_takes_too_long_is_a_failure_and_moves_nobody_later():
         assert watch.moves == [(3, 0, "10.0.0.99"), (2, 0, "10.0.0.99")]
 
 
-async def test_look_ups_at_once_are_bounded():
+async def test_concurrent_lookups_are_limited():
     released = threading.Event()
     asked = []
 
@@ -178,7 +178,7 @@ async def test_look_ups_at_once_are_bounded():
                 await asyncio.sleep(QUICK)
 
 
-async def test_closing_while_a_look_up_runs_is_quick_and_final():
+async def test_close_does_not_wait_for_a_running_lookup():
     released = threading.Event()
     began = threading.Event()
 
@@ -201,7 +201,7 @@ async def test_closing_while_a_look_up_runs_is_quick_and_final():
     assert (watch.moves, watch.log_events) == ([], [])
 
 
-async def test_names_that_are_absent_ask_nobody():
+async def test_no_lookups_are_scheduled_without_names():
     nodes = (
         node(1, "one"),
         replace(node(2, "two"), names=()),
@@ -211,5 +211,5 @@ async def test_names_that_are_absent_ask_nobody():
         assert not watch.watch._timers
 
 
-def test_look_up_asks_the_system():
+def test_default_resolver_uses_the_system():
     assert look_up("localhost", socket.AF_INET) == ["127.0.0.1"]

@@ -1,4 +1,4 @@
-"""Real daemons that read their configuration again: times, nodes, users, logs."""
+"""Tests of configuration reloads on real daemons."""
 
 import asyncio
 import json
@@ -42,14 +42,14 @@ def broken(_settings: Settings) -> Settings:
 
 
 async def reloaded(ring: Ring, *numbers: int) -> None:
-    """Until every one of these has heard that node 1's reload is over."""
+    """Wait until node 1's reload has ended and the given nodes have applied it."""
     await ring.nodes[1].until(lambda: ring.nodes[1].texts(LogEvent.RELOAD_ENDED) != [])
     for number in numbers:
         node = ring.nodes[number]
         await node.until(lambda node=node: node.texts(LogEvent.SETTING_CHANGED) != [])
 
 
-async def test_times_when_changed_then_the_next_failure_is_noticed_by_them(ring):
+async def test_reloaded_token_timeout_takes_effect(ring):
     ring.start(1, 2, 3, ring=PATIENT)
     await ring.until_agreed(1, 2, 3)
     ring.files = dict.fromkeys((1, 2, 3), with_ring(FASTER))
@@ -60,7 +60,7 @@ async def test_times_when_changed_then_the_next_failure_is_noticed_by_them(ring)
     assert "totem.token: 60000 ms -> 200 ms" in ring.nodes[3].texts(LogEvent.SETTING_CHANGED)
 
 
-async def test_files_when_one_is_broken_then_no_node_changes_and_the_log_says_why(ring):
+async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     ring.files = {1: with_ring(FASTER), 2: broken}
@@ -71,7 +71,7 @@ async def test_files_when_one_is_broken_then_no_node_changes_and_the_log_says_wh
     assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == []
 
 
-async def test_file_when_it_has_warnings_then_a_reload_tells_them_too(ring):
+async def test_reload_logs_configuration_warnings(ring):
     ring.start(1)
     await ring.until_agreed(1)
     ring.nodes[1]._reading._load = lambda _written: Loaded(
@@ -82,7 +82,7 @@ async def test_file_when_it_has_warnings_then_a_reload_tells_them_too(ring):
     assert ring.nodes[1].texts(LogEvent.CONFIG_WARNING) == ["f:9: quorum.two_node: is off"]
 
 
-async def test_command_when_given_then_tells_what_each_node_does(ring):
+async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     ring.files = {1: with_ring(PATIENT), 2: with_ring(PATIENT)}
@@ -102,7 +102,7 @@ async def test_command_when_given_then_tells_what_each_node_does(ring):
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
 
 
-async def test_users_when_granted_then_they_may_connect(ring):
+async def test_reload_applies_new_uidgid_entries(ring):
     ring.start(1)
     await ring.until_agreed(1)
     ring.files = {1: lambda s: replace(s, access=AccessSettings(uids=frozenset((7,))))}
@@ -112,7 +112,7 @@ async def test_users_when_granted_then_they_may_connect(ring):
     assert ring.nodes[1]._settings.access.uids == {7}
 
 
-async def test_log_when_changed_then_lines_go_where_they_shall(ring, tmp_path):
+async def test_reload_applies_new_log_targets(ring, tmp_path):
     ring.start(1)
     await ring.until_agreed(1)
     file = tmp_path / "new.log"
@@ -128,7 +128,7 @@ async def test_log_when_changed_then_lines_go_where_they_shall(ring, tmp_path):
     assert "Config reload: done" in file.read_text()
 
 
-# -- nodes come and go -----------------------------------------------------------------------------
+# -- node list changes -----------------------------------------------------------------------------
 
 
 @asynccontextmanager
@@ -143,9 +143,9 @@ async def growing(kind: type[Ring], directory: Path):
 
 
 @pytest.mark.parametrize("kind", [Ring, SecureRing])
-async def test_node_when_added_on_the_whole_ring_then_it_may_join(kind, tmp_path):
+async def test_added_node_joins_after_reload(kind, tmp_path):
     async with growing(kind, tmp_path) as ring:
-        ring.size = 3  # all files have three nodes now
+        ring.size = 3  # every node's file now lists three nodes
         ring.start(3)
         await ring.until_agreed(1, 2)
         assert list(ring.nodes[1].facts()["members"]) == [1, 2]
@@ -156,7 +156,7 @@ async def test_node_when_added_on_the_whole_ring_then_it_may_join(kind, tmp_path
 
 @pytest.mark.parametrize("kind", [Ring, SecureRing])
 @pytest.mark.long
-async def test_node_when_taken_away_then_the_others_go_on_without_it(kind, tmp_path):
+async def test_removed_node_is_excluded_after_reload(kind, tmp_path):
     async with growing(kind, tmp_path) as ring:
         ring.size = 3
         ring.nodes[1].hang_up()
@@ -173,13 +173,13 @@ async def test_node_when_taken_away_then_the_others_go_on_without_it(kind, tmp_p
 
 
 def renamed(settings: Settings) -> Settings:
-    """The same hosts with ids of their own, as a file that begins to give `nodeid` has them."""
+    """Give the same hosts different node IDs, as adding explicit `nodeid` lines would."""
     nodes = tuple(replace(node, node_id=NodeId(node.node_id + 70)) for node in settings.nodes)
     return replace(settings, node_id=NodeId(settings.node_id + 70), nodes=nodes)
 
 
 @pytest.mark.parametrize("kind", [Ring, SecureRing])
-async def test_list_when_it_renames_running_nodes_then_refused_and_the_ring_stays(kind, tmp_path):
+async def test_renumbering_running_nodes_is_refused(kind, tmp_path):
     async with growing(kind, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}
         before = ring.nodes[1].facts()["ring"]
@@ -187,13 +187,13 @@ async def test_list_when_it_renames_running_nodes_then_refused_and_the_ring_stay
         assert (status, errors) == (1, "unisono reload: nothing was changed on any node\n")
         assert output.count("is running and would become node 7") == 4
         assert "needs a restart" not in output
-        ring.files = dict.fromkeys((1, 2), with_ring(PATIENT))  # an order that both carry out
+        ring.files = dict.fromkeys((1, 2), with_ring(PATIENT))  # a reload that both nodes accept
         assert (await unisono("reload", "--instance", str(ring.path(1))))[0] == 0
         assert ring.nodes[1].facts()["ring"] == before
 
 
 def with_one_link(settings: Settings) -> Settings:
-    """As a file from which every ring1_addr was taken."""
+    """Remove every ring1_addr from the settings."""
     nodes = tuple(replace(node, addresses=node.addresses[:1]) for node in settings.nodes)
     secure = settings.transport.secure
     assert secure is not None
@@ -201,12 +201,12 @@ def with_one_link(settings: Settings) -> Settings:
     return replace(settings, nodes=nodes, transport=replace(settings.transport, secure=secure))
 
 
-async def test_link_when_taken_from_the_list_then_nobody_seems_gone_and_the_ring_stays(tmp_path):
+async def test_removing_a_link_keeps_the_ring(tmp_path):
     async with growing(SecureRing, tmp_path) as ring:
         before = ring.nodes[1].facts()["ring"]
         for reloads, edit in enumerate((with_one_link, with_ring(FASTER)), 1):
             ring.files = dict.fromkeys((1, 2), edit)
-            ring.nodes[1].hang_up()  # the second time to see that the ring still works
+            ring.nodes[1].hang_up()  # the second reload shows that the ring still works
             node = ring.nodes[1]
             await node.until(
                 lambda node=node, reloads=reloads: len(node.texts(LogEvent.RELOAD_ENDED)) == reloads
@@ -214,11 +214,11 @@ async def test_link_when_taken_from_the_list_then_nobody_seems_gone_and_the_ring
         assert {node.facts()["ring"] for node in ring.nodes.values()} == {before}
 
 
-# -- reading ---------------------------------------------------------------------------------------
+# -- reloader --------------------------------------------------------------------------------------
 
 
 class Reader:
-    """A Reading whose file is opened when a test says so."""
+    """A `ConfigReloader` whose load blocks until the test opens `gate`."""
 
     def __init__(self, settings: Settings, patience: float) -> None:
         self.settings = settings
@@ -250,7 +250,7 @@ class Reader:
                 await self.news.wait()
 
 
-async def test_reading_when_asked_again_meanwhile_then_read_once_more_for_all_of_them(ring):
+async def test_requests_during_a_reload_share_the_next_one(ring):
     reader = Reader(ring.settings(1), SECONDS_MAX)
     for ticket in (1, 2, 3):
         reader.reading.read(ReadConfiguration(ticket))
@@ -262,22 +262,24 @@ async def test_reading_when_asked_again_meanwhile_then_read_once_more_for_all_of
     reader.reading.close()
 
 
-async def test_reading_when_asked_far_too_often_then_refused_at_once(ring):
+async def test_excess_reload_requests_are_rejected_immediately(ring):
     reader = Reader(ring.settings(1), SECONDS_MAX)
     for ticket in range(RELOADS_WAITING_MAX + 3):
         reader.reading.read(ReadConfiguration(ticket))
-    assert [one.problems for one in reader.told] == [("too many reloads at once",)] * 2
+    assert [one.problems for one in reader.told] == [
+        (f"too many pending reloads (maximum {RELOADS_WAITING_MAX})",)
+    ] * 2
     reader.gate.set()
     await reader.until(RELOADS_WAITING_MAX + 3)
     assert reader.reads == 2
     reader.reading.close()
 
 
-async def test_reading_when_the_disk_hangs_then_told_in_time_and_no_second_thread(ring):
+async def test_blocked_reload_times_out_without_a_second_thread(ring):
     reader = Reader(ring.settings(1), 0.05)
     reader.reading.read(ReadConfiguration(1))
     await reader.until(1)
-    assert reader.told[0].problems == ("no answer within 0.05 s",)
+    assert reader.told[0].problems == ("reading the configuration timed out after 0.05 s",)
     reader.reading.read(ReadConfiguration(2))
     await reader.until(2)
     assert reader.reads == 1
@@ -291,7 +293,7 @@ async def test_reading_when_the_disk_hangs_then_told_in_time_and_no_second_threa
     reader.reading.close()
 
 
-async def test_reading_when_it_fails_in_a_way_that_nobody_foresaw_then_told(ring):
+async def test_unexpected_load_exception_is_reported(ring):
     reader = Reader(ring.settings(1), SECONDS_MAX)
     reader.reading = ConfigReloader(
         lambda _written: json.loads("{"),
@@ -305,10 +307,10 @@ async def test_reading_when_it_fails_in_a_way_that_nobody_foresaw_then_told(ring
     reader.reading.close()
 
 
-# -- the signal ------------------------------------------------------------------------------------
+# -- SIGHUP ----------------------------------------------------------------------------------------
 
 
-def test_hang_up_when_signalled_then_files_are_opened_and_the_configuration_is_read(host):
+def test_sighup_reopens_logs_and_reloads_the_configuration(host):
     log = host.config.parent / "log"
     logging = f"logging {{\n    to_stderr: yes\n    to_logfile: yes\n    logfile: {log}\n}}\n"
     text = host.config.read_text() + logging

@@ -1,4 +1,4 @@
-"""What a start needs: waited for when it comes by itself, found by `-t` and a reload when not."""
+"""Tests of start-up preconditions: those the daemon waits for, and those that `-t` reports."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ from tests.support import forked
 
 
 def read_until(process: subprocess.Popen, text: str) -> str:
-    """Everything up to the line that has `text`."""
+    """Return the process's stderr up to and including the line that contains `text`."""
     seen = []
     for line in process.stderr:
         seen.append(line)
@@ -25,26 +25,26 @@ def read_until(process: subprocess.Popen, text: str) -> str:
 
 
 def without_address(host: Host) -> None:
-    """Node 1's address is one that this machine does not have (documentation, RFC 5737)."""
+    """Configure node 1 with an address that this host lacks (RFC 5737)."""
     host.config.write_text(host.config.read_text().replace(f"{LOOP}.1.1", "203.0.113.5"))
 
 
 def with_address(host: Host) -> None:
-    """In one step, as a daemon that reads meanwhile must not see half a file."""
+    """Restore node 1's address atomically, since the daemon may be reading the file."""
     new = host.config.with_suffix(".new")
     new.write_text(host.config.read_text().replace("203.0.113.5", f"{LOOP}.1.1"))
     new.rename(host.config)
 
 
 @pytest.mark.long
-def test_daemon_when_its_address_comes_late_then_one_line_says_so_and_it_joins(host: Host) -> None:
+def test_daemon_waits_for_its_address_and_logs_once(host: Host) -> None:
     without_address(host)
     process = forked.start(*host.command("-f")[1:], stderr=subprocess.PIPE, text=True)
     host.started.append(process.pid)
     first = process.stderr.readline()
     assert first.startswith("unisonod: Waiting until this host is ready: ")
     assert "203.0.113.5 is not local" in first
-    time.sleep(2.5)  # it looks again, and says nothing
+    time.sleep(2.5)  # long enough for silent retries
     with_address(host)
     rest = read_until(process, "ready to provide service")
     assert rest.splitlines()[0].endswith("starting up")
@@ -54,7 +54,7 @@ def test_daemon_when_its_address_comes_late_then_one_line_says_so_and_it_joins(h
     assert process.returncode == 0
 
 
-def test_test_when_the_address_is_not_there_then_it_says_that_a_start_would_wait(
+def test_config_check_reports_a_missing_address(
     host: Host,
 ) -> None:
     without_address(host)
@@ -64,7 +64,7 @@ def test_test_when_the_address_is_not_there_then_it_says_that_a_start_would_wait
 
 
 @pytest.mark.long
-def test_starter_when_the_address_comes_late_then_it_hears_the_end_as_ever(host: Host) -> None:
+def test_parent_waits_until_the_address_appears(host: Host) -> None:
     without_address(host)
     starter = forked.start(*host.command()[1:], stderr=subprocess.PIPE, text=True)
     read_until(starter, "Waiting until this host is ready")
@@ -76,7 +76,7 @@ def test_starter_when_the_address_comes_late_then_it_hears_the_end_as_ever(host:
     assert os.readlink(f"/proc/{pid}/cwd") == str(host.instance)
 
 
-def test_daemon_when_stopped_while_it_waits_then_that_is_no_failure(host: Host) -> None:
+def test_stopping_a_waiting_daemon_exits_0(host: Host) -> None:
     without_address(host)
     process = forked.start(*host.command("-f")[1:], stderr=subprocess.PIPE, text=True)
     host.started.append(process.pid)
@@ -92,7 +92,7 @@ def test_daemon_when_stopped_while_it_waits_then_that_is_no_failure(host: Host) 
     assert not pid_file.exists()
 
 
-def test_starter_when_the_waiting_daemon_is_stopped_then_it_fails(host: Host) -> None:
+def test_parent_fails_if_the_waiting_daemon_is_stopped(host: Host) -> None:
     without_address(host)
     with forked.start(*host.command()[1:], stderr=subprocess.PIPE, text=True) as starter:
         pid_file = host.instance / "unisonod.pid"
@@ -104,7 +104,7 @@ def test_starter_when_the_waiting_daemon_is_stopped_then_it_fails(host: Host) ->
     assert not pid_file.exists()
 
 
-# -- what -t finds ---------------------------------------------------------------------------------
+# -- problems found by -t --------------------------------------------------------------------------
 
 
 def add(host: Host, text: str) -> None:
@@ -112,7 +112,7 @@ def add(host: Host, text: str) -> None:
 
 
 @pytest.mark.long
-def test_test_when_the_port_is_in_use_then_it_says_so_unless_by_this_daemon(host: Host) -> None:
+def test_config_check_reports_a_port_used_by_another_program(host: Host) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
         ran = host.run("-t")
@@ -128,9 +128,7 @@ def log_file(host: Host, path: Path) -> str:
 
 
 @pytest.mark.long
-def test_log_file_when_only_its_directory_is_missing_then_the_start_makes_it(
-    host: Host, tmp_path: Path
-) -> None:
+def test_startup_creates_a_missing_log_directory(host: Host, tmp_path: Path) -> None:
     log = tmp_path / "corosync" / "corosync.log"
     add(host, log_file(host, log))
     assert host.run("-t").returncode == 0
@@ -141,9 +139,7 @@ def test_log_file_when_only_its_directory_is_missing_then_the_start_makes_it(
 
 
 @pytest.mark.long
-def test_log_file_when_it_cannot_be_then_test_start_and_reload_say_no(
-    host: Host, tmp_path: Path
-) -> None:
+def test_unusable_log_file_fails_check_startup_and_reload(host: Host, tmp_path: Path) -> None:
     good = host.config.read_text()
     add(host, log_file(host, tmp_path / "none" / "below" / "log"))
     bad = host.config.read_text()
@@ -151,7 +147,7 @@ def test_log_file_when_it_cannot_be_then_test_start_and_reload_say_no(
     assert (ran.returncode, ran.stdout) == (1, "")
     assert ran.stderr.splitlines()[-1] == (
         f"unisonod: log file {tmp_path}/none/below/log: directory {tmp_path}/none/below: "
-        f"it is missing; run `mkdir -p {tmp_path}/none/below`"
+        f"does not exist; run `mkdir -p {tmp_path}/none/below`"
     )
     assert host.run("-f").returncode == 1
     host.config.write_text(good)
@@ -166,10 +162,8 @@ def test_log_file_when_it_cannot_be_then_test_start_and_reload_say_no(
     assert process.returncode == 0
 
 
-def test_state_directory_when_only_it_is_missing_then_the_start_makes_it(
-    host: Host, tmp_path: Path
-) -> None:
-    """A default instance would take the machine's pid file: only `-t` is asked here."""
+def test_config_check_accepts_one_missing_state_directory_level(host: Host, tmp_path: Path) -> None:
+    """Only `-t` is run, because starting the default instance would take the system's pid file."""
     command = [one for one in host.command("-t") if one not in ("--instance", str(host.instance))]
     for directory, expected in ((tmp_path / "state", ""), (tmp_path / "a" / "b", "mkdir -p")):
         add(host, f"system {{\n    state_dir: {directory}\n}}\nlogging {{\n")

@@ -1,4 +1,4 @@
-"""Clusters of embedded members within the test, on loopback addresses of their own."""
+"""Helpers that run clusters of embedded members on unique loopback addresses."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ _networks = count(1)
 
 
 def places(number: int) -> list[str]:
-    """So many places that no other test has, in the order of the members' ids."""
+    """Return `number` addresses that no other test uses, in node ID order."""
     network = next(_networks)
     return [f"127.{18 + _worker}.{network}.{host}:{PORT}" for host in range(1, number + 1)]
 
@@ -26,7 +26,7 @@ def places(number: int) -> list[str]:
 async def members(
     tmp_path: Path, number: int = 3, **more: Any
 ) -> AsyncIterator[Sequence[unisono.Node]]:
-    """A cluster in which all see each other."""
+    """Start a cluster and wait until all its members are in one ring."""
     peers = places(number)
     async with AsyncExitStack() as stack:
         nodes = [
@@ -40,14 +40,14 @@ async def members(
 
 
 async def until(node: unisono.Node, is_so: Callable[[dict[str, Any]], object]) -> None:
-    """Wait for something to be in a node's status."""
+    """Wait until the node's status satisfies a predicate."""
     async with asyncio.timeout(SECONDS_MAX):
         while not is_so(await node.status()):
             await asyncio.sleep(0.005)
 
 
 async def view_of(group: unisono.Group, number: int) -> unisono.View:
-    """The next view with so many members."""
+    """Wait for the next view with `number` members and return it."""
     async with asyncio.timeout(SECONDS_MAX):
         while True:
             event = await group.next()

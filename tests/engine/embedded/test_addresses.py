@@ -1,4 +1,4 @@
-"""What programs write as `peers` and `listen`: understood, or refused with what to write."""
+"""Tests of the parsing and validation of `peers` and `listen`."""
 
 import pytest
 
@@ -6,8 +6,8 @@ import unisono
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._engine.embedded import addresses, names
-from unisono._engine.embedded.addresses import Peer, find_place, parse_peers
-from unisono._engine.embedded.names import as_others_see_them
+from unisono._engine.embedded.addresses import Peer, find_local_address, parse_peers
+from unisono._engine.embedded.names import replace_loopback_addresses
 from unisono._linux.sockets import source_of
 
 HERE, THERE = Peer("127.0.0.1", 7000), Peer("192.0.2.1", 7000)
@@ -25,7 +25,7 @@ def known(*peers: Peer) -> dict[Peer, tuple[str, ...]]:
         ("Shop-1.example.:7000", Peer("shop-1.example", 7000)),
     ],
 )
-def test_peer_when_written_in_any_way_then_one_value(text: str, peer: Peer) -> None:
+def test_peer_is_normalised(text: str, peer: Peer) -> None:
     assert Peer.parse(text, "peers") == peer
     assert Peer.parse(str(peer), "peers") == peer
 
@@ -43,85 +43,85 @@ def test_peer_when_written_in_any_way_then_one_value(text: str, peer: Peer) -> N
         "a b:1",
     ],
 )
-def test_peer_when_it_is_none_then_refused_with_an_example(text: str) -> None:
-    with pytest.raises(UsageError, match=r"peers: found .*10\.0\.0\.1:7000"):
+def test_malformed_peer_error_shows_an_example(text: str) -> None:
+    with pytest.raises(UsageError, match=r"peers: invalid address .*10\.0\.0\.1:7000"):
         Peer.parse(text, "peers")
 
 
-def test_peer_when_port_or_address_cannot_be_reached_then_refused() -> None:
+def test_invalid_port_and_wildcard_address_are_refused() -> None:
     with pytest.raises(UsageError, match="1 to 65535"):
         Peer.parse("10.0.0.1:65536", "peers")
-    with pytest.raises(UsageError, match="the others reach this member"):
+    with pytest.raises(UsageError, match="wildcard address"):
         Peer.parse("0.0.0.0:7000", "listen")
 
 
-def test_peer_when_it_is_a_number_then_refused_with_an_example() -> None:
-    with pytest.raises(UsageError, match="found 7000; write ADDRESS:PORT"):
-        unisono.embedded("shop", listen=7000)  # type: ignore[arg-type]  # that is the point
+def test_integer_address_is_refused() -> None:
+    with pytest.raises(UsageError, match="invalid address 7000: expected ADDRESS:PORT"):
+        unisono.embedded("shop", listen=7000)  # type: ignore[arg-type]  # deliberately wrong
 
 
-def test_peers_when_in_another_order_then_the_same_list() -> None:
+def test_peer_order_is_canonical() -> None:
     texts = ["10.0.0.10:1", "10.0.0.9:2", "10.0.0.9:1", "b.example:1", "a.example:1"]
     assert parse_peers(texts) == parse_peers(reversed(texts))
     assert [str(peer) for peer in parse_peers(texts)][:3] == texts[2:0:-1] + texts[:1]
 
 
-def test_peers_when_twice_or_one_text_then_refused() -> None:
-    with pytest.raises(UsageError, match=r"10\.0\.0\.1:1 stands there twice"):
+def test_duplicate_peers_and_a_bare_string_are_refused() -> None:
+    with pytest.raises(UsageError, match=r"10\.0\.0\.1:1 is listed more than once"):
         parse_peers(["10.0.0.1:1", "10.0.0.1:1"])
-    with pytest.raises(UsageError, match=r"write a list: \['10\.0\.0\.1:1'\]"):
+    with pytest.raises(UsageError, match=r"use \['10\.0\.0\.1:1'\]"):
         parse_peers("10.0.0.1:1")
 
 
-def test_place_when_one_peer_is_local_then_needs_no_listen() -> None:
-    assert find_place([THERE, HERE], None, known(THERE, HERE)) == HERE
+def test_single_local_peer_needs_no_listen() -> None:
+    assert find_local_address([THERE, HERE], None, known(THERE, HERE)) == HERE
 
 
-def test_place_when_none_or_several_are_local_then_the_error_says_what_to_write() -> None:
+def test_zero_or_several_local_peers_require_listen() -> None:
     other = Peer("127.0.0.1", 7001)
-    with pytest.raises(UsageError, match=r"none of the peers.*write `listen`"):
-        find_place([THERE], None, known(THERE))
-    with pytest.raises(UsageError, match=r"write listen='127\.0\.0\.1:7000' in one program"):
-        find_place([HERE, other], None, known(HERE, other))
+    with pytest.raises(UsageError, match=r"none of the peers.*set `listen`"):
+        find_local_address([THERE], None, known(THERE))
+    with pytest.raises(UsageError, match=r"pass listen='127\.0\.0\.1:7000' in one process"):
+        find_local_address([HERE, other], None, known(HERE, other))
 
 
-def test_place_when_a_name_has_an_address_of_each_ip_version_then_it_is_the_first(
+def test_dual_stack_name_uses_its_first_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(addresses, "is_local", lambda _address: True)
     name = Peer("localhost", 7000)
-    assert find_place([name], None, {name: ("::1", "127.0.0.1")}) == Peer("::1", 7000)
-    with pytest.raises(UsageError, match="several of the peers"):
-        find_place([name], None, {name: ("::1", "127.0.0.1", "127.0.0.2")})
+    assert find_local_address([name], None, {name: ("::1", "127.0.0.1")}) == Peer("::1", 7000)
+    with pytest.raises(UsageError, match="several peers"):
+        find_local_address([name], None, {name: ("::1", "127.0.0.1", "127.0.0.2")})
 
 
-def test_embedded_when_arguments_do_not_suffice_then_says_which() -> None:
+def test_missing_or_invalid_arguments_are_named() -> None:
     with pytest.raises(UsageError, match=r"key_file='shop\.key'"):
         unisono.embedded("shop", peers=["127.0.0.1:7000", "127.0.0.1:7001"])
-    with pytest.raises(UsageError, match="write the peers"):
+    with pytest.raises(UsageError, match="no address given"):
         unisono.embedded("shop")
-    with pytest.raises(UsageError, match="size: found 0"):
+    with pytest.raises(UsageError, match=r"size must be between 1 and .*, got 0"):
         unisono.embedded("shop", peers=["127.0.0.1:7000"], size=0)
 
 
-def test_peers_when_one_is_loopback_and_others_are_not_then_refused() -> None:
-    with pytest.raises(UsageError, match=r"cannot reach 127\.0\.0\.1:7000; write"):
+def test_mixing_loopback_and_external_peers_is_refused() -> None:
+    with pytest.raises(UsageError, match=r"cannot reach the loopback address 127\.0\.0\.1:7000"):
         parse_peers(["10.0.0.2:7000", "127.0.0.1:7000"])
 
 
-def test_own_name_when_it_is_loopback_and_others_are_not_then_as_they_reach_it(
+def test_loopback_hostname_is_replaced_by_the_external_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     own, other, unknown = Peer("one", 7000), Peer("two", 7000), Peer("three", 7000)
     monkeypatch.setattr(names, "source_of", {"192.0.2.7": "192.0.2.5", "192.0.2.1": None}.get)
     alone = {own: ("127.0.1.1",), HERE: (HERE.host,)}
-    assert as_others_see_them(alone) == alone
+    assert replace_loopback_addresses(alone) == alone
     both = {own: ("127.0.1.1", "fd00::1"), other: ("192.0.2.7",)}
-    assert as_others_see_them(both) == {**both, own: ("192.0.2.5", "fd00::1")}
+    assert replace_loopback_addresses(both) == {**both, own: ("192.0.2.5", "fd00::1")}
     without_way = {own: ("127.0.1.1",), unknown: ()}
-    assert as_others_see_them(without_way) == without_way
+    assert replace_loopback_addresses(without_way) == without_way
 
 
-def test_source_when_there_is_a_way_then_an_address_of_this_machine() -> None:
+def test_source_address_is_none_without_a_route() -> None:
     assert source_of("127.0.0.1") == "127.0.0.1"
     assert source_of("255.255.255.255") is None

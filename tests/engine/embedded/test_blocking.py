@@ -1,4 +1,4 @@
-"""Members, objects and locks for programs without an event loop, on real sockets."""
+"""Tests of the blocking API with embedded members on real sockets."""
 
 import os
 import signal
@@ -21,40 +21,40 @@ SECONDS_MAX = 60
 
 
 class Stock(Replicated, version=1):
-    """Of a user."""
+    """A user-defined replicated object."""
 
     def __init__(self) -> None:
         self.items: dict[str, list[int]] = {}
 
     @command
     def add(self, name: str, number: int = 1) -> int:
-        """So many more."""
+        """Add a delivery of an item and return the new total."""
         self.items[name] = [*self.items.get(name, []), number]
         return self.count(name)
 
     @command
     def take(self, name: str) -> int:
-        """The last that came."""
+        """Remove and return the most recent delivery of an item."""
         if name not in self.items:
             raise LookupError(f"{name} is sold out")
         return self.items[name].pop()
 
     def count(self, name: str) -> int:
-        """How many there are."""
+        """Return the total quantity of an item."""
         return sum(self.items[name])
 
     def find(self, is_wanted: Callable[[str], object]) -> list[str]:
-        """Those that are wanted."""
+        """Return the item names that match a predicate."""
         return [name for name in self.items if is_wanted(name)]
 
     def sizes(self) -> Iterator[int]:
-        """Of each."""
+        """Yield the number of deliveries of each item."""
         yield from map(len, self.items.values())
 
 
 @contextmanager
 def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
-    """So many members, each in a thread of its own: on a busy machine they are slow together."""
+    """Open `number` members concurrently, with timeouts generous enough for a busy machine."""
     peers = places(number)
     nodes = [
         blocking.embedded(
@@ -69,12 +69,12 @@ def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[blocking.Node]:
-    """A member alone."""
+    """Open a single-member cluster."""
     with cluster(tmp_path, 1) as (node,):
         yield node
 
 
-def test_programs_when_they_block_then_all_share_objects_locks_and_groups(tmp_path: Path) -> None:
+def test_members_share_objects_locks_and_groups(tmp_path: Path) -> None:
     inside: list[int] = []
 
     def work(node: blocking.Node) -> list[bytes]:
@@ -104,7 +104,7 @@ def test_programs_when_they_block_then_all_share_objects_locks_and_groups(tmp_pa
     assert sorted(first) == [b"1", b"2"]
 
 
-def test_object_when_used_by_a_thread_then_as_its_class_says(node: blocking.Node) -> None:
+def test_user_defined_object_works_through_the_proxy(node: blocking.Node) -> None:
     with node.replicated("stock", Stock) as stock:
         assert stock.add("tea", 2) == 2
         assert stock.add("tea", number=3) == 5
@@ -112,7 +112,7 @@ def test_object_when_used_by_a_thread_then_as_its_class_says(node: blocking.Node
             stock.take("coffee")
         found = stock.items
         assert found == {"tea": [2, 3]}
-        found["tea"].clear()  # a copy, which may change
+        found["tea"].clear()  # modifies only a copy
         assert stock.latest().count("tea") == 5
         assert list(stock.sizes()) == [2]
         with pytest.raises(UsageError, match="@command"):
@@ -125,7 +125,7 @@ def test_object_when_used_by_a_thread_then_as_its_class_says(node: blocking.Node
         stock.add("tea")
 
 
-def test_ready_types_when_used_by_a_thread_then_as_with_asyncio(node: blocking.Node) -> None:
+def test_dict_and_queue_work_without_asyncio(node: blocking.Node) -> None:
     carts, queue = node.replicated("carts", Dict), node.replicated("queue", Queue)
     changes = carts.changes()
     carts.update({"ann": ["tea"], "bob": []})
@@ -142,7 +142,7 @@ def test_ready_types_when_used_by_a_thread_then_as_with_asyncio(node: blocking.N
     assert queue.get() == "job"
 
 
-def test_timeout_when_there_is_no_answer_then_ends_the_wait(node: blocking.Node) -> None:
+def test_timeout_interrupts_a_blocked_call(node: blocking.Node) -> None:
     queue = node.replicated("queue", Queue)
     with pytest.raises(TimeoutError), blocking.timeout(0.05):
         queue.get()
@@ -151,7 +151,7 @@ def test_timeout_when_there_is_no_answer_then_ends_the_wait(node: blocking.Node)
         assert queue.get() == "job"
 
 
-def test_function_when_the_node_waits_for_it_then_may_read_and_not_wait(
+def test_callbacks_may_read_but_not_block(
     node: blocking.Node,
 ) -> None:
     carts = node.replicated("carts", Dict)
@@ -164,14 +164,14 @@ def test_function_when_the_node_waits_for_it_then_may_read_and_not_wait(
         stock.find(stock.take)
 
 
-def test_leader_when_followed_then_told_and_left_at_the_end(node: blocking.Node) -> None:
+def test_breaking_out_of_leader_loop_leaves_the_election(node: blocking.Node) -> None:
     for _ in range(2):
         for leader in node.leader("scheduler"):
             assert leader.is_me
             break
 
 
-def test_lock_when_its_member_is_cut_off_then_told_at_the_next_check(tmp_path: Path) -> None:
+def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
     with cluster(tmp_path, 2) as (one, two):
         lock = one.lock("report", nodes=1)
         lock.__enter__()
@@ -183,7 +183,7 @@ def test_lock_when_its_member_is_cut_off_then_told_at_the_next_check(tmp_path: P
             lock.__exit__(None, None, None)
 
 
-def test_lock_when_taken_then_others_hear_no_at_once(node: blocking.Node) -> None:
+def test_non_blocking_acquire_fails_while_lock_is_held(node: blocking.Node) -> None:
     with node.lock("report"):
         assert not node.lock("report").acquire(wait=False)
     lock = node.lock("report")
@@ -191,7 +191,7 @@ def test_lock_when_taken_then_others_hear_no_at_once(node: blocking.Node) -> Non
     lock.release()
 
 
-def test_node_when_closed_then_whoever_waits_hears_of_it(node: blocking.Node) -> None:
+def test_close_wakes_blocked_callers(node: blocking.Node) -> None:
     queue = node.replicated("queue", Queue)
     with ThreadPoolExecutor(1) as threads:
         waiting = threads.submit(queue.get)
@@ -204,13 +204,14 @@ def test_node_when_closed_then_whoever_waits_hears_of_it(node: blocking.Node) ->
     assert len(queue) == 0
 
 
-def test_fork_when_a_member_runs_then_the_child_is_told_to_open_its_own(
+def test_forked_child_must_open_its_own_node(
     node: blocking.Node,
 ) -> None:
     carts = node.replicated("carts", Dict)
     child = os.fork()
     if not child:
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # ends the child, not the test in it
+        # make the alarm kill the child instead of raising
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(SECONDS_MAX)
         try:
             carts.set("child", 1)
@@ -223,16 +224,16 @@ def test_fork_when_a_member_runs_then_the_child_is_told_to_open_its_own(
     assert [*carts] == ["parent"]
 
 
-def test_turn_when_a_signal_handler_reads_in_the_middle_of_a_read_then_has_it_as_well() -> None:
+def test_read_lock_is_reentrant_for_signal_handlers() -> None:
     turns = _Turns()
-    with turns._next:  # its thread waits
+    with turns._next:  # the thread is waiting for the lock
         turns.take()
-        turns.take()  # or has it, and nobody knows yet
+        turns.take()  # or has acquired it without recording that yet
         turns.give()
         turns.give()
 
 
-def test_daemon_when_connected_then_the_same_objects(tmp_path: Path) -> None:
+def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:
     (daemon,) = make_daemons(tmp_path, 1)
     try:
         daemon.start()
@@ -247,7 +248,7 @@ def test_daemon_when_connected_then_the_same_objects(tmp_path: Path) -> None:
         daemon.stop()
 
 
-def test_node_when_used_before_it_is_open_then_says_so() -> None:
+def test_unopened_node_raises_usage_error() -> None:
     node = blocking.embedded("test", listen="127.0.0.1:1026")
     with pytest.raises(UsageError, match="use it within `with node:`"):
         node.replicated("carts", Dict)

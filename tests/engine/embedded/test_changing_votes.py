@@ -1,6 +1,6 @@
-"""Members that come and go, reduced to their votes: one partition at most has the majority.
+"""A randomised test that at most one partition has a majority under dynamic membership.
 
-The records of decisions (0012) say why that must be so.
+Decision record 0012 gives the argument.
 """
 
 from random import Random
@@ -16,7 +16,7 @@ WALKS, STEPS = 15, 60
 
 
 def newcomers(size: int) -> World:
-    """So many members, whose numbers are in no list."""
+    """Create `size` isolated members whose IDs are not in the node list."""
     common = settings([1] * size, QuorumSettings(votequorum=True, expected_votes=size))
     world = World(common)
     nodes = [NodeId(100 + number) for number in range(size)]
@@ -25,7 +25,7 @@ def newcomers(size: int) -> World:
 
 
 def replaced(world: World, gone: NodeId, new: NodeId) -> World:
-    """A member ends for good, and another one comes elsewhere."""
+    """Replace a member permanently with a new one that has a different ID."""
     world = world.copied()
     del world.states[gone]
     world.states[new] = QuorumState(new, world.common)
@@ -35,7 +35,7 @@ def replaced(world: World, gone: NodeId, new: NodeId) -> World:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
-def test_members_when_any_come_and_go_then_one_partition_has_the_majority(size: int) -> None:
+def test_at_most_one_partition_has_a_majority(size: int) -> None:
     for seed in range(WALKS):
         random, world = Random(f"{size}/{seed}"), newcomers(size)
         for step in range(STEPS):

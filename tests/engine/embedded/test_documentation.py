@@ -1,4 +1,4 @@
-"""What the README and the tutorial say about programs without a daemon, done as they say it."""
+"""Tests that run the embedded examples from the README and the manual."""
 
 import re
 import signal
@@ -18,12 +18,12 @@ BATCH = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)
 
 @pytest.fixture
 def network() -> str:
-    """Takes the place of 127.0.0.1, where other tests may follow the same pages."""
+    """Return an address to use instead of 127.0.0.1, where other tests run the same examples."""
     return f"{free_network(1)}1"
 
 
 def code_of(page: str, word: str, network: str) -> tuple[str, str]:
-    """The program with this word, and what it prints if the page says so."""
+    """Return the example that contains `word`, and the output that the page shows for it."""
     batches = [*BATCH.findall((ROOT / page).read_text()), ("text", "")]
     ((code, (kind, expected)),) = (
         (code, batches[position + 1])
@@ -33,7 +33,7 @@ def code_of(page: str, word: str, network: str) -> tuple[str, str]:
     return code.replace("127.0.0.1", network), expected if kind == "text" else ""
 
 
-def test_first_program_when_run_prints_what_the_tutorial_says(tmp_path: Path, network: str) -> None:
+def test_first_tutorial_program_prints_the_documented_output(tmp_path: Path, network: str) -> None:
     code, expected = code_of("docs/tutorial/first-steps.md", "one coffee", network)
     script = tmp_path / "first.py"
     script.write_text(code)
@@ -43,9 +43,7 @@ def test_first_program_when_run_prints_what_the_tutorial_says(tmp_path: Path, ne
     assert (answer.stderr, answer.stdout) == ("", expected)
 
 
-def test_program_without_asyncio_when_run_prints_members_and_message(
-    tmp_path: Path, network: str
-) -> None:
+def test_blocking_example_prints_members_and_message(tmp_path: Path, network: str) -> None:
     code, _ = code_of("docs/how-to/embed-a-member.md", "blocking", network)
     script = tmp_path / "first.py"
     script.write_text(code)
@@ -55,7 +53,7 @@ def test_program_without_asyncio_when_run_prints_members_and_message(
     assert (answer.stderr, answer.stdout) == ("", "members: 1\nreceived: b'one coffee'\n")
 
 
-def test_three_programs_when_two_end_then_the_last_has_no_majority(
+def test_tutorial_cluster_loses_majority_when_two_members_exit(
     tmp_path: Path, network: str
 ) -> None:
     code, _ = code_of("docs/tutorial/first-steps.md", "a coffee for", network)
@@ -74,9 +72,7 @@ def test_three_programs_when_two_end_then_the_last_has_no_majority(
 
 
 @pytest.mark.long
-def test_program_of_the_readme_when_run_three_times_then_a_cluster(
-    tmp_path: Path, network: str
-) -> None:
+def test_readme_example_forms_a_three_member_cluster(tmp_path: Path, network: str) -> None:
     code, _ = code_of("README.md", "two teas", network)
     script = tmp_path / "orders.py"
     script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))

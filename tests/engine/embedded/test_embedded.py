@@ -1,4 +1,4 @@
-"""Members of a ring within this process, on real sockets: what a program sees of them."""
+"""Tests of embedded members on real sockets, through the public API."""
 
 import asyncio
 import logging
@@ -51,7 +51,7 @@ asyncio.run(main(sys.argv[1]))
 """
 
 
-async def test_messages_when_members_are_embedded_then_one_order_for_all(tmp_path: Path) -> None:
+async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
     async with members(tmp_path) as nodes:
         groups = [node.group("orders") for node in nodes]
         for group in groups:
@@ -71,7 +71,7 @@ async def test_messages_when_members_are_embedded_then_one_order_for_all(tmp_pat
         assert [node.node_id for node in nodes] == [1, 2, 3]
 
 
-async def test_commit_when_a_majority_is_there_then_certain_and_else_unknown(
+async def test_commit_requires_a_majority(
     tmp_path: Path,
 ) -> None:
     peers = places(3)
@@ -87,7 +87,7 @@ async def test_commit_when_a_majority_is_there_then_certain_and_else_unknown(
             await group.commit(b"two of three")
 
 
-async def test_member_when_it_stops_then_the_others_see_it_leave(tmp_path: Path) -> None:
+async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
     async with members(tmp_path) as nodes:
         first, last = nodes[0].group("orders"), nodes[2].group("orders")
         async with first:
@@ -101,7 +101,7 @@ async def test_member_when_it_stops_then_the_others_see_it_leave(tmp_path: Path)
             await last.send(b"too late")
 
 
-async def test_program_when_killed_then_the_others_see_a_failure(tmp_path: Path) -> None:
+async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = places(2)
     node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     async with node, node.group("orders") as group:
@@ -120,11 +120,11 @@ async def test_program_when_killed_then_the_others_see_a_failure(tmp_path: Path)
 @pytest.mark.parametrize(
     ("name", "is_same_key", "reason"),
     [
-        ("test", False, "has another key: copy the key file"),
-        ("other", True, "has the same key, but another name or other peers"),
+        ("test", False, "has a different key: copy"),
+        ("other", True, "has the same key but a different cluster name or peer list"),
     ],
 )
-async def test_peer_when_key_or_name_differ_then_refused_with_the_reason(
+async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_same_key: bool, reason: str
 ) -> None:
     peers = places(2)
@@ -132,19 +132,19 @@ async def test_peer_when_key_or_name_differ_then_refused_with_the_reason(
     file = tmp_path / ("key" if is_same_key else "key2")
     there = unisono.embedded(name, listen=peers[1], peers=peers, key_file=file)
     async with here, there, asyncio.timeout(SECONDS_MAX):
-        while f"test: Refused: {peers[1]} {reason}" not in caplog.text:
+        while f"test: Rejected: {peers[1]} {reason}" not in caplog.text:
             await asyncio.sleep(0.005)
         assert (await here.status())["members"] == [1]
 
 
-async def test_port_when_taken_then_says_so_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_port_in_use_raises_config_error(tmp_path: Path) -> None:
     (place,) = places(1)
     async with unisono.embedded("test", listen=place):
         with pytest.raises(ConfigError, match=f"cannot bind to {place}"):
             await unisono.embedded("test", listen=place).__aenter__()
 
 
-async def test_node_when_closed_and_opened_again_then_a_member_again() -> None:
+async def test_closed_node_can_be_reopened() -> None:
     (place,) = places(1)
     node = unisono.embedded("test", listen=place)
     for _ in range(2):
@@ -156,12 +156,12 @@ async def test_node_when_closed_and_opened_again_then_a_member_again() -> None:
     await node.__aexit__(None, None, None)
 
 
-async def test_metrics_when_asked_for_then_those_of_the_own_member() -> None:
+async def test_metrics_describe_the_embedded_member() -> None:
     async with unisono.embedded("test", listen=places(1)[0]) as node:
         assert "\nunisono_quorate 1.0\n" in await node.metrics()
 
 
-async def test_member_when_it_has_failed_then_its_objects_say_so_instead_of_waiting() -> None:
+async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
     async with unisono.embedded("test", listen=places(1)[0], reconnect=True) as node:
         carts = await node.replicated("carts", Dict)
         member = cast(EmbeddedNode, node)._member
@@ -172,21 +172,21 @@ async def test_member_when_it_has_failed_then_its_objects_say_so_instead_of_wait
                 await carts.set("ann", 1)
 
 
-async def test_listen_when_not_among_the_peers_then_says_what_to_write(tmp_path: Path) -> None:
+async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:
     first, second = places(2)
     node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
-    with pytest.raises(UsageError, match=f"listen: {second} is none of the peers, {first}"):
+    with pytest.raises(UsageError, match=f"listen: {second} is not one of the peers .{first}"):
         await node.__aenter__()
 
 
-async def test_names_when_they_are_peers_then_looked_up(tmp_path: Path) -> None:
+async def test_peer_names_are_resolved(tmp_path: Path) -> None:
     port = int(places(1)[0].rpartition(":")[2]) + 1
     node = unisono.embedded("test", peers=[f"localhost:{port}"], key_file=tmp_path / "key")
     async with node:
         assert (await node.status())["quorate"]
 
 
-async def test_peer_when_its_name_moves_then_found_there(
+async def test_peer_is_found_after_its_name_moves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here, there, elsewhere = (place.rpartition(":")[0] for place in places(3))
@@ -205,7 +205,7 @@ async def test_peer_when_its_name_moves_then_found_there(
             await until(one, lambda status: status["members"] == [1])
 
 
-async def test_members_when_they_come_and_go_then_found_by_one_address(tmp_path: Path) -> None:
+async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
     seed, *others, late = places(4)
     nodes = [
         unisono.embedded("test", listen=place, peers=[seed], size=3, key_file=tmp_path / "key")
@@ -222,8 +222,8 @@ async def test_members_when_they_come_and_go_then_found_by_one_address(tmp_path:
             await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])
 
 
-async def test_child_when_forked_then_has_no_socket_of_the_member() -> None:
-    """The descriptors would keep the port taken, and the others from noticing the parent's end."""
+async def test_forked_child_closes_the_member_sockets() -> None:
+    """Inherited sockets would keep the port bound and hide the parent's exit from its peers."""
     program = await asyncio.create_subprocess_exec(
         sys.executable, "-c", FORKING, *places(1), stderr=asyncio.subprocess.PIPE
     )
@@ -231,7 +231,7 @@ async def test_child_when_forked_then_has_no_socket_of_the_member() -> None:
     assert program.returncode == 0, errors.decode()
 
 
-async def test_log_when_a_member_starts_and_ends_then_no_warning(
+async def test_normal_start_and_stop_log_no_warnings(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "unisono")
@@ -239,4 +239,4 @@ async def test_log_when_a_member_starts_and_ends_then_no_warning(
         named = (await nodes[0].status())["daemon"]["nodelist"].values()
     assert [each.message for each in caplog.records if each.levelno >= logging.WARNING] == []
     assert f"test: Members: {', '.join(name for (name,) in named)}" in caplog.messages
-    assert "test: There is a majority" in caplog.messages
+    assert "test: Majority reached" in caplog.messages

@@ -1,4 +1,4 @@
-"""Members that come and go tell each other of places while messages get lost: all meet again."""
+"""Simulations showing that gossip reconnects all members despite message loss."""
 
 from random import Random
 
@@ -6,7 +6,7 @@ import pytest
 
 from unisono._base.ids import NodeId
 from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.changing_members import FORGET_SECONDS, ChangingMembers, node_id_of
+from unisono._engine.embedded.changing_members import FORGET_SECONDS, DynamicMembers, node_id_of
 
 SIZE = 5
 JOIN = Peer("10.0.0.1", 7000)
@@ -14,17 +14,17 @@ LOSS = 0.3
 
 
 class Members:
-    """Some members and what they know; every second each of them speaks."""
+    """A simulated cluster in which every member gossips once per second."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.now = 0.0
-        self.everybody: dict[Peer, ChangingMembers] = {}
+        self.everybody: dict[Peer, DynamicMembers] = {}
         self.sessions: set[frozenset[Peer]] = set()
         self.parts: list[set[Peer]] = []
 
     def start(self, place: Peer) -> None:
-        members = ChangingMembers((JOIN,), place, SIZE)
+        members = DynamicMembers((JOIN,), place, SIZE)
         members.place({place: (place.host,), JOIN: (JOIN.host,)})
         members.nodes({JOIN: (JOIN.host,)})
         self.everybody[place] = members
@@ -43,14 +43,14 @@ class Members:
                 self._tell(place, members.words())
 
     def strangers(self) -> int:
-        """Pairs of members that do not hear each other."""
+        """Return the number of member pairs that have no session."""
         return SIZE * (SIZE - 1) // 2 - len(self.sessions)
 
     def known(self) -> set[Peer]:
-        """Whom anybody looks for."""
+        """Return the addresses known to any member."""
         return set[Peer]().union(*map(self._known, self.everybody.values()))
 
-    def _known(self, members: ChangingMembers) -> set[Peer]:
+    def _known(self, members: DynamicMembers) -> set[Peer]:
         return {Peer(node.addresses[0], node.port) for node in members.nodes()}
 
     def _arrives(self, *ends: Peer) -> bool:
@@ -83,7 +83,7 @@ class Members:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_members_when_they_move_and_messages_get_lost_then_all_meet(seed: int) -> None:
+def test_replaced_members_reconnect_despite_message_loss(seed: int) -> None:
     world = Members(seed)
     places = [JOIN, *(Peer(f"10.0.1.{host}", 7000) for host in range(SIZE - 1))]
     for place in places:
@@ -97,11 +97,11 @@ def test_members_when_they_move_and_messages_get_lost_then_all_meet(seed: int) -
         world.run(20)
         assert world.strangers() == 0
     world.run(int(FORGET_SECONDS) + 2)
-    assert world.known() == set(places), "those who are gone are forgotten"
+    assert world.known() == set(places), "departed members have expired"
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_members_when_cut_for_long_and_the_join_address_is_gone_then_meet_again(seed: int) -> None:
+def test_long_partition_heals_without_the_seed_member(seed: int) -> None:
     world = Members(seed)
     places = [JOIN, *(Peer(f"10.0.1.{host}", 7000) for host in range(SIZE - 1))]
     for place in places:
@@ -112,7 +112,7 @@ def test_members_when_cut_for_long_and_the_join_address_is_gone_then_meet_again(
     world.run(10 * int(FORGET_SECONDS))
     world.parts = []
     world.run(20)
-    assert world.strangers() == SIZE - 1, "only the one that has ended is missing"
+    assert world.strangers() == SIZE - 1, "only the stopped member is missing"
     world.start(JOIN)
     world.run(20)
-    assert world.strangers() == 0, "it knows nobody, and all look for it"
+    assert world.strangers() == 0, "the others keep contacting the seed"

@@ -1,4 +1,4 @@
-"""The key that programs make: one of them, however many start at once."""
+"""Tests of the creation and permissions of an embedded cluster's key file."""
 
 import os
 import stat
@@ -11,18 +11,18 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError
-from unisono._engine.embedded.key_file import KEY_BYTES, make_key_file
+from unisono._engine.embedded.key_file import KEY_BYTES, ensure_key_file
 from unisono._linux import key_file
 
 STARTERS = 8
 
 
-def test_key_when_many_start_at_once_then_one_makes_it_for_its_owner_alone(tmp_path: Path) -> None:
+def test_concurrent_starters_create_one_private_key(tmp_path: Path) -> None:
     path, barrier = tmp_path / "shop.key", Barrier(STARTERS)
 
     def start(_number: int) -> tuple[bool, bytes]:
         barrier.wait()
-        return make_key_file(path), path.read_bytes()
+        return ensure_key_file(path), path.read_bytes()
 
     with ThreadPoolExecutor(STARTERS) as pool:
         found = list(pool.map(start, range(STARTERS)))
@@ -33,11 +33,11 @@ def test_key_when_many_start_at_once_then_one_makes_it_for_its_owner_alone(tmp_p
     assert [each.name for each in tmp_path.iterdir()] == ["shop.key"]
 
 
-def test_key_when_it_cannot_be_written_then_says_why(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"cannot make the key file .*absent/key: No such"):
-        make_key_file(tmp_path / "absent" / "key")
-    with pytest.raises(ConfigError, match=r"cannot make the key file .*: File name too long"):
-        make_key_file(tmp_path / ("x" * 300))
+def test_unwritable_key_file_raises_config_error(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=r"cannot create the key file .*absent/key: No such"):
+        ensure_key_file(tmp_path / "absent" / "key")
+    with pytest.raises(ConfigError, match=r"cannot create the key file .*: File name too long"):
+        ensure_key_file(tmp_path / ("x" * 300))
 
 
 @in_one_test(
@@ -51,7 +51,7 @@ def test_key_when_it_cannot_be_written_then_says_why(tmp_path: Path) -> None:
         (0o444, 0, 1000, False),
     ],
 )
-def test_key_when_a_group_reads_it_then_is_taken_from_root_alone(
+def test_group_readable_key_is_accepted_only_if_owned_by_root(
     mode: int, owner: int, user: int, is_good: bool
 ) -> None:
     found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, owner, 0, 256, 0, 0, 0))

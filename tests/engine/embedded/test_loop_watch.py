@@ -1,4 +1,4 @@
-"""A blocked event loop: named while it is blocked, once, with the line that blocks it."""
+"""Tests of the warning about a blocked event loop."""
 
 import time
 
@@ -9,17 +9,17 @@ from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
 
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2
-"""A warning comes after a tenth of it."""
+"""The warning is logged after a tenth of this time."""
 
 
 def compute_until(caplog: pytest.LogCaptureFixture, words: str) -> None:
-    """Work that does not let the loop go on."""
+    """Block the event loop until `words` has been logged."""
     end = time.monotonic() + SECONDS_MAX
     while words not in caplog.text and time.monotonic() < end:
         sum(range(1000))
 
 
-async def test_loop_when_blocked_then_the_line_is_named_once(
+async def test_blocking_line_is_reported_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     watch_loop(TIMEOUT_SECONDS)
@@ -27,10 +27,10 @@ async def test_loop_when_blocked_then_the_line_is_named_once(
     try:
         compute_until(caplog, "The event loop has been blocked")
         unwatch_loop()
-        assert loop_watch._watches, "another member needs it"
+        assert loop_watch._watches, "the second reference keeps the monitor alive"
     finally:
         unwatch_loop()
     assert not loop_watch._watches
     (line,) = (record.message for record in caplog.records)
     assert "compute_until (test_loop_watch.py:" in line
-    assert "go on without it after 0.2 s" in line
+    assert "remove it after 0.2 s" in line

@@ -1,4 +1,4 @@
-"""Membership: what it tells a running member."""
+"""Tests of the peer tracker."""
 
 import asyncio
 from typing import cast
@@ -16,7 +16,7 @@ from unisono._engine.embedded.settings import make_settings
 
 
 class FormingMember:
-    """Its ring waits for some; it is its own transport."""
+    """A fake member, doubling as its own transport, whose ring is waiting for some nodes."""
 
     ring_size = 3
 
@@ -29,13 +29,13 @@ class FormingMember:
         return self
 
     def register_handler(self, *_handler: object) -> None:
-        """Nobody speaks."""
+        """Ignore the handler."""
 
     def give_up(self, node: NodeId) -> None:
         self.given_up.add(node)
 
 
-async def test_ring_when_it_waits_for_somebody_who_has_ended_then_forms_without(
+async def test_forming_ring_stops_waiting_for_unconnected_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(membership, "PATIENCE_SECONDS", 0)

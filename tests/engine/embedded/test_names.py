@@ -1,4 +1,4 @@
-"""Names: a name server that does not answer costs little and breaks nothing."""
+"""Tests of name resolution with an unresponsive name server."""
 
 import asyncio
 import threading
@@ -12,7 +12,7 @@ from unisono._engine.embedded.names import Names
 PEER = Peer("hangs.test", 7001)
 
 
-async def test_name_when_a_question_hangs_then_not_asked_again_before_it_comes_back(
+async def test_blocked_lookup_is_not_repeated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     answers, asked = threading.Event(), []

@@ -1,8 +1,9 @@
-"""Run inside `unshare -n -m`: real libcpg clients at our server, our client at a real Corosync.
+"""Interoperability checks between our IPC code and the real libcpg and Corosync.
+
+Run this inside `unshare -n -m`. It prints one JSON object and leaves no process behind.
 
 Usage: in_namespace.py libcpg PROBE shm|socket
        in_namespace.py corosync shm|socket
-Prints one JSON object; every process that it starts ends with it.
 """
 
 import json
@@ -51,7 +52,7 @@ logging {{
 
 
 def prepare() -> None:
-    """A loopback, and shared memory of our own."""
+    """Bring up loopback and mount a private /dev/shm."""
     run("ip", "link", "set", "lo", "up")
     run("mount", "-t", "tmpfs", "shm", "/dev/shm")
 
@@ -63,11 +64,11 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-# -- libcpg programs at our server ---------------------------------------------------------------
+# -- libcpg clients against our server -------------------------------------------------------------
 
 
 def libcpg(probe: str, kind: str) -> dict[str, Any]:
-    """Every way to use the probe, as root and as another user, and Debian's tool."""
+    """Run the probe in each mode, as root and as another user, and then corosync-cpgtool."""
     results: dict[str, Any] = {}
     as_nobody = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
     with serving(None, kind, "--admit", str(NOBODY), "--pause-every", "5000") as served:
@@ -90,7 +91,7 @@ def libcpg(probe: str, kind: str) -> dict[str, Any]:
 
 
 def tool_sees_a_group(probe: str, served: Served) -> bool:
-    """corosync-cpgtool lists a waiting client; then the client is killed."""
+    """Return True if corosync-cpgtool lists a waiting client."""
     client = subprocess.Popen([probe, "1", "1", "hang"], stdout=subprocess.PIPE, text=True)
     assert client.stdout is not None
     try:
@@ -104,11 +105,11 @@ def tool_sees_a_group(probe: str, served: Served) -> bool:
         client.stdout.close()
 
 
-# -- our client at Corosync ----------------------------------------------------------------------
+# -- our client against Corosync -------------------------------------------------------------------
 
 
 def corosync(kind: str) -> dict[str, Any]:
-    """Start Corosync, use each service, end it."""
+    """Start Corosync, exercise each service and kill it."""
     with tempfile.TemporaryDirectory() as directory:
         for name in ("lib", "run", "log"):
             Path(directory, name).mkdir()
@@ -129,7 +130,7 @@ def corosync(kind: str) -> dict[str, Any]:
 
 
 def await_service(name: str) -> QbClient:
-    """Connect as soon as the daemon is ready."""
+    """Connect to a service as soon as the daemon is ready."""
     end = time.monotonic() + SECONDS_MAX
     while True:
         try:
@@ -141,7 +142,7 @@ def await_service(name: str) -> QbClient:
 
 
 def use(daemon: "subprocess.Popen[bytes]") -> dict[str, Any]:
-    """Every service, then the daemon's death."""
+    """Call each service, then check that killing the daemon is detected."""
     results: dict[str, Any] = {}
     with await_service("cmap") as client:
         key = b"totem.cluster_name"
@@ -177,7 +178,7 @@ def event(client: QbClient) -> memoryview:
 
 
 def exchange(client: QbClient) -> dict[str, Any]:
-    """Join, many messages of many sizes, a fragmented one, leave."""
+    """Join a group, send messages of many sizes including a fragmented one, and leave."""
     assert qb.decode_status(memoryview(client.call(cpg.encode_join(b"grp", os.getpid(), 1)))) == 1
     joined = cpg.decode_confchg(event(client))
     ring = cpg.decode_totem_confchg(event(client))

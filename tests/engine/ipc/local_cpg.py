@@ -1,6 +1,6 @@
-"""A stand-alone CPG server of one node, to drive the libqb server with real clients.
+"""A single-node CPG server for testing the libqb server with real clients.
 
-Prints "ready", serves until its standard input ends, then prints what it saw as JSON.
+It prints "ready", serves until its standard input is closed, and then prints a JSON report.
 """
 
 import argparse
@@ -40,7 +40,7 @@ PAGE_BYTES = 4096
 
 
 class LocalCpg:
-    """The handler: CPG as one node alone would serve it, and the two CFG calls that tools make."""
+    """A handler that implements single-node CPG and the two CFG calls that tools use."""
 
     def __init__(self, uids: frozenset[int], pause_every: int = 0, spoils: bool = False) -> None:
         self.clients = Clients()
@@ -59,7 +59,6 @@ class LocalCpg:
         self.log_events: Counter[str] = Counter()
 
     def on_log(self, marked: Log) -> None:
-        """Count a log event."""
         self.log_events[marked.event.name] += 1
 
     # -- Handler ---------------------------------------------------------------------------------
@@ -68,11 +67,10 @@ class LocalCpg:
         pass
 
     def admit(self, service: Service, credentials: Credentials) -> int:
-        """Root, the user who runs this, and whom the command line names."""
+        """Admit root, the current user and the users given on the command line."""
         return 0 if credentials.uid in {0, os.geteuid(), *self.uids} else EACCES
 
     def submit(self, request: ClientConnected | ClientRequest | ClientGone) -> None:
-        """Serve one request."""
         match request:
             case ClientConnected(client, service, credentials):
                 self.services[client] = service
@@ -89,7 +87,7 @@ class LocalCpg:
                     self.clients.disconnect(client, str(reason))
 
     def spoil(self, client: ClientId, dice: Random) -> None:
-        """Damage the files of a connection of this server, again and again until it is dropped."""
+        """Keep corrupting a connection's ring files until the server drops it."""
         connection = self.clients.connections.get(client)
         if not isinstance(connection, ShmConnection):
             return
@@ -102,25 +100,21 @@ class LocalCpg:
         asyncio.get_running_loop().call_later(dice.random() / 1000, self.spoil, client, dice)
 
     def serve(self, client: ClientId, message: memoryview) -> None:
-        """One request of either service."""
         if self.services[client] is Service.CPG:
             self.serve_cpg(client, message)
         else:
             self.serve_cfg(client, message)
 
     def reply(self, client: ClientId, message: bytes) -> None:
-        """Answer."""
         self.clients.reply(client, message)
 
     def notify(self, client: ClientId, pieces: list[bytes | bytearray | memoryview]) -> None:
-        """Send an event."""
         self.clients.notify(client, pieces)
         asyncio.get_running_loop().call_soon(self.clients.flush)
 
     # -- CFG -------------------------------------------------------------------------------------
 
     def serve_cfg(self, client: ClientId, message: memoryview) -> None:
-        """LOCAL_GET, GET_NODE_ADDRS."""
         match qb.message_id(message):
             case cfg.Request.LOCAL_GET:
                 self.reply(client, cfg.encode_local_get_reply(NODE))
@@ -132,7 +126,6 @@ class LocalCpg:
     # -- CPG -------------------------------------------------------------------------------------
 
     def serve_cpg(self, client: ClientId, message: memoryview) -> None:
-        """One CPG request."""
         match qb.message_id(message):
             case cpg.Request.MCAST:
                 _, payload = cpg.decode_mcast(message)
@@ -158,7 +151,7 @@ class LocalCpg:
                 self.walk(client, message)
 
     def join(self, client: ClientId, join: cpg.Join) -> None:
-        """Join, then the ring for those who asked for it."""
+        """Add a client to a group, and send it the ring configuration if it asked for it."""
         members = self.groups.setdefault(join.name, {})
         members[client] = cpg.Member(NODE, join.pid)
         self.group_of[client] = join.name
@@ -168,7 +161,7 @@ class LocalCpg:
             self.notify(client, [cpg.encode_totem_confchg(RING, [NODE])])
 
     def leave(self, client: ClientId, reason: cpg.Reason) -> None:
-        """Leave for whatever reason; the leaver sees it too."""
+        """Remove a client from its group and notify all previous members, including that client."""
         name = self.group_of.pop(client, None)
         if name is None:
             return
@@ -184,14 +177,14 @@ class LocalCpg:
         joined: list[cpg.Member],
         receivers: list[ClientId] | None = None,
     ) -> None:
-        """Tell the group."""
+        """Send a configuration change to the group."""
         members = self.groups[name]
         event = cpg.encode_confchg(name, list(members.values()), left, joined)
         for client in members if receivers is None else receivers:
             self.notify(client, [event])
 
     def multicast(self, client: ClientId, payload: memoryview) -> None:
-        """Deliver to the whole group."""
+        """Deliver a message to every member of the sender's group."""
         name = self.group_of.get(client)
         if name is None:
             return
@@ -205,7 +198,7 @@ class LocalCpg:
             asyncio.get_running_loop().call_later(0.002, server.resume)
 
     def fragment(self, client: ClientId, part: cpg.PartialMcast) -> None:
-        """Deliver a fragment, then answer."""
+        """Deliver a fragment and acknowledge it."""
         name = self.group_of[client]
         header = cpg.partial_deliver_header(
             cpg.encode_name(name),
@@ -220,7 +213,7 @@ class LocalCpg:
         self.reply(client, qb.encode_status(cpg.Response.PARTIAL_SEND, CsError.OK))
 
     def walk(self, client: ClientId, message: memoryview) -> None:
-        """Iterations."""
+        """Serve a group iteration request."""
         match qb.message_id(message):
             case cpg.Request.ITERATION_INITIALIZE:
                 cpg.decode_iteration_initialize(message)
@@ -246,7 +239,7 @@ class LocalCpg:
 
 
 def make_servers(handler: LocalCpg, kind: str, instance: Path | None = None, **limits: Any) -> None:
-    """CPG and CFG servers for the handler; inside a running loop."""
+    """Start CPG and CFG servers for `handler` in the running loop."""
     for service in (Service.CPG, Service.CFG):
         name = service.name.lower()
         endpoint = default_endpoint(name) if instance is None else instance_endpoint(instance, name)
@@ -264,7 +257,7 @@ def make_servers(handler: LocalCpg, kind: str, instance: Path | None = None, **l
 
 
 async def serve(options: argparse.Namespace) -> None:
-    """Serve until standard input ends."""
+    """Serve until standard input is closed."""
     handler = LocalCpg(frozenset(options.admit), options.pause_every, options.spoil)
     handler.clients = Clients(Budget(options.descriptors))
     swept = sweep()
@@ -292,7 +285,6 @@ async def serve(options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    """Parse the arguments and serve."""
     parser = argparse.ArgumentParser()
     parser.add_argument("kind", choices=["shm", "socket"])
     parser.add_argument("--admit", type=int, action="append", default=[])

@@ -1,4 +1,4 @@
-"""Cost of the server's side of the libcpg path, in microseconds of processor time a message.
+"""Measure the server's CPU time per libcpg message.
 
 Usage: python -m tests.engine.ipc.measure
 """
@@ -22,14 +22,14 @@ NAME = b"measured"
 
 
 def timed(count: int, work: Callable[[], None]) -> float:
-    """Microseconds of this process per message."""
+    """Return the CPU time of `work` in microseconds per message."""
     start = time.process_time()
     work()
     return (time.process_time() - start) / count * 1e6
 
 
 class Loop:
-    """Delivers each multicast to its sender: the least that a daemon does."""
+    """A minimal handler that echoes each multicast to its sender."""
 
     def __init__(self) -> None:
         self.server: QbServer
@@ -55,7 +55,7 @@ class Loop:
 
 
 def child(path: str, size: int, batch: int, ready: int, deliver: bool) -> None:
-    """The client, in a process of its own: batches of requests, then as many events."""
+    """Run the client in a forked child, alternately sending and receiving batches."""
     with connect(instance_endpoint(Path(path), "cpg")) as client:
         assert isinstance(client, ShmClient)
         os.write(ready, b"x")
@@ -76,7 +76,7 @@ def drive(client: ShmClient, request: bytes, batch: int, deliver: bool) -> None:
 
 
 async def measure(directory: str, size: int, batch: int, deliver: bool) -> float:
-    """Microseconds of the server per message, both its directions."""
+    """Return the server's CPU time in microseconds per message."""
     handler = Loop()
     handler.deliver = deliver
     server = QbServer(
@@ -109,7 +109,7 @@ async def measure(directory: str, size: int, batch: int, deliver: bool) -> float
 
 
 def codecs() -> None:
-    """The pure parts."""
+    """Measure the encoders and decoders alone."""
     message = memoryview(cpg.encode_mcast(bytes(64)))
     headers = cpg.DeliverHeaders(NAME)
     field = cpg.encode_name(NAME)

@@ -1,4 +1,4 @@
-"""A server in a process of its own, and a client that speaks libqb by hand, byte by byte."""
+"""Helpers that run a libqb server in a subprocess and perform raw handshakes with it."""
 
 import json
 import socket
@@ -19,7 +19,7 @@ SECONDS_MAX = 40.0
 
 
 class Served:
-    """The running server; `report` is there after it has ended."""
+    """A running server process. `report` is filled in once it has exited."""
 
     def __init__(self, process: "subprocess.Popen[str]", instance: Path) -> None:
         self.process = process
@@ -33,7 +33,7 @@ class Served:
         return instance_endpoint(self.instance, service).connect(5.0)
 
     def directories(self) -> list[str]:
-        """What the server has in /dev/shm."""
+        """Return the names of the server's directories in /dev/shm."""
         pattern = f"qb-{self.process.pid}-*"
         return sorted(path.name for path in Path("/dev/shm").glob(pattern))
 
@@ -41,14 +41,14 @@ class Served:
         return sum(1 for _ in Path(f"/proc/{self.process.pid}/fd").iterdir())
 
     def await_directories(self, count: int) -> None:
-        """Wait until so many connections have files."""
+        """Wait until the server has exactly `count` connection directories."""
         end = time.monotonic() + SECONDS_MAX
         while len(self.directories()) != count:
             assert time.monotonic() < end, self.directories()
             time.sleep(0.002)
 
     def await_descriptors(self, count: int) -> None:
-        """Wait until the server holds so many descriptors."""
+        """Wait until the server has exactly `count` open descriptors."""
         end = time.monotonic() + SECONDS_MAX
         while self.descriptors() != count:
             assert time.monotonic() < end, (self.descriptors(), count)
@@ -59,9 +59,10 @@ class Served:
 def serving(
     instance: Path | None, kind: str, *options: str, survives: bool = True
 ) -> Iterator[Served]:
-    """The server of local_cpg.py; it must survive what the test does.
+    """Run local_cpg.py and, unless `survives` is false, check that it survives the test.
 
-    Without an instance directory it has libqb's abstract names: only in a network namespace.
+    Without an instance directory it binds libqb's abstract names, which requires a private network
+    namespace.
     """
     command = [str(SERVER), kind, *options]
     if instance is not None:
@@ -89,7 +90,7 @@ def serving(
 
 
 def shake_hands(stream: socket.socket, wish: int = 1 << 20) -> qb.ConnectReply:
-    """The client's half of the set-up; leaves the transport alone."""
+    """Send a connect request and return the reply, without opening the transport."""
     stream.sendall(qb.encode_connect_request(wish))
     return receive_reply(stream)
 

@@ -1,4 +1,4 @@
-"""What all connections have in common, without a transport."""
+"""Tests of the transport-independent connection logic."""
 
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,10 +15,10 @@ from unisono._linux.qb.endpoint import instance_endpoint
 
 
 class Unread(Connection):
-    """A client that takes nothing."""
+    """A connection whose client never reads."""
 
     def start(self) -> None:
-        """It sends nothing."""
+        """Do nothing."""
 
     stop = flush = close = start
 
@@ -37,9 +37,7 @@ class Unread(Connection):
         (Service.VOTEQUORUM, CLIENT_OUTPUT_BYTES_SLOW),
     ],
 )
-def test_client_when_it_reads_nothing_then_it_is_dropped_early_unless_senders_wait_for_it(
-    service: Service, most: int
-) -> None:
+def test_output_limit_depends_on_service(service: Service, most: int) -> None:
     owner = Mock(spec=Owner, service=service, handler=Mock())
     client = Unread(owner, ClientId(1), Credentials(Pid(1), 0, 0))
     client.queued(most)
@@ -50,13 +48,13 @@ def test_client_when_it_reads_nothing_then_it_is_dropped_early_unless_senders_wa
 
 
 class Stopped(Unread):
-    """Its server is to look for space again and again."""
+    """A connection that asks for a retry on every flush."""
 
     def flush(self) -> None:
         self.owner.retry(self)
 
 
-def test_client_when_it_takes_nothing_for_a_second_then_it_is_looked_at_less_often(
+def test_stalled_client_is_retried_less_often_after_a_second(
     tmp_path: Path,
 ) -> None:
     server = StreamServer(Service.STREAM, instance_endpoint(tmp_path, "s"), Mock())
@@ -70,7 +68,7 @@ def test_client_when_it_takes_nothing_for_a_second_then_it_is_looked_at_less_oft
         look()
     assert pauses[:4] == [0.001, 0.002, 0.005, 0.005]
     assert sum(pause < 0.05 for pause in pauses) < 210
-    client.flush = lambda: None  # type: ignore[method-assign]  # it has read, or it has gone
+    client.flush = lambda: None  # type: ignore[method-assign]  # the client has caught up or disconnected
     server.loop.call_later.call_args.args[1]()
     server.retry(client)
     assert server.loop.call_later.call_args.args[0] == 0.001

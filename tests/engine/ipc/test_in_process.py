@@ -1,4 +1,4 @@
-"""Clients in the member's process: served at once, and held back as a full socket would."""
+"""Tests of in-process connections: synchronous service and socket-like back-pressure."""
 
 import asyncio
 from collections.abc import Callable
@@ -24,7 +24,7 @@ FRAME = stream_protocol.encode_send(bytes(range(256)) * 40)
 
 
 class Owner:
-    """What a member does with its clients."""
+    """A handler that records everything that the server submits."""
 
     def __init__(self) -> None:
         self.heard: list[Any] = []
@@ -66,7 +66,7 @@ async def turn_loop() -> None:
         await asyncio.sleep(0)
 
 
-async def test_request_when_the_member_serves_then_answered_before_the_call_returns() -> None:
+async def test_request_is_answered_before_sendmsg_returns() -> None:
     owner = Owner()
     owner.on_request = lambda client: owner.clients.reply(client, b"answer")
     end, seen = owner.server.connect(), []
@@ -78,10 +78,10 @@ async def test_request_when_the_member_serves_then_answered_before_the_call_retu
         read(end)
     owner.server.close()
     await turn_loop()
-    assert seen == [b"answer", b""], "then the end"
+    assert seen == [b"answer", b""], "EOF follows"
 
 
-async def test_frame_when_in_parts_then_served_when_whole() -> None:
+async def test_partial_frame_is_served_once_complete() -> None:
     owner = Owner()
     end = owner.server.connect()
     end.sendmsg([FRAME[:100]], (), 0)
@@ -91,7 +91,7 @@ async def test_frame_when_in_parts_then_served_when_whole() -> None:
     owner.server.close()
 
 
-async def test_requests_when_the_member_pauses_then_wait_until_there_is_no_space() -> None:
+async def test_paused_server_buffers_requests_up_to_its_limit() -> None:
     owner, told = Owner(), []
     end = owner.server.connect()
     owner.server.pause()
@@ -99,7 +99,7 @@ async def test_requests_when_the_member_pauses_then_wait_until_there_is_no_space
     while takes(end, FRAME):
         sent += 1
     assert sent * len(FRAME) >= IN_PROCESS_BYTES_MAX
-    assert owner.heard == [], "the member does not even know of the client"
+    assert owner.heard == [], "the client has not been announced yet"
     end.watch_room(lambda: told.append(owner.requests()))
     await turn_loop()
     assert told == []
@@ -110,7 +110,7 @@ async def test_requests_when_the_member_pauses_then_wait_until_there_is_no_space
     owner.server.close()
 
 
-async def test_client_when_it_does_not_read_then_the_member_hears_that_it_is_behind() -> None:
+async def test_handler_is_notified_of_a_client_that_does_not_read() -> None:
     owner = Owner()
     end = owner.server.connect()
     end.sendmsg([FRAME], (), 0)
@@ -122,14 +122,14 @@ async def test_client_when_it_does_not_read_then_the_member_hears_that_it_is_beh
     assert owner.clients.connections[client].output_bytes == 24
     seen: list[bytes] = []
     end.watch_input(lambda: seen.append(read(end, 10)))
-    assert seen == [], "told in a later turn"
+    assert seen == [], "delivery waits for a later iteration"
     await turn_loop()
     assert b"".join(seen) == b"headbody" * 3
     assert not owner.clients.connections[client].is_behind
     owner.server.close()
 
 
-async def test_client_when_it_closes_then_what_it_sent_is_served_first() -> None:
+async def test_pending_requests_are_served_after_client_closes() -> None:
     owner = Owner()
     end = owner.server.connect()
     owner.server.pause()
@@ -145,7 +145,7 @@ async def test_client_when_it_closes_then_what_it_sent_is_served_first() -> None
         end.sendmsg([FRAME], (), 0)
 
 
-async def test_client_when_it_sends_nonsense_then_ended() -> None:
+async def test_invalid_frame_closes_the_connection() -> None:
     owner = Owner()
     end = owner.server.connect()
     end.sendmsg([bytes(8)], (), 0)

@@ -1,4 +1,4 @@
-"""Credentials, semaphores and futex words: what the kernel and libc promise us."""
+"""Tests of our assumptions about credentials, semaphores and futexes in Linux and glibc."""
 
 import mmap
 import os
@@ -26,7 +26,7 @@ def pair() -> tuple[socket.socket, socket.socket]:
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
 
 
-def test_receive_when_credentials_pass_then_they_are_the_senders(
+def test_received_credentials_identify_the_sender(
     pair: tuple[socket.socket, socket.socket],
 ) -> None:
     ours, theirs = pair
@@ -44,7 +44,7 @@ def test_receive_when_credentials_pass_then_they_are_the_senders(
         assert receive_with_credentials(ours, 100) == (b"off", None)
 
 
-def test_receive_when_descriptors_are_passed_then_none_arrives(
+def test_passed_descriptors_are_discarded(
     pair: tuple[socket.socket, socket.socket],
 ) -> None:
     ours, theirs = pair
@@ -58,7 +58,7 @@ def test_receive_when_descriptors_are_passed_then_none_arrives(
         assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_peer_credentials_when_asked_then_who_connected(
+def test_peer_credentials_identify_the_connecting_process(
     pair: tuple[socket.socket, socket.socket],
 ) -> None:
     with pair[0], pair[1]:
@@ -75,11 +75,11 @@ def words() -> SharedWords:
     return shared
 
 
-def test_initial_semaphore_when_made_then_process_shared_and_zero() -> None:
+def test_initial_semaphore_is_process_shared_and_zero() -> None:
     assert initial_semaphore() == bytes(8) + b"\x80" + bytes(SEMAPHORE_BYTES - 9)
 
 
-def test_semaphore_when_added_by_futex_then_glibc_counts(words: SharedWords) -> None:
+def test_glibc_semaphore_counts_futex_additions(words: SharedWords) -> None:
     semaphore = Semaphore(words.address + 64)
     assert semaphore.value == 0
     assert not semaphore.try_wait()
@@ -94,7 +94,7 @@ def test_semaphore_when_added_by_futex_then_glibc_counts(words: SharedWords) -> 
     words.close()
 
 
-def test_semaphore_when_a_thread_waits_then_the_futex_wakes_it(words: SharedWords) -> None:
+def test_futex_wakes_a_thread_waiting_on_the_semaphore(words: SharedWords) -> None:
     semaphore = Semaphore(words.address + 64)
     woken: list[bool] = []
     waiter = threading.Thread(target=lambda: woken.append(semaphore.timed_wait(60)))
@@ -109,12 +109,12 @@ def test_semaphore_when_a_thread_waits_then_the_futex_wakes_it(words: SharedWord
 
 
 def memoryview_of(words: SharedWords, offset: int) -> bytes:
-    """Four bytes of the mapping, read by the kernel."""
+    """Read four bytes of the mapping through /proc/self/mem."""
     with open("/proc/self/mem", "rb", buffering=0) as memory:
         return os.pread(memory.fileno(), 4, words.address + offset)
 
 
-def test_words_when_added_up_to_the_bound_then_exact(words: SharedWords) -> None:
+def test_futex_addition_is_exact_up_to_its_maximum(words: SharedWords) -> None:
     assert words.add(0, ADD_MAX)
     assert words.add(0, ADD_MAX)
     assert words.add(0, -1)
@@ -126,8 +126,8 @@ def test_words_when_added_up_to_the_bound_then_exact(words: SharedWords) -> None
     words.close()
 
 
-def test_words_when_the_plain_way_would_die_then_ours_does_not() -> None:
-    """The same truncated page kills a process that touches it, and not one that asks futex(2)."""
+def test_futex_survives_a_truncated_mapping() -> None:
+    """Touching the truncated page directly kills the process; accessing it by futex does not."""
     script = """
 import ctypes, mmap, os, sys
 from unisono._linux.futex import SharedWords

@@ -1,4 +1,4 @@
-"""The processes of clients: with one end its connections, though a child has them as well."""
+"""Tests that connections close with their process, even if a forked child holds them."""
 
 import asyncio
 import sys
@@ -55,7 +55,7 @@ print("ends", flush=True)
 
 
 class Silent:
-    """A handler that answers nothing."""
+    """A handler that only counts events."""
 
     def __init__(self) -> None:
         self.connected = 0
@@ -79,7 +79,7 @@ class Silent:
 
 
 class Daemon:
-    """A server of each kind, with the processes that they share."""
+    """One server per transport, sharing a client table."""
 
     def __init__(self, directory: Path) -> None:
         self.handler, clients = Silent(), Clients()
@@ -94,7 +94,7 @@ class Daemon:
             server.start()
 
     async def until(self, what: str, count: int) -> None:
-        """Until so many clients have connected, or are gone."""
+        """Wait until the handler's counter `what` reaches `count`."""
         with anyio.fail_after(SECONDS_MAX):
             while getattr(self.handler, what) != count:
                 await anyio.sleep(0.001)
@@ -110,7 +110,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[Daemon]:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_process_when_killed_then_its_last_words_and_gone_though_its_child_lives(
+async def test_killed_client_is_served_and_dropped_despite_forked_child(
     daemon: Daemon, tmp_path: Path, kind: str
 ) -> None:
     pipe = asyncio.subprocess.PIPE
@@ -122,7 +122,7 @@ async def test_process_when_killed_then_its_last_words_and_gone_though_its_child
     await daemon.until("connected", 2)
     assert await process.stdout.readline() == b"forked\n"
     assert (daemon.handler.gone, daemon.processes.descriptors) == (0, 1)
-    if kind != "socket":  # whose requests do not travel with what tells of the end
+    if kind != "socket":  # datagram requests do not travel on the stream that signals EOF
         for server in daemon.servers:
             server.pause()
     process.terminate()
@@ -134,15 +134,15 @@ async def test_process_when_killed_then_its_last_words_and_gone_though_its_child
     await daemon.until("gone", 2)
     assert daemon.handler.requests >= (2 if kind == "socket" else 3)
     process.stdin.close()
-    assert await process.stdout.read() == b"ends\n", "the child was to outlive it"
+    assert await process.stdout.read() == b"ends\n", "the child must outlive its parent"
     await process.wait()
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_client_when_it_ends_while_others_have_to_be_waited_for_then_gone(
+async def test_disconnect_of_a_held_client_is_detected(
     daemon: Daemon, tmp_path: Path, kind: str
 ) -> None:
-    """Nobody reads a client that is held; its last words are served all the same."""
+    """A held client is not being read, but its final requests must still be served."""
     endpoint = instance_endpoint(tmp_path, kind)
     if kind == "stream":
         stream = await asyncio.to_thread(endpoint.connect, SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""Debian's libcpg, cpgtool and Corosync, each in a network and mount namespace of its own."""
+"""Tests against Debian's libcpg, corosync-cpgtool and Corosync, in private namespaces."""
 
 import json
 import shutil
@@ -16,7 +16,7 @@ SECONDS_MAX = 200.0
 
 @pytest.fixture(scope="session")
 def probe(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The libcpg program, compiled."""
+    """Compile the libcpg test program and return its path."""
     if not shutil.which("gcc") or not Path("/usr/include/corosync/cpg.h").exists():
         pytest.skip("needs gcc and libcpg-dev: make daemons, as root")
     directory = tmp_path_factory.mktemp("probe")
@@ -30,7 +30,7 @@ def probe(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def in_namespace(*arguments: str) -> dict[str, Any]:
-    """Run in_namespace.py where names and shared memory are its own."""
+    """Run in_namespace.py in new network and mount namespaces and return its results."""
     done = subprocess.run(
         [
             "unshare",
@@ -52,7 +52,7 @@ def in_namespace(*arguments: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("kind", ["shm", "socket"])
-def test_libcpg_when_it_uses_our_server_then_all_comes_back(probe: str, kind: str) -> None:
+def test_libcpg_works_with_our_server(probe: str, kind: str) -> None:
     results = in_namespace("libcpg", probe, kind)
     for name, count in {
         "small": 10_000,
@@ -72,7 +72,7 @@ def test_libcpg_when_it_uses_our_server_then_all_comes_back(probe: str, kind: st
 
 
 @pytest.mark.parametrize(("kind", "transport"), [("shm", "ShmClient"), ("socket", "SocketClient")])
-def test_our_client_when_it_uses_corosync_then_as_libcpg(kind: str, transport: str) -> None:
+def test_our_client_works_with_corosync(kind: str, transport: str) -> None:
     results = in_namespace("corosync", kind)
     assert results["transport"] == transport
     assert results["server"] == [True, 0]

@@ -1,4 +1,4 @@
-"""The ring in shared memory: order, wrap, and every lie that the other side may tell."""
+"""Tests of the shared-memory ring: ordering, wrap-around and corruption by the peer."""
 
 import json
 import os
@@ -32,7 +32,7 @@ VECTOR = Path(__file__).parents[2] / "vectors" / "ipc" / "shm_ring.json"
 
 
 class Pair:
-    """One ring with both its sides; `theirs` is a second mapping, as the other process has it."""
+    """Both ends of one ring. `theirs` is a second mapping, as the peer process would have."""
 
     def __init__(self, directory: Path, message_bytes_max: int = SMALL) -> None:
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -74,7 +74,7 @@ def scribble(ring: Ring, offset: int, value: int) -> None:
     os.pwrite(ring.header_fd, struct.pack("<I", value), offset)
 
 
-def test_create_ring_when_made_then_its_header_is_libqbs(pair: Pair) -> None:
+def test_ring_header_matches_libqb(pair: Pair) -> None:
     recorded = json.loads(VECTOR.read_text())["header_file"]
     assert recorded["size"] == HEADER_BYTES
     raw = os.pread(pair.ours.header_fd, HEADER_BYTES, 0)
@@ -88,11 +88,11 @@ def test_create_ring_when_made_then_its_header_is_libqbs(pair: Pair) -> None:
     )
 
 
-def test_data_bytes_when_one_mib_then_as_recorded() -> None:
+def test_data_size_for_one_mebibyte_matches_libqb() -> None:
     assert data_bytes(1 << 20, 4_096) == 1_052_672
 
 
-def test_chunk_when_written_then_words_are_libqbs(pair: Pair) -> None:
+def test_chunk_layout_matches_libqb(pair: Pair) -> None:
     pair.put(b"abcde")
     raw = os.pread(pair.ours.data_fd, 16, 0)
     assert raw == struct.pack("<II", 5, COMMITTED) + b"abcde\0\0\0"
@@ -101,20 +101,20 @@ def test_chunk_when_written_then_words_are_libqbs(pair: Pair) -> None:
     assert (word(pair.ours, READ_AT), word(pair.ours, SEMAPHORE_AT)) == (4, 0)
 
 
-def test_take_when_many_were_put_then_all_in_order_in_one_call(pair: Pair) -> None:
+def test_take_returns_all_messages_in_order(pair: Pair) -> None:
     messages = [bytes([n]) * n for n in range(1, 60)]
     assert pair.put(*messages) == 59
     assert [bytes(m) for m in pair.consumer.take(59)] == messages
 
 
-def test_take_when_asked_for_fewer_then_the_rest_stays(pair: Pair) -> None:
+def test_take_leaves_unrequested_messages_in_the_ring(pair: Pair) -> None:
     pair.put(b"a" * 16, b"b" * 16, b"c" * 16)
     assert pair.take(2) == [b"a" * 16, b"b" * 16]
     assert word(pair.ours, SEMAPHORE_AT) == 1
     assert pair.take(1) == [b"c" * 16]
 
 
-def test_put_when_full_then_says_how_many_and_goes_on_after_reading(pair: Pair) -> None:
+def test_put_stops_at_a_full_ring_and_resumes_after_reading(pair: Pair) -> None:
     message = b"x" * 5_000
     assert pair.put(*[message] * 10) == 3
     assert pair.put(message) == 0
@@ -123,7 +123,7 @@ def test_put_when_full_then_says_how_many_and_goes_on_after_reading(pair: Pair) 
     assert pair.take(3) == [message] * 3
 
 
-def test_indices_when_a_mebibyte_is_read_then_published_in_full(tmp_path: Path) -> None:
+def test_read_index_is_fully_published_after_a_large_message(tmp_path: Path) -> None:
     pair = Pair(tmp_path, 1 << 20)
     message = os.urandom(1 << 20)
     for _ in range(5):
@@ -135,7 +135,7 @@ def test_indices_when_a_mebibyte_is_read_then_published_in_full(tmp_path: Path) 
 
 @settings(max_examples=examples(60))
 @given(st.lists(st.lists(st.integers(0, SMALL), min_size=1, max_size=12), max_size=25))
-def test_ring_when_sizes_are_any_then_what_goes_in_comes_out(
+def test_messages_of_any_size_round_trip(
     tmp_path_factory: pytest.TempPathFactory, rounds: list[list[int]]
 ) -> None:
     pair = Pair(tmp_path_factory.mktemp("ring"))
@@ -153,7 +153,7 @@ def test_ring_when_sizes_are_any_then_what_goes_in_comes_out(
         pair.close()
 
 
-def test_semaphore_when_we_post_then_glibc_sees_it_and_the_other_way(pair: Pair) -> None:
+def test_semaphore_interoperates_with_glibc(pair: Pair) -> None:
     theirs = Semaphore(pair.theirs.words.address + SEMAPHORE_AT)
     pair.put(b"1" * 16, b"2" * 16)
     assert theirs.value == 2
@@ -165,7 +165,7 @@ def test_semaphore_when_we_post_then_glibc_sees_it_and_the_other_way(pair: Pair)
     assert word(pair.ours, SEMAPHORE_AT) == 1
 
 
-def test_flow_control_and_reference_count_when_stored_then_read_at_libqbs_offsets(
+def test_flow_control_and_reference_count_use_libqb_offsets(
     pair: Pair,
 ) -> None:
     pair.ours.set_flow_control(2)
@@ -173,34 +173,34 @@ def test_flow_control_and_reference_count_when_stored_then_read_at_libqbs_offset
     assert (word(pair.theirs, FLOW_AT), word(pair.theirs, REFERENCE_COUNT_AT)) == (2, 0)
 
 
-# -- lies ------------------------------------------------------------------------------------------
+# -- corruption ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("length", "magic"),
     [(5, 0xD0D0D0D0), (5, 0xA110CED0), (5, 0), (SMALL + 1, COMMITTED), (0xFFFFFFFF, COMMITTED)],
 )
-def test_take_when_a_chunk_is_none_then_ring_broken(pair: Pair, length: int, magic: int) -> None:
+def test_take_rejects_an_invalid_chunk_header(pair: Pair, length: int, magic: int) -> None:
     pair.put(b"abcde")
     os.pwrite(pair.theirs.data_fd, struct.pack("<II", length, magic), 0)
     with pytest.raises(RingBroken):
         pair.consumer.take(1)
 
 
-def test_take_when_nothing_was_written_then_ring_broken(pair: Pair) -> None:
+def test_take_from_an_empty_ring_raises_ring_broken(pair: Pair) -> None:
     with pytest.raises(RingBroken):
         pair.consumer.take(1)
 
 
 @pytest.mark.parametrize("lie", [0, 1, 2, 1_000, 0xFFFFFFFF])
-def test_take_when_write_index_lies_then_it_does_not_matter(pair: Pair, lie: int) -> None:
+def test_take_ignores_a_corrupt_write_index(pair: Pair, lie: int) -> None:
     messages = [b"m" * 3_000, b"n" * 3_000]
     pair.put(*messages)
     scribble(pair.theirs, WRITE_AT, lie)
     assert pair.take(2) == messages
 
 
-def test_take_when_our_read_index_is_overwritten_then_our_own_is_used(pair: Pair) -> None:
+def test_take_ignores_an_overwritten_read_index(pair: Pair) -> None:
     pair.put(b"a" * 16, b"b" * 16)
     pair.take(1)
     scribble(pair.theirs, READ_AT, 0)
@@ -208,8 +208,8 @@ def test_take_when_our_read_index_is_overwritten_then_our_own_is_used(pair: Pair
 
 
 @pytest.mark.parametrize("lie", [0xFFFFFFFF, data_bytes(SMALL, PAGE) // 4, 4_000])
-def test_put_when_read_index_lies_then_ring_broken(pair: Pair, lie: int) -> None:
-    """4000 lies in what nobody has written: an index may only move towards the writer's."""
+def test_put_rejects_an_invalid_read_index(pair: Pair, lie: int) -> None:
+    """Index 4000 is in unwritten space: the read index may only advance to the write index."""
     message = b"x" * 5_000
     pair.put(*[message] * 3)
     scribble(pair.ours, READ_AT, lie)
@@ -218,7 +218,7 @@ def test_put_when_read_index_lies_then_ring_broken(pair: Pair, lie: int) -> None
 
 
 @pytest.mark.parametrize("size", [0, 1, 4_096, 8_207])
-def test_every_operation_when_the_header_is_truncated_then_no_signal(pair: Pair, size: int) -> None:
+def test_truncated_header_raises_no_signal(pair: Pair, size: int) -> None:
     pair.put(b"abcdefgh" * 4)
     os.ftruncate(pair.theirs.header_fd, size)
     if size <= 4_096:
@@ -236,7 +236,7 @@ def test_every_operation_when_the_header_is_truncated_then_no_signal(pair: Pair,
     pair.ours.set_flow_control(2)
 
 
-def test_take_when_the_data_file_is_truncated_then_ring_broken(pair: Pair) -> None:
+def test_take_rejects_a_truncated_data_file(pair: Pair) -> None:
     pair.put(b"a" * 9_000)
     os.ftruncate(pair.theirs.data_fd, 4_000)
     with pytest.raises(RingBroken):
@@ -246,14 +246,14 @@ def test_take_when_the_data_file_is_truncated_then_ring_broken(pair: Pair) -> No
         Consumer(pair.ours).take(1)
 
 
-def test_put_when_the_data_file_is_truncated_then_the_file_grows_and_nothing_else(
+def test_put_extends_a_truncated_data_file(
     pair: Pair,
 ) -> None:
     os.ftruncate(pair.ours.data_fd, 0)
     assert pair.put(b"abcde") == 1
 
 
-def test_mapped_words_when_truncated_then_false(pair: Pair) -> None:
+def test_futex_operations_fail_on_a_truncated_mapping(pair: Pair) -> None:
     words = pair.ours.words
     os.ftruncate(pair.theirs.header_fd, 0)
     assert not words.add(SEMAPHORE_AT, 1, 1)
@@ -264,19 +264,19 @@ def test_mapped_words_when_truncated_then_false(pair: Pair) -> None:
     assert words.equals(SEMAPHORE_AT, ADD_MAX)
 
 
-def test_open_ring_when_word_size_lies_then_ring_broken(pair: Pair) -> None:
+def test_open_ring_rejects_a_wrong_word_size(pair: Pair) -> None:
     scribble(pair.ours, 8, 77)
     with pytest.raises(RingBroken):
         open_ring(pair.base, SMALL)
 
 
-def test_open_ring_when_header_is_short_then_ring_broken(pair: Pair) -> None:
+def test_open_ring_rejects_a_short_header(pair: Pair) -> None:
     os.ftruncate(pair.ours.header_fd, 100)
     with pytest.raises(RingBroken):
         open_ring(pair.base, SMALL)
 
 
-def test_create_ring_when_a_file_is_there_then_error_and_nothing_is_open(tmp_path: Path) -> None:
+def test_create_ring_refuses_an_existing_file(tmp_path: Path) -> None:
     (tmp_path / "qb-event-cpg-header").symlink_to("/etc/passwd")
     fd = os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)
     with pytest.raises(FileExistsError):

@@ -1,4 +1,4 @@
-"""The libqb server against clients that are right, gone, silent, wrong, or hostile."""
+"""Tests of the libqb server with well-behaved, stalled, broken and hostile clients."""
 
 import os
 import re
@@ -53,7 +53,7 @@ def shm(tmp_path: Path) -> Iterator[Served]:
 
 
 def event(client: QbClient) -> memoryview:
-    """The next event, waited for."""
+    """Wait for the client's next event and return it."""
     end = time.monotonic() + SECONDS_MAX
     while (message := client.read_event()) is None:
         assert time.monotonic() < end
@@ -68,7 +68,7 @@ def join(client: QbClient, name: bytes = b"g") -> None:
 
 
 def works(served: Served) -> bool:
-    """Whether a client that is right is served: call, join, message, delivery."""
+    """Return True if a well-behaved client can call, join, send and receive."""
     with served.connect() as client:
         reply = client.call(cpg.encode_local_get())
         assert cpg.decode_local_get_reply(memoryview(reply)) == (CsError.OK, 7)
@@ -77,10 +77,10 @@ def works(served: Served) -> bool:
         return bytes(cpg.decode_deliver(event(client)).payload) == b"hello"
 
 
-# -- clients that are right -----------------------------------------------------------------------
+# -- well-behaved clients --------------------------------------------------------------------------
 
 
-def test_client_when_it_multicasts_then_everything_returns_in_order(served: Served) -> None:
+def test_multicasts_are_delivered_in_order(served: Served) -> None:
     with served.connect() as client:
         join(client)
         messages = [bytes([n % 256]) * (n * 37 % 5_000) for n in range(2_000)]
@@ -95,7 +95,7 @@ def test_client_when_it_multicasts_then_everything_returns_in_order(served: Serv
         assert client.read_event() is None
 
 
-def test_client_when_a_message_is_the_largest_then_it_returns(served: Served) -> None:
+def test_largest_message_is_delivered(served: Served) -> None:
     with served.connect() as client:
         join(client)
         payload = os.urandom((1 << 20) - 1_024)
@@ -105,7 +105,7 @@ def test_client_when_a_message_is_the_largest_then_it_returns(served: Served) ->
             assert cpg.decode_deliver(event(client)).payload == payload
 
 
-def test_client_when_request_exceeds_what_was_agreed_then_usage_error(served: Served) -> None:
+def test_oversized_request_raises_usage_error(served: Served) -> None:
     with served.connect() as client:
         assert client.message_bytes_max == 1 << 20
         with pytest.raises(UsageError):
@@ -113,8 +113,8 @@ def test_client_when_request_exceeds_what_was_agreed_then_usage_error(served: Se
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_reader_when_it_is_slow_then_nothing_is_lost(tmp_path: Path, kind: str) -> None:
-    """More than a ring, or a socket's queue, holds: the server keeps and retries."""
+def test_slow_reader_loses_nothing(tmp_path: Path, kind: str) -> None:
+    """The backlog exceeds what a ring or socket holds, so the server must queue and retry."""
     with serving(tmp_path, kind) as served, served.connect() as slow, served.connect() as sender:
         join(slow)
         join(sender)
@@ -130,9 +130,7 @@ def test_reader_when_it_is_slow_then_nothing_is_lost(tmp_path: Path, kind: str) 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.long
-def test_reader_when_it_never_reads_then_it_is_dropped_and_others_go_on(
-    tmp_path: Path, kind: str
-) -> None:
+def test_client_that_never_reads_is_dropped(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind) as served:
         dead, sender = served.connect(), served.connect()
         join(dead)
@@ -153,9 +151,7 @@ def test_reader_when_it_never_reads_then_it_is_dropped_and_others_go_on(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_server_when_paused_then_flow_control_tells_and_resume_goes_on(
-    tmp_path: Path, kind: str
-) -> None:
+def test_pause_sets_flow_control_until_resumed(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind, "--pause-every", "10") as served, served.connect() as client:
         join(client)
         seen = set()
@@ -172,8 +168,8 @@ def test_server_when_paused_then_flow_control_tells_and_resume_goes_on(
         assert client.flow_control == 0
 
 
-def test_requests_when_announced_twice_then_each_is_served_once(tmp_path: Path) -> None:
-    """Even when what lies behind them in the ring looks like a request: it went round before."""
+def test_requests_announced_twice_are_served_once(tmp_path: Path) -> None:
+    """Stale data from the previous lap of the ring must not be mistaken for a request."""
     with serving(tmp_path, "shm") as served, served.connect() as client:
         assert isinstance(client, ShmClient)
         join(client)
@@ -189,7 +185,7 @@ def test_requests_when_announced_twice_then_each_is_served_once(tmp_path: Path) 
     assert served.report["log_events"]["CLIENT_MISCOUNTED"] > 0
 
 
-def test_client_when_it_asks_to_be_disconnected_then_it_is(served: Served) -> None:
+def test_disconnect_request_closes_the_connection(served: Served) -> None:
     client = served.connect()
     client.send_request([qb.encode_request(qb.DISCONNECT)])
     with pytest.raises(ConnectionLost):
@@ -200,9 +196,7 @@ def test_client_when_it_asks_to_be_disconnected_then_it_is(served: Served) -> No
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_call_when_the_server_is_killed_then_connection_lost_and_successor_sweeps(
-    tmp_path: Path, kind: str
-) -> None:
+def test_killed_server_is_detected_and_its_files_are_swept(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind, survives=False) as served:
         client = served.connect()
         other = served.connect()
@@ -223,8 +217,8 @@ def test_call_when_the_server_is_killed_then_connection_lost_and_successor_sweep
     assert not [name for name in left if Path("/dev/shm", name).exists()]
 
 
-def test_sweep_when_names_are_others_then_they_stay(tmp_path: Path) -> None:
-    """Other servers' directories, living owners, other namespaces, files, symbolic links."""
+def test_sweep_removes_only_directories_of_dead_daemons(tmp_path: Path) -> None:
+    """Foreign names, live owners, other namespaces, foreign files and symlinks are all kept."""
     mine = Credentials(Pid(1), os.geteuid(), os.getegid())
     alive = ConnectionDirectory(mine, 3)
     name = Path(alive.path).name
@@ -251,10 +245,10 @@ def test_sweep_when_names_are_others_then_they_stay(tmp_path: Path) -> None:
     assert (tmp_path / "unrelated" / "qb-request-cpg-data").exists()
 
 
-# -- clients that stop ----------------------------------------------------------------------------
+# -- stalled and vanished clients ------------------------------------------------------------------
 
 
-def test_handshake_when_it_stops_at_any_byte_then_it_costs_nothing(served: Served) -> None:
+def test_handshake_aborted_at_any_byte_leaks_nothing(served: Served) -> None:
     request = qb.encode_connect_request(1 << 20)
     before = served.descriptors()
     for length in range(len(request) + 1):
@@ -267,7 +261,7 @@ def test_handshake_when_it_stops_at_any_byte_then_it_costs_nothing(served: Serve
     served.await_descriptors(before)
 
 
-def test_handshake_when_it_comes_byte_by_byte_then_it_works(served: Served) -> None:
+def test_handshake_sent_byte_by_byte_succeeds(served: Served) -> None:
     with served.stream() as stream:
         for byte in qb.encode_connect_request(1 << 20):
             stream.sendall(bytes([byte]))
@@ -275,7 +269,7 @@ def test_handshake_when_it_comes_byte_by_byte_then_it_works(served: Served) -> N
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_handshake_when_the_peer_is_silent_then_it_ends_in_time(tmp_path: Path, kind: str) -> None:
+def test_stalled_handshake_times_out(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind, "--handshake-seconds", "0.2") as served:
         before = served.descriptors()
         with served.stream() as stream:
@@ -289,9 +283,7 @@ def test_handshake_when_the_peer_is_silent_then_it_ends_in_time(tmp_path: Path, 
     "request_bytes",
     [bytes(24), struct.pack("<i4xi4xI4x", -1, 25, 4_096), struct.pack("<i4xi4xI4x", 2, 24, 4_096)],
 )
-def test_handshake_when_it_is_something_else_then_closed(
-    served: Served, request_bytes: bytes
-) -> None:
+def test_invalid_connect_request_closes_the_socket(served: Served, request_bytes: bytes) -> None:
     with served.stream() as stream:
         stream.sendall(request_bytes)
         assert stream.recv(1) == b""
@@ -301,14 +293,12 @@ def test_handshake_when_it_is_something_else_then_closed(
 @pytest.mark.parametrize(
     ("wish", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)]
 )
-def test_handshake_when_the_wish_is_odd_then_it_is_clamped(
-    served: Served, wish: int, agreed: int
-) -> None:
+def test_requested_message_size_is_clamped(served: Served, wish: int, agreed: int) -> None:
     with served.stream() as stream:
         assert shake_hands(stream, wish).message_bytes_max == agreed
 
 
-def test_client_when_it_vanishes_after_the_reply_then_nothing_is_left(served: Served) -> None:
+def test_disconnect_after_handshake_leaks_nothing(served: Served) -> None:
     before = served.descriptors()
     for _ in range(10):
         with served.stream() as stream:
@@ -320,8 +310,8 @@ def test_client_when_it_vanishes_after_the_reply_then_nothing_is_left(served: Se
     served.await_descriptors(before)
 
 
-def test_client_when_it_vanishes_in_a_request_then_nothing_is_left(shm: Served) -> None:
-    """Any word of the chunk may be missing, with or without the byte that announces it."""
+def test_disconnect_during_a_request_leaks_nothing(shm: Served) -> None:
+    """The chunk is truncated at every byte, with and without its wake-up byte."""
     before = shm.descriptors()
     message = cpg.encode_local_get()
     chunk = struct.pack("<II", len(message), 0xA1A1A1A1) + message
@@ -338,7 +328,7 @@ def test_client_when_it_vanishes_in_a_request_then_nothing_is_left(shm: Served) 
     shm.await_descriptors(before)
 
 
-def test_client_when_it_dies_with_output_waiting_then_nothing_is_left(served: Served) -> None:
+def test_disconnect_with_queued_output_leaks_nothing(served: Served) -> None:
     before = served.descriptors()
     dead, sender = served.connect(), served.connect()
     join(dead)
@@ -360,14 +350,14 @@ def test_client_when_it_dies_with_output_waiting_then_nothing_is_left(served: Se
 
 
 @pytest.mark.parametrize(("kind", "each"), [("shm", 9), ("socket", 6)])
-def test_connect_when_a_user_has_too_many_then_refused_until_one_leaves(
+def test_user_over_its_limit_is_refused_until_a_client_leaves(
     tmp_path: Path, kind: str, each: int
 ) -> None:
-    """A user may have as many descriptors as are left for the others."""
+    """A user may hold as many descriptors as remain free for the others."""
     with serving(tmp_path, kind, "--descriptors", str(2 * 3 * each + 2)) as served:
         before = served.descriptors()
         clients = [served.connect() for _ in range(3)]
-        served.await_descriptors(before + 3 * (each - 1) + 1)  # three clients of one process
+        served.await_descriptors(before + 3 * (each - 1) + 1)  # the three clients share one pidfd
         with pytest.raises(ClusterError) as refused:
             served.connect()
         assert refused.value.code is CsError.LIBRARY
@@ -378,7 +368,7 @@ def test_connect_when_a_user_has_too_many_then_refused_until_one_leaves(
             client.close()
 
 
-def test_connect_when_many_peers_are_silent_then_others_are_served(served: Served) -> None:
+def test_stalled_handshakes_do_not_block_other_clients(served: Served) -> None:
     silent = [served.stream() for _ in range(400)]
     assert works(served)
     for stream in silent:
@@ -386,9 +376,7 @@ def test_connect_when_many_peers_are_silent_then_others_are_served(served: Serve
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_connect_when_descriptors_run_out_at_any_point_then_nothing_is_left(
-    tmp_path: Path, kind: str
-) -> None:
+def test_descriptor_exhaustion_during_connect_leaks_nothing(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind) as served:
         before = served.descriptors()
         outcomes = []
@@ -405,7 +393,7 @@ def test_connect_when_descriptors_run_out_at_any_point_then_nothing_is_left(
         assert outcomes[-1] is CsError.OK
 
 
-def test_accept_when_the_server_has_no_descriptors_then_it_recovers(served: Served) -> None:
+def test_server_recovers_from_descriptor_exhaustion(served: Served) -> None:
     limit = (served.descriptors() + 3, 4_096)
     resource.prlimit(served.process.pid, resource.RLIMIT_NOFILE, limit)
     waiting = [served.stream() for _ in range(20)]
@@ -416,7 +404,7 @@ def test_accept_when_the_server_has_no_descriptors_then_it_recovers(served: Serv
     assert works(served)
 
 
-# -- clients that are wrong -----------------------------------------------------------------------
+# -- invalid requests ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -431,9 +419,7 @@ def test_accept_when_the_server_has_no_descriptors_then_it_recovers(served: Serv
         cpg.encode_mcast(b"hello")[:30],
     ],
 )
-def test_request_when_its_header_lies_then_only_that_client_ends(
-    served: Served, message: bytes
-) -> None:
+def test_invalid_request_header_drops_only_that_client(served: Served, message: bytes) -> None:
     with served.connect() as good, served.connect() as bad:
         join(good)
         bad.try_send([message])
@@ -443,19 +429,19 @@ def test_request_when_its_header_lies_then_only_that_client_ends(
     assert works(served)
 
 
-def test_request_when_longer_than_its_header_says_then_it_is_cut(served: Served) -> None:
+def test_trailing_bytes_after_a_request_are_ignored(served: Served) -> None:
     with served.connect() as client:
         assert client.call(cpg.encode_local_get() + b"trailing")
 
 
-def test_request_when_id_is_unknown_then_invalid_param(served: Served) -> None:
+def test_unknown_request_id_returns_invalid_param(served: Served) -> None:
     with served.connect() as client:
         for ident in (13, 99, -1, -2, -77):
             reply = memoryview(client.call(qb.encode_request(ident)))
             assert qb.decode_status(reply) == CsError.INVALID_PARAM
 
 
-# -- damage ---------------------------------------------------------------------------------------
+# -- corruption ------------------------------------------------------------------------------------
 
 
 def send_until_dropped(served: Served) -> None:
@@ -466,7 +452,7 @@ def send_until_dropped(served: Served) -> None:
 
 
 @pytest.mark.long
-def test_rings_when_damaged_then_only_their_clients_are_dropped(tmp_path: Path) -> None:
+def test_corrupt_rings_drop_only_their_own_clients(tmp_path: Path) -> None:
     with serving(tmp_path, "shm", "--spoil") as served:
         before = served.descriptors()
         with served.connect() as good:
@@ -480,8 +466,8 @@ def test_rings_when_damaged_then_only_their_clients_are_dropped(tmp_path: Path) 
         served.await_descriptors(before)
 
 
-def test_directory_when_replaced_by_a_link_then_nothing_else_is_removed(tmp_path: Path) -> None:
-    """It belongs to the client, which may put another in its place."""
+def test_directory_removal_does_not_follow_a_substituted_symlink(tmp_path: Path) -> None:
+    """The client owns the directory and can therefore replace it."""
     victim = tmp_path / "victim"
     victim.mkdir()
     (victim / "qb-request-cpg-data").touch()
@@ -500,7 +486,7 @@ def test_directory_when_replaced_by_a_link_then_nothing_else_is_removed(tmp_path
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_files_when_made_then_they_are_for_the_client_alone(tmp_path: Path, kind: str) -> None:
+def test_connection_files_are_private_to_the_client(tmp_path: Path, kind: str) -> None:
     with serving(tmp_path, kind) as served, served.stream() as stream:
         reply = shake_hands(stream)
         directory = Path(reply.request.decode()).parent
@@ -511,15 +497,15 @@ def test_files_when_made_then_they_are_for_the_client_alone(tmp_path: Path, kind
         assert stat.S_IMODE((tmp_path / "cpg").stat().st_mode) == 0o666
 
 
-def test_client_when_its_sockets_get_names_then_only_the_daemon_can_send_to_them(
+def test_only_the_daemon_can_send_to_client_sockets(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not even between two steps: what comes there counts as the daemon's word."""
+    """There must be no window between bind and connect in which replies could be forged."""
     tried = []
 
     class Named(socket.socket):
         def bind(self, address: object) -> None:
-            super().bind(address)  # type: ignore[arg-type]  # as it came
+            super().bind(address)  # type: ignore[arg-type]  # passed through unchanged
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as other:
                 tried.append(address)
                 with pytest.raises(PermissionError):
@@ -536,9 +522,7 @@ def test_client_when_its_sockets_get_names_then_only_the_daemon_can_send_to_them
 
 @pytest.mark.root
 @pytest.mark.parametrize("kind", KINDS)
-def test_client_of_another_user_when_admitted_then_it_owns_its_files(
-    tmp_path: Path, kind: str
-) -> None:
+def test_admitted_user_owns_its_connection_files(tmp_path: Path, kind: str) -> None:
     tmp_path.chmod(0o755)
     for parent in tmp_path.parents:
         if parent.name.startswith("pytest-"):
@@ -561,9 +545,7 @@ def test_client_of_another_user_when_admitted_then_it_owns_its_files(
 
 @pytest.mark.root
 @pytest.mark.parametrize("kind", KINDS)
-def test_users_who_may_not_connect_when_silent_then_they_hold_a_few_descriptors(
-    tmp_path: Path, kind: str
-) -> None:
+def test_refused_users_hold_few_descriptors(tmp_path: Path, kind: str) -> None:
     tmp_path.chmod(0o755)
     for parent in tmp_path.parents:
         if parent.name.startswith("pytest-"):
@@ -590,14 +572,14 @@ def test_users_who_may_not_connect_when_silent_then_they_hold_a_few_descriptors(
 
 
 def probe_refused(path: str) -> None:
-    """Run as a user who may not connect."""
+    """Check that connecting is refused. Run this as a user who is not admitted."""
     with pytest.raises(ClusterError) as refused:
         connect(Endpoint("cpg", Path(path)))
     assert refused.value.code is CsError.ACCESS
 
 
 @pytest.mark.root
-def test_datagram_when_of_another_user_then_ignored(tmp_path: Path) -> None:
+def test_datagram_from_another_user_is_ignored(tmp_path: Path) -> None:
     with serving(tmp_path, "socket") as served:
         with served.stream() as stream:
             base = shake_hands(stream).response.decode()
@@ -612,8 +594,10 @@ def test_datagram_when_of_another_user_then_ignored(tmp_path: Path) -> None:
 
 
 def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
-    """Run a script with the names of this module and another user's and group's rights, which it
-    takes once all is imported: that user may not be able to read this clone, nor the interpreter.
+    """Run a script as another user, with this module's names in scope.
+
+    Privileges are dropped after the imports, because that user may be unable to read the source
+    tree or the interpreter's files.
     """
     become = (
         f"os.setgroups([]); os.setresgid({uid}, {uid}, {uid}); os.setresuid({uid}, {uid}, {uid})"
@@ -632,13 +616,13 @@ def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
 # -- endpoints ------------------------------------------------------------------------------------
 
 
-def test_listen_when_a_server_lives_there_then_refused(served: Served) -> None:
+def test_listen_refuses_a_socket_in_use(served: Served) -> None:
     with pytest.raises(OSError, match="another daemon listens"):
         instance_endpoint(served.instance, "cpg").listen()
     assert works(served)
 
 
-def test_listen_when_the_socket_is_stale_then_replaced(tmp_path: Path) -> None:
+def test_listen_replaces_a_stale_socket(tmp_path: Path) -> None:
     endpoint = instance_endpoint(tmp_path, "cpg")
     endpoint.listen().close()
     assert endpoint.path is not None
@@ -648,14 +632,14 @@ def test_listen_when_the_socket_is_stale_then_replaced(tmp_path: Path) -> None:
     assert not endpoint.path.exists()
 
 
-def test_listen_when_the_path_is_a_file_then_it_stays(tmp_path: Path) -> None:
+def test_listen_does_not_replace_a_regular_file(tmp_path: Path) -> None:
     (tmp_path / "cpg").write_text("precious")
     with pytest.raises(OSError, match="not a socket"):
         instance_endpoint(tmp_path, "cpg").listen()
     assert (tmp_path / "cpg").read_text() == "precious"
 
 
-def test_instance_directory_when_others_may_write_then_refused(tmp_path: Path) -> None:
+def test_unsafe_instance_directory_is_refused(tmp_path: Path) -> None:
     make_instance_directory(tmp_path / "new")
     assert stat.S_IMODE((tmp_path / "new").stat().st_mode) & 0o022 == 0
     (tmp_path / "open").mkdir()
@@ -667,12 +651,12 @@ def test_instance_directory_when_others_may_write_then_refused(tmp_path: Path) -
         make_instance_directory(tmp_path / "link")
 
 
-def test_abstract_address_when_made_then_padded_to_108_bytes() -> None:
+def test_abstract_address_is_padded_to_108_bytes() -> None:
     assert abstract_address("cpg") == b"\0cpg" + bytes(104)
     with pytest.raises(OSError, match="name"):
         abstract_address("x" * 108)
 
 
-def test_connect_when_nobody_listens_then_connection_lost(tmp_path: Path) -> None:
+def test_connect_without_a_server_raises_connection_lost(tmp_path: Path) -> None:
     with pytest.raises(ConnectionLost):
         connect(instance_endpoint(tmp_path, "cpg"))

@@ -1,4 +1,4 @@
-"""The server of stream clients: frames up whole, frames down gathered, back-pressure both ways."""
+"""Tests of the stream server: framing, gathered writes and back-pressure."""
 
 import os
 import socket
@@ -37,7 +37,7 @@ def frame(body: bytes, kind: int = 4) -> bytes:
 
 
 class Echo:
-    """A handler that sends every frame back as an event and keeps what it was told."""
+    """A handler that records every frame and echoes it as an event."""
 
     def __init__(self) -> None:
         self.server: StreamServer
@@ -60,7 +60,7 @@ class Echo:
         return self.refusal
 
     def notify(self, client: ClientId, pieces: list[Buffer]) -> None:
-        """Outside of any request."""
+        """Send an event outside of request processing."""
         self.server.clients.notify(client, pieces)
         self.server.clients.flush()
 
@@ -104,14 +104,14 @@ async def read_exactly(stream: anyio.abc.SocketStream, count: int) -> bytes:
 
 
 async def until(condition: object) -> None:
-    """Turn the loop until the condition (a callable) holds."""
+    """Run the event loop until `condition()` is true."""
     assert callable(condition)
     with anyio.fail_after(SECONDS_MAX):
         while not condition():
             await anyio.sleep(0.001)
 
 
-async def test_frames_when_sent_then_come_back_whole_and_in_order(echo: Echo) -> None:
+async def test_frames_are_echoed_whole_and_in_order(echo: Echo) -> None:
     frames = [frame(os.urandom(size)) for size in (0, 1, 50_000, 7, 1 << 20, 300_000, 0, 12)]
     async with await dial(echo) as stream, anyio.create_task_group() as tasks:
         tasks.start_soon(stream.send, b"".join(frames))
@@ -122,7 +122,7 @@ async def test_frames_when_sent_then_come_back_whole_and_in_order(echo: Echo) ->
     assert echo.told[1] == ClientGone(echo.told[0].client)
 
 
-async def test_frames_when_they_come_byte_by_byte_then_whole(echo: Echo) -> None:
+async def test_frames_sent_byte_by_byte_are_reassembled(echo: Echo) -> None:
     frames = frame(b"first", 1) + frame(b"second")
     async with await dial(echo) as stream:
         for byte in frames:
@@ -132,7 +132,7 @@ async def test_frames_when_they_come_byte_by_byte_then_whole(echo: Echo) -> None
 
 @pytest.mark.parametrize("length", [0, 7, STREAM_FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
 @pytest.mark.parametrize("greeted", [False, True])
-async def test_frame_when_its_length_lies_then_that_client_ends(
+async def test_invalid_frame_length_drops_only_that_client(
     echo: Echo, length: int, greeted: bool
 ) -> None:
     async with await dial(echo) as good, await dial(echo) as bad:
@@ -148,7 +148,7 @@ async def test_frame_when_its_length_lies_then_that_client_ends(
         await read_exactly(good, 9)
 
 
-async def test_peer_when_silent_then_ended_and_never_announced(echo: Echo) -> None:
+async def test_stalled_handshake_times_out_unannounced(echo: Echo) -> None:
     async with await dial(echo) as stream:
         await stream.send(b"\x08\0\0")
         with pytest.raises(anyio.EndOfStream):
@@ -160,7 +160,9 @@ async def test_peer_when_silent_then_ended_and_never_announced(echo: Echo) -> No
     ("refusal", "error"),
     [(11, CsError.TRY_AGAIN), (13, CsError.ACCESS), (38, CsError.NOT_SUPPORTED)],
 )
-async def test_peer_when_refused_then_told_why(echo: Echo, refusal: int, error: CsError) -> None:
+async def test_refused_peer_receives_an_error_code(
+    echo: Echo, refusal: int, error: CsError
+) -> None:
     echo.refusal = refusal
     async with await dial(echo) as stream:
         await stream.send(stream_protocol.encode_hello())
@@ -172,7 +174,7 @@ async def test_peer_when_refused_then_told_why(echo: Echo, refusal: int, error: 
     assert echo.log_events == [LogEvent.CLIENT_REFUSED]
 
 
-async def test_server_when_paused_then_nothing_goes_up_and_resume_goes_on(echo: Echo) -> None:
+async def test_paused_server_submits_nothing_until_resumed(echo: Echo) -> None:
     echo.pause_after = 3
     frames = [frame(bytes([n])) for n in range(8)]
     async with await dial(echo) as stream:
@@ -185,7 +187,7 @@ async def test_server_when_paused_then_nothing_goes_up_and_resume_goes_on(echo: 
         assert await read_exactly(stream, 9 * 5 + 13) == b"".join([*frames[3:], frame(b"later")])
 
 
-async def test_client_when_it_does_not_read_then_its_output_waits_and_is_bounded(
+async def test_unread_output_is_queued_up_to_a_limit(
     echo: Echo,
 ) -> None:
     echo.echo = False
@@ -205,7 +207,7 @@ async def test_client_when_it_does_not_read_then_its_output_waits_and_is_bounded
         assert LogEvent.CLIENT_TOO_SLOW in echo.log_events
 
 
-async def test_small_messages_when_nobody_reads_then_they_keep_no_datagrams(echo: Echo) -> None:
+async def test_queued_small_messages_do_not_pin_their_datagrams(echo: Echo) -> None:
     echo.echo = False
     async with await dial(echo) as stream:
         await stream.send(frame(b"hello", 1))
@@ -217,13 +219,13 @@ async def test_small_messages_when_nobody_reads_then_they_keep_no_datagrams(echo
         await until(lambda: connection.is_behind)
         datagram = bytearray(b"small, and much else")
         echo.notify(client, [memoryview(datagram)[:5]])
-        datagram.clear()  # BufferError as long as anybody has a view of it
+        datagram.clear()  # raises BufferError if a view is still held
         whole = await read_exactly(stream, len(chunk) + 5)
         assert whole[len(chunk) :] == b"small"
         await until(lambda: not connection.is_behind)
 
 
-async def test_disconnect_when_a_reply_waits_then_it_is_sent_first(echo: Echo) -> None:
+async def test_disconnect_flushes_pending_output_first(echo: Echo) -> None:
     async with await dial(echo) as stream:
         await stream.send(frame(b"", 1))
         await read_exactly(stream, 8)
@@ -237,7 +239,7 @@ async def test_disconnect_when_a_reply_waits_then_it_is_sent_first(echo: Echo) -
     assert echo.told[1] == ClientGone(client)
 
 
-async def test_frames_when_many_small_pieces_wait_then_all_are_sent(echo: Echo) -> None:
+async def test_event_with_many_small_pieces_is_sent_in_full(echo: Echo) -> None:
     async with await dial(echo) as stream:
         await stream.send(frame(b"", 1))
         await read_exactly(stream, 8)
@@ -248,7 +250,7 @@ async def test_frames_when_many_small_pieces_wait_then_all_are_sent(echo: Echo) 
         assert await read_exactly(stream, len(whole)) == whole
 
 
-async def test_descriptors_when_passed_by_a_client_then_they_are_dropped(echo: Echo) -> None:
+async def test_passed_descriptors_are_discarded(echo: Echo) -> None:
     before = set(os.listdir("/proc/self/fd"))
     left, right = socket.socketpair()
     left.close()
@@ -259,12 +261,12 @@ async def test_descriptors_when_passed_by_a_client_then_they_are_dropped(echo: E
         socket.send_fds(raw, [frame(b"take this")], [right.fileno()])
         await read_exactly(stream, 17)
         right.close()
-        # Both ends of the connection, and what watches the client's process.
+        # Only the two ends of the connection and the client's pidfd may be new.
         assert len(set(os.listdir("/proc/self/fd")) - before) <= 3
 
 
 @given(st.lists(st.binary(max_size=40), max_size=10), st.data())
-def test_cutter_when_the_stream_is_cut_anywhere_then_same_frames(
+def test_decoder_is_independent_of_chunk_boundaries(
     bodies: list[bytes], data: st.DataObject
 ) -> None:
     stream = b"".join(map(frame, bodies))
@@ -279,7 +281,7 @@ def test_cutter_when_the_stream_is_cut_anywhere_then_same_frames(
 
 
 @given(st.binary(max_size=200))
-def test_cutter_when_fed_noise_then_wire_error_only(noise: bytes) -> None:
+def test_decoder_raises_only_wire_error_on_garbage(noise: bytes) -> None:
     decoder = FrameDecoder()
     decoder.feed(noise)
     try:

@@ -1,4 +1,4 @@
-"""Zero-copy buffers: whose files the daemon takes, and what becomes of them."""
+"""Tests of zero-copy buffers: which files are accepted, and how they are released."""
 
 import os
 import secrets
@@ -22,7 +22,7 @@ SIZE = 100 + cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
 
 @pytest.fixture
 def file() -> Iterator[Path]:
-    """A file as libcpg makes it."""
+    """Create a buffer file the way libcpg does."""
     path = Path(SHARED_MEMORY) / f"corosync_zerocopy-{secrets.token_hex(3)}"
     path.write_bytes(bytes(SIZE))
     yield path
@@ -40,7 +40,7 @@ def execute(buffers: ZeroCopyBuffers, token: int) -> bytes:
     return bytes(cpg.decode_zc_send(memoryview(whole))[1])
 
 
-def test_buffer_when_taken_then_its_file_is_gone_and_its_message_is_read_anew(file: Path) -> None:
+def test_allocated_buffer_is_unlinked_and_reread_for_each_send(file: Path) -> None:
     budget = Budget()
     free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
     with file.open("r+b") as client:
@@ -54,7 +54,7 @@ def test_buffer_when_taken_then_its_file_is_gone_and_its_message_is_read_anew(fi
             client.flush()
             assert execute(buffers, token) == text
         client.truncate(cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES + 3)
-        with pytest.raises(WireError, match="3 of 14 bytes"):
+        with pytest.raises(WireError, match="got 3 bytes, expected 14"):
             execute(buffers, token)
     request = memoryview(cpg.encode_zc_free(token))
     assert decode_status(memoryview(buffers.free(request))) == CsError.OK
@@ -64,7 +64,7 @@ def test_buffer_when_taken_then_its_file_is_gone_and_its_message_is_read_anew(fi
     assert budget.free == free
 
 
-def test_buffers_when_their_client_goes_then_nothing_is_held(file: Path) -> None:
+def test_buffers_are_limited_and_released_on_close(file: Path) -> None:
     budget = Budget()
     free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
     before = len(os.listdir("/proc/self/fd"))
@@ -78,7 +78,7 @@ def test_buffers_when_their_client_goes_then_nothing_is_held(file: Path) -> None
     assert (len(os.listdir("/proc/self/fd")), budget.free) == (before, free)
 
 
-def test_file_when_it_is_not_one_of_the_client_then_untouched(file: Path, tmp_path: Path) -> None:
+def test_foreign_files_are_left_untouched(file: Path, tmp_path: Path) -> None:
     assert allocate(ZeroCopyBuffers(UID + 1, Budget()), file) == CsError.ACCESS
     assert file.exists()
     buffers = ZeroCopyBuffers(UID, Budget())
@@ -92,7 +92,7 @@ def test_file_when_it_is_not_one_of_the_client_then_untouched(file: Path, tmp_pa
     assert elsewhere.read_bytes() == bytes(SIZE)
 
 
-def test_file_when_its_size_is_another_then_refused_and_removed(file: Path) -> None:
-    """libcpg does not look at a refusal, and would leave the file behind."""
+def test_file_of_wrong_size_is_refused_and_removed(file: Path) -> None:
+    """libcpg ignores the error and would otherwise leave the file behind."""
     assert allocate(ZeroCopyBuffers(UID, Budget()), file, SIZE + 1) == CsError.INVALID_PARAM
     assert not file.exists()

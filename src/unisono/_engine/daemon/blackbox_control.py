@@ -26,7 +26,7 @@ from unisono._runtime.logs.log_messages import Level
 if TYPE_CHECKING:
     from unisono._base.status import RecorderStatus
 
-DUMPER_AGAIN_SECONDS: Final = 10.0
+DUMPER_RESTART_SECONDS: Final = 10.0
 """Delay before a crash dumper that has exited is restarted."""
 _PRIORITIES: Final = {
     Level.TRACE: 8,
@@ -171,7 +171,7 @@ class BlackboxControl:
     def _on_dumper_gone(self) -> None:
         asked, self._asked, self._for_libqb = self._asked + self._for_libqb, [], []
         self._answer(asked, b"", CsError.TRY_AGAIN)
-        self._timer = self._loop.call_later(DUMPER_AGAIN_SECONDS, self._start_dumper)
+        self._timer = self._loop.call_later(DUMPER_RESTART_SECONDS, self._start_dumper)
 
     def _start_dumper(self) -> None:
         self._timer = None

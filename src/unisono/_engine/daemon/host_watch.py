@@ -47,7 +47,7 @@ SENSORS: Final[dict[str, Callable[[], float]]] = {
 }
 
 
-class HostWatch:
+class HostMonitorDriver:
     """The event-loop driver of a daemon's `HostMonitor`."""
 
     def __init__(

@@ -41,7 +41,7 @@ class IpcServers:
         ipc_type: str,
         log_events: Callable[[Log], None],
     ) -> None:
-        clients = self.clients = Clients(Budget.of_process())
+        clients = self.clients = Clients(Budget.for_process())
         """The client table shared by all servers."""
         self._servers: dict[Service, AnyServer] = {
             service: QbServer(

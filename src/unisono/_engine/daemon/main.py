@@ -19,12 +19,12 @@ from unisono._engine.daemon.node import EXIT_RING_ID_FILE, Node
 from unisono._engine.daemon.ring_id_file import RingIdFileError
 from unisono._engine.driver.config_files import (
     Files,
+    make_config_loader,
     read_configuration,
-    reader_of,
     with_absolute_paths,
     with_knet_key,
 )
-from unisono._engine.driver.start_checks import find_obstacles
+from unisono._engine.driver.start_checks import find_startup_errors
 from unisono._engine.services.service import EXIT_KILLED
 from unisono._linux.memory import forbid_core_files
 from unisono._runtime.arguments import DaemonParser, exit_statuses
@@ -109,7 +109,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     loaded, path = daemon.read(read)
     file = daemon.started_in / path
     loaded = with_knet_key(with_absolute_paths(loaded, daemon.started_in), file)
-    read_again = reader_of(
+    read_again = make_config_loader(
         file, options.node_id, daemon.started_in, daemon.instance, as_corosync=options.corosync
     )
     files = file, read_again
@@ -122,7 +122,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 def _report_test(loaded: Loaded, file: str, instance: Instance) -> int:
     for warning in loaded.warnings:
         print(f"{warning} (warning)", file=sys.stderr)
-    if errors := find_obstacles(loaded.settings, instance, Path(file)):
+    if errors := find_startup_errors(loaded.settings, instance, Path(file)):
         raise Refused("\nunisonod: ".join(errors))
     print(f"{file}: good\ntransport {_describe(loaded.settings.transport)}")
     return 0

@@ -37,11 +37,11 @@ from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 from unisono._engine.daemon.host_monitor import RESOURCES
-from unisono._engine.daemon.host_watch import HostWatch
+from unisono._engine.daemon.host_watch import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingIdFile, RingSeqWriter
 from unisono._engine.driver.builder import build_node
-from unisono._engine.driver.config_reloader import Load, nothing_to_read
+from unisono._engine.driver.config_reloader import Load, no_config_file
 from unisono._engine.limits import LEAVE_SECONDS_MAX
 from unisono._engine.services import Role, is_allowed
 from unisono._engine.services.cmap import RingStatistics
@@ -54,9 +54,9 @@ from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
 if TYPE_CHECKING:
     from unisono._base.status import ClientBacklog, DaemonStatus
 
-UNREAD_TOLD: Final = MIB
+BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
-UNREAD_TOLD_MAX: Final = 16
+BACKLOG_REPORT_CLIENTS_MAX: Final = 16
 """Maximum number of backlogged clients listed in the status report."""
 EXIT_RING_ID_FILE = 21
 """Exit status if the ring sequence cannot be stored at start-up. It matches Corosync's."""
@@ -108,7 +108,7 @@ class Node:
         log: DaemonLog,
         *,
         config_file: Path = Path(),
-        load: Load = nothing_to_read,
+        load: Load = no_config_file,
         clock: Callable[[], int] = time.monotonic_ns,
         listener: Callable[[Log], None] | None = None,
     ) -> None:
@@ -179,7 +179,7 @@ class Node:
         statistics["totem"] = RingStatistics(lambda: self._totem.statistics(Nanos(clock())))
         statistics["ipc"] = ClientStatistics(self._ipc.clients)
         statistics["schedmiss"] = self._pauses
-        self._host = HostWatch(
+        self._host = HostMonitorDriver(
             settings.watchdog,
             on_log=self.on_log,
             on_measured=lambda: self._driver.submit(KeysChanged(RESOURCES)),
@@ -189,7 +189,7 @@ class Node:
         self._engine.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.requested
-        self.submitted = self._driver.requests_end
+        self.submitted = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(lambda each: self._ring_seq.store(each.seq), StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
@@ -386,7 +386,7 @@ class Node:
         behind = [
             each
             for each in self._ipc.clients.connections.values()
-            if each.output_bytes > UNREAD_TOLD
+            if each.output_bytes > BACKLOG_REPORT_BYTES_MIN
         ]
         asleep = self._core.readers.asleep
         return [
@@ -396,7 +396,9 @@ class Node:
                 "bytes": each.output_bytes,
                 "reads": each.client not in asleep,
             }
-            for each in sorted(behind, key=lambda each: -each.output_bytes)[:UNREAD_TOLD_MAX]
+            for each in sorted(behind, key=lambda each: -each.output_bytes)[
+                :BACKLOG_REPORT_CLIENTS_MAX
+            ]
         ]
 
     def work(self) -> int:

@@ -16,7 +16,7 @@ from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.core import NodeCore
-from unisono._engine.driver.config_reloader import ConfigReloader, Load, nothing_to_read
+from unisono._engine.driver.config_reloader import ConfigReloader, Load, no_config_file
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.member_services import MemberServices
@@ -46,9 +46,9 @@ def build_node(
     on_failure: Callable[[Exception], None],
     clock: Callable[[], int],
     highest_expected_votes: int = 0,
-    are_clients_apart: bool = True,
+    has_external_clients: bool = True,
     config_file: Path = Path(),
-    load: Load = nothing_to_read,
+    load: Load = no_config_file,
 ) -> NodeComponents:
     """Create and connect a member's components in the running loop, without opening sockets.
 
@@ -82,7 +82,7 @@ def build_node(
     driver = NodeDriver(
         core,
         clients,
-        are_clients_apart=are_clients_apart,
+        has_external_clients=has_external_clients,
         on_log=on_log,
         on_failure=on_failure,
         clock=clock,

@@ -17,7 +17,7 @@ from unisono._base.config.load import Loaded, load
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import Settings, Texts, TransportSettings
 from unisono._engine.driver.config_reloader import Load
-from unisono._engine.driver.start_checks import find_obstacles, log_obstacles
+from unisono._engine.driver.start_checks import find_log_file_errors, find_startup_errors
 from unisono._runtime.host import SystemResolver, ThisHost, read_uidgid_files
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
@@ -63,7 +63,7 @@ def read_configuration(
     return loaded, file
 
 
-def reader_of(
+def make_config_loader(
     file: Path,
     node_id: int | None,
     directory: Path,
@@ -79,7 +79,7 @@ def reader_of(
             return with_absolute_paths(loaded, directory)
         loaded = read_configuration(str(file), node_id, as_corosync=as_corosync)[0]
         loaded = with_absolute_paths(loaded, directory)
-        if errors := find_obstacles(loaded.settings, instance, file, is_running=True):
+        if errors := find_startup_errors(loaded.settings, instance, file, is_running=True):
             raise ConfigErrors(errors)
         return with_knet_key(loaded, file)
 
@@ -110,7 +110,7 @@ def _with_written(
     )
     settings, knet = loaded.settings, loaded.settings.transport.knet
     has_other_files = log_files(settings.logging) != log_files(running.logging)
-    if has_other_files and (errors := log_obstacles(settings.logging)):
+    if has_other_files and (errors := find_log_file_errors(settings.logging)):
         raise ConfigErrors(errors)
     if knet is not None and running.transport.knet is not None:
         knet = replace(knet, secret=running.transport.knet.secret)

@@ -131,7 +131,7 @@ class ConfigReloader:
             found = _Found(None, tuple(error.errors))
         except (UnisonoError, OSError) as error:
             found = _Found(None, (str(error),))
-        except Exception as error:  # noqa: BLE001  whoever asked must hear of it, and the ring goes on
+        except Exception as error:  # noqa: BLE001  report it without stopping the ring
             found = _Found(None, (f"{type(error).__name__}: {error}",))
         try:
             self._loop.call_soon_threadsafe(self._found, found)
@@ -170,6 +170,6 @@ def _is_same(one: ReadConfiguration, other: ReadConfiguration) -> bool:
     return one.written == other.written and one.running is other.running
 
 
-def nothing_to_read(_asked: ReadConfiguration) -> Loaded:
+def no_config_file(_asked: ReadConfiguration) -> Loaded:
     """Fail a reload. This is the `Load` function of a node without a configuration file."""
     raise UnisonoError("cannot reload: this node was started without a configuration file")

@@ -45,7 +45,7 @@ class NodeDriver:
     """The event-loop driver of one node core. Set `transport` before starting the ring."""
 
     __slots__ = (
-        "_are_clients_apart", "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_is_asked",
+        "_has_external_clients", "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_is_asked",
         "_is_due", "_is_running", "_is_stopped", "_loop", "_notify", "_on_failure", "_on_log",
         "_sent_ns", "_timer", "transport",
     )  # fmt: skip
@@ -57,7 +57,7 @@ class NodeDriver:
         core: NodeCore,
         ipc: LocalClients,
         *,
-        are_clients_apart: bool = True,
+        has_external_clients: bool = True,
         on_log: Callable[[Log], None],
         on_failure: Callable[[Exception], None],
         clock: Callable[[], int],
@@ -78,7 +78,7 @@ class NodeDriver:
         self._core = core
         self._notify = ipc.clients.notify
         self._flush = ipc.clients.flush
-        self._are_clients_apart = are_clients_apart
+        self._has_external_clients = has_external_clients
         self._on_log = on_log
         self._on_failure = on_failure
         self._clock = clock
@@ -126,7 +126,7 @@ class NodeDriver:
             for datagram in datagrams:
                 receive(datagram, source, now)
             self._carry_out(now)
-        except Exception as error:  # noqa: BLE001  nothing may go on half done
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 
     def requested(
@@ -145,14 +145,14 @@ class NodeDriver:
                     return
             if not core.submit(request, now) and not self._is_running:
                 self._carry_out(now)
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         if type(request) is ClientRequest:
             self._is_asked = True  # `end_batch` will follow
         else:
             self._schedule()
 
-    def requests_end(self) -> None:
+    def end_batch(self) -> None:
         """Run the submitted requests now if the node was idle, or else batch them with later ones."""
         if not self._is_asked:
             return
@@ -180,7 +180,7 @@ class NodeDriver:
             return
         try:
             self._carry_out(now)
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 
     def stop(self) -> None:
@@ -234,14 +234,14 @@ class NodeDriver:
             return
         try:
             self._core.expire(Nanos(self._clock()))
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         self.run()
 
     def _send_all(self, effect: SendAll) -> None:
         """Flush deliveries to clients, then send the datagrams, so that both proceed in parallel."""
         now = self._clock()
-        if self._flush() and self._are_clients_apart and now - self._sent_ns > IDLE_NS:
+        if self._flush() and self._has_external_clients and now - self._sent_ns > IDLE_NS:
             os.sched_yield()
         self._sent_ns = now
         self.transport.send_all(effect.datagrams)

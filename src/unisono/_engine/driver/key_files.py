@@ -42,7 +42,10 @@ _KEYGEN: Final = (
     "copy it from another node; if the cluster has none yet, run `unisono keygen` on one node and "
     "copy the file to all nodes"
 )
-_KEYGEN_NODE: Final = "run `unisono keygen --node` on this node and give its line to all nodes"
+_KEYGEN_NODE: Final = (
+    "run `unisono keygen --node` on this node and add the line it prints to the "
+    "configuration of all nodes"
+)
 
 
 def load_keyring(
@@ -200,7 +203,7 @@ def check_keys(settings: Settings, config_file: Path) -> list[str]:
 
 def _checked(authkey: bytes, what: str) -> bytes:
     if not AUTHKEY_BYTES_MIN <= len(authkey) <= AUTHKEY_BYTES_MAX:
-        size = str(len(authkey)) if len(authkey) < AUTHKEY_BYTES_MIN else "more"
+        size = str(len(authkey)) if len(authkey) < AUTHKEY_BYTES_MIN else "too many"
         raise ConfigError(
             f"{what} has {size} bytes: expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
         )

@@ -164,7 +164,7 @@ class KeyringDriver:
             now = Nanos(self._clock())
             self._rotation.expire(now)
             self._finish(now)
-        except Exception as error:  # noqa: BLE001  nothing may go on half done
+        except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._on_failure(error)
 
     def _carry_out(self, now: Nanos, effect: Effect) -> None:

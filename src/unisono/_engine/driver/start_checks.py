@@ -16,7 +16,7 @@ from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
 
 
-def find_obstacles(
+def find_startup_errors(
     settings: Settings, instance: Instance, config_file: Path, *, is_running: bool = False
 ) -> list[str]:
     """Return a message for each problem that would prevent the daemon from starting.
@@ -38,13 +38,13 @@ def find_obstacles(
             found.append(f"instance directory {directory}: {error.strerror}")
     if instance.directory is None and (reason := _why_no_file(instance.pid_file)):
         found.append(f"pid file {instance.pid_file}: {reason}")
-    found += log_obstacles(settings.logging)
+    found += find_log_file_errors(settings.logging)
     if not is_running and holder_of(str(instance.pid_file)) is None:
         found += _port_obstacles(settings)
     return found
 
 
-def log_obstacles(settings: LoggingSettings) -> list[str]:
+def find_log_file_errors(settings: LoggingSettings) -> list[str]:
     """Return a message for each log file that cannot be written."""
     reasons = {path: _why_no_file(Path(path)) for path in log_files(settings)}
     return [f"log file {path}: {reason}" for path, reason in reasons.items() if reason]

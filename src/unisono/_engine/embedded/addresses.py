@@ -87,12 +87,12 @@ def parse_peers(texts: Iterable[str]) -> tuple[Peer, ...]:
     return tuple(sorted(peers, key=_order))
 
 
-def places_of(peers: Iterable[Peer], addresses: Addresses) -> list[Peer]:
+def expand_addresses(peers: Iterable[Peer], addresses: Addresses) -> list[Peer]:
     """Return one numeric `Peer` for each address that the peers resolve to."""
     return [Peer(address, peer.port) for peer in peers for address in addresses[peer]]
 
 
-def find_place(peers: Sequence[Peer], listen: Peer | None, addresses: Addresses) -> Peer:
+def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Addresses) -> Peer:
     """Return this member's numeric address and port.
 
     Raises:
@@ -106,7 +106,7 @@ def find_place(peers: Sequence[Peer], listen: Peer | None, addresses: Addresses)
         return Peer(next(filter(is_local, found), found[0]), listen.port)
     local: list[Peer] = []
     for peer in peers:
-        places = [place for place in places_of([peer], addresses) if is_local(place.host)]
+        places = [place for place in expand_addresses([peer], addresses) if is_local(place.host)]
         is_both = len(places) == len({family_of(place.host) for place in places})
         local += places[:1] if is_both else places  # a dual-stack name counts once
     if not local:

@@ -16,7 +16,7 @@ from typing import Final
 from unisono._base.config.settings import NodeSettings
 from unisono._base.ids import NodeId
 from unisono._base.limits import NODES_MAX
-from unisono._engine.embedded.addresses import Addresses, Peer, find_place, places_of
+from unisono._engine.embedded.addresses import Addresses, Peer, expand_addresses, find_local_address
 from unisono._linux.sockets import family_of
 
 FORGET_SECONDS: Final = 30.0
@@ -31,7 +31,7 @@ def node_id_of(place: Peer) -> NodeId:
     return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
 
 
-class ChangingMembers:
+class DynamicMembers:
     """The members that this one knows about, in a cluster with dynamic membership."""
 
     welcomes_strangers = True
@@ -58,14 +58,14 @@ class ChangingMembers:
 
     def place(self, addresses: Addresses) -> None:
         """Determine the local address and node ID. Raises UsageError if that is not possible."""
-        self._own = find_place(self._peers, self._listen, addresses)
+        self._own = find_local_address(self._peers, self._listen, addresses)
         self.node_id = node_id_of(self._own)
 
     def nodes(self, addresses: Addresses | None = None) -> tuple[NodeSettings, ...]:
         """Return all known members, first adding any that appear in newly resolved `addresses`."""
         if addresses is not None:
             family = family_of(self._own.host)
-            places = places_of(self._peers, addresses)
+            places = expand_addresses(self._peers, addresses)
             places = [place for place in places if family_of(place.host) == family]
             self._named = set(map(node_id_of, places))
             self.learn(places, 0.0)
@@ -130,8 +130,7 @@ class ChangingMembers:
         return node in self._heard and self._heard[node] is None
 
     def forget(self, now: float) -> bool:
-        """Remove members that have been unreachable for too long, and return True if there were
-        any.
+        """Remove long-unreachable members, and return True if there were any.
 
         While the cluster is incomplete, up to `MISSING_MAX` of them are retained: they may only be
         partitioned, and no other member may know their addresses.

@@ -9,11 +9,11 @@ from hashlib import sha256
 from unisono._base.config.settings import NodeSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
-from unisono._engine.embedded.addresses import Addresses, Peer, find_place, listed
+from unisono._engine.embedded.addresses import Addresses, Peer, find_local_address, listed
 from unisono._linux.sockets import family_of
 
 
-class FixedMembers:
+class StaticMembers:
     """A static member list, in which node IDs are list positions starting from 1."""
 
     welcomes_strangers = False
@@ -39,7 +39,7 @@ class FixedMembers:
 
     def place(self, addresses: Addresses) -> None:
         """Determine which peer is this member. Raises UsageError if none is."""
-        own = self._own = find_place(self._peers, self._listen, addresses)
+        own = self._own = find_local_address(self._peers, self._listen, addresses)
         for number, peer in enumerate(self._peers, 1):
             if peer == self._listen or (peer.port == own.port and own.host in addresses[peer]):
                 self.node_id = NodeId(number)

@@ -15,7 +15,7 @@ from unisono._linux.key_file import write_key_file
 KEY_BYTES: Final = 256
 
 
-def make_key_file(path: Path) -> bool:
+def ensure_key_file(path: Path) -> bool:
     """Create a random key at `path` unless the file exists, and return True if it was created.
 
     Raises:

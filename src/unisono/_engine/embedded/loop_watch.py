@@ -21,7 +21,7 @@ from unisono._engine.embedded.program_log import LOGGER
 BEATS_PER_WARNING: Final = 4
 WARNING_SHARE: Final = 0.1
 """Fraction of the failure detection timeout after which a stall is reported."""
-OTHERS_CODE: Final = (
+LIBRARY_PATHS: Final = (
     sysconfig.get_path("stdlib"),
     sysconfig.get_path("purelib"),
     str(Path(__file__).parents[2]),
@@ -30,7 +30,7 @@ OTHERS_CODE: Final = (
 """Path prefixes of code that is not part of the application."""
 
 
-class LoopWatch:
+class LoopMonitor:
     """A stall detector for one event loop, shared by all members on that loop."""
 
     __slots__ = (
@@ -102,7 +102,7 @@ class LoopWatch:
 def place_of(frame: FrameType) -> str:
     """Format the innermost application frame and the innermost frame, as `reserve (shop.py:42)`."""
     entries = traceback.extract_stack(frame)
-    own = [entry for entry in entries if not entry.filename.startswith(OTHERS_CODE)]
+    own = [entry for entry in entries if not entry.filename.startswith(LIBRARY_PATHS)]
     places = [
         f"{entry.name} ({Path(entry.filename).name}:{entry.lineno})"
         for entry in (*own[-1:], entries[-1])
@@ -110,14 +110,14 @@ def place_of(frame: FrameType) -> str:
     return ", in ".join(dict.fromkeys(places))
 
 
-_watches: Final[dict[asyncio.AbstractEventLoop, LoopWatch]] = {}
+_watches: Final[dict[asyncio.AbstractEventLoop, LoopMonitor]] = {}
 
 
 def watch_loop(timeout_seconds: float) -> None:
     """Monitor the running loop on behalf of a member, until it calls `unwatch_loop`."""
     loop = asyncio.get_running_loop()
     if loop not in _watches:
-        _watches[loop] = LoopWatch(loop, timeout_seconds)
+        _watches[loop] = LoopMonitor(loop, timeout_seconds)
     _watches[loop].hold()
 
 

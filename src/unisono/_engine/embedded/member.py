@@ -27,7 +27,7 @@ from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSe
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
 from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
-from unisono._engine.embedded.program_log import ProgramLog
+from unisono._engine.embedded.program_log import MemberLog
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
@@ -58,7 +58,7 @@ class Member:
         self,
         settings: Settings,
         *,
-        log: ProgramLog,
+        log: MemberLog,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._settings = settings
@@ -83,7 +83,7 @@ class Member:
             on_log=self._take_log,
             on_failure=self._on_failure,
             clock=clock,
-            are_clients_apart=False,
+            has_external_clients=False,
         )
         self._totem = components.totem
         self._engine = components.services
@@ -92,7 +92,7 @@ class Member:
         self._reading = components.reloader
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
         self.submit = self._driver.requested
-        self.submitted = self._driver.requests_end
+        self.submitted = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(
             self._keep_nothing,

@@ -17,8 +17,8 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.changing_members import ChangingMembers
-from unisono._engine.embedded.fixed_members import FixedMembers
+from unisono._engine.embedded.changing_members import DynamicMembers
+from unisono._engine.embedded.fixed_members import StaticMembers
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.names import Names
 from unisono._engine.net.links.events import PeerGone
@@ -38,7 +38,7 @@ class Membership:
     def __init__(
         self,
         member: Member,
-        members: FixedMembers | ChangingMembers,
+        members: StaticMembers | DynamicMembers,
         names: Names,
         settings: Settings,
     ) -> None:
@@ -49,14 +49,14 @@ class Membership:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[None]] = []
-        if isinstance(members, ChangingMembers):
+        if isinstance(members, DynamicMembers):
             listen = member.transport.register_handler
             listen(partial(self._on_stranger, members), StrangerGreeted)
             listen(partial(self._on_peers, members), PeersReceived)
             listen(partial(self._on_session, members), SessionEstablished)
             listen(lambda effect: members.lost(effect.node, self._loop.time()), PeerGone)
             self._start(self._hurry(members))
-        if names.are_there or isinstance(members, ChangingMembers):
+        if names.are_there or isinstance(members, DynamicMembers):
             self._start(self._follow())
 
     def _start(self, work: Coroutine[None, None, None]) -> None:
@@ -69,7 +69,7 @@ class Membership:
             with suppress(asyncio.CancelledError):
                 await task
 
-    async def _hurry(self, members: ChangingMembers) -> None:
+    async def _hurry(self, members: DynamicMembers) -> None:
         """Keep a forming ring from waiting for departed members known only from stale gossip.
 
         The ring's own timeout is much longer, because it is meant for members that may be alive.
@@ -86,7 +86,7 @@ class Membership:
         while True:
             is_complete = self._member.ring_size >= self._members.count
             await asyncio.sleep(LATER_SECONDS if is_complete else SOON_SECONDS)
-            if isinstance(self._members, ChangingMembers):
+            if isinstance(self._members, DynamicMembers):
                 self._members.look(self._find_present(), self._loop.time())
                 self._members.forget(self._loop.time())
                 self._tell(self._members.words())
@@ -103,7 +103,7 @@ class Membership:
             if addresses is not None:
                 nodes = self._members.nodes(addresses)
             else:
-                assert isinstance(self._members, ChangingMembers)
+                assert isinstance(self._members, DynamicMembers)
                 nodes = self._members.nodes()
         except UsageError:  # a name temporarily resolves to several addresses
             return
@@ -113,20 +113,20 @@ class Membership:
 
     # -- transport events (calls back into the transport are deferred) -----------------------------
 
-    def _on_stranger(self, members: ChangingMembers, effect: StrangerGreeted) -> None:
+    def _on_stranger(self, members: DynamicMembers, effect: StrangerGreeted) -> None:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
         if members.greeted(effect.node, source, self._loop.time()):
             self._loop.call_soon(self._apply)
 
-    def _on_peers(self, members: ChangingMembers, effect: PeersReceived) -> None:
+    def _on_peers(self, members: DynamicMembers, effect: PeersReceived) -> None:
         places = [
             Peer(str(ipaddress.ip_address(packed)), port) for packed, port in effect.record.places
         ]
         if members.learn(places, self._loop.time()):
             self._loop.call_soon(self._apply)
 
-    def _on_session(self, members: ChangingMembers, effect: SessionEstablished) -> None:
+    def _on_session(self, members: DynamicMembers, effect: SessionEstablished) -> None:
         if words := members.met(effect.node):
             self._loop.call_soon(self._tell, words)
 

@@ -41,7 +41,9 @@ class Names:
     async def find(self) -> Addresses:
         """Resolve all peers concurrently and return their current addresses."""
         found = await asyncio.gather(*map(self._look_up, self._names))
-        return as_others_see_them({**self._numbers, **dict(zip(self._names, found, strict=True))})
+        return replace_loopback_addresses(
+            {**self._numbers, **dict(zip(self._names, found, strict=True))}
+        )
 
     async def _look_up(self, peer: Peer) -> tuple[str, ...]:
         assert self._calls is not None
@@ -71,7 +73,7 @@ class Names:
             self._calls.close()
 
 
-def as_others_see_them(addresses: Addresses) -> Addresses:
+def replace_loopback_addresses(addresses: Addresses) -> Addresses:
     """Replace loopback results for names with this host's external address.
 
     On Debian, a host's own name resolves to 127.0.1.1, which peers cannot reach. If every peer is

@@ -17,8 +17,8 @@ from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import greet
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.addresses import Peer, parse_peers
-from unisono._engine.embedded.changing_members import ChangingMembers
-from unisono._engine.embedded.fixed_members import FixedMembers
+from unisono._engine.embedded.changing_members import DynamicMembers
+from unisono._engine.embedded.fixed_members import StaticMembers
 from unisono._engine.embedded.running_member import (
     NO_KEY_FILE,
     Plan,
@@ -98,7 +98,7 @@ def embedded(
             f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
             "file is created if it does not exist)"
         )
-    members = FixedMembers(listed, own) if size is None else ChangingMembers(listed, own, size)
+    members = StaticMembers(listed, own) if size is None else DynamicMembers(listed, own, size)
     hosts = frozenset((*listed, own) if own else listed)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
     plan = Plan(name, members, hosts, file)

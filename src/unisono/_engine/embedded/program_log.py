@@ -69,15 +69,15 @@ REASONS: Final = {
     "cluster-name": "has the same key but a different cluster name or peer list: use the same on all "
     "members",
     "retired-key": "uses a retired key: copy this member's key file to it",
-    "protocol-version": "has another version of unisono: install the same one everywhere",
-    "wrong-address": "is another member there than here: make the peers equal everywhere",
+    "protocol-version": "runs a different version of unisono: upgrade all members to the same one",
+    "wrong-address": "has another node ID in its own peer list: use one list on all members",
 }
-"""By the word that the transport's line has for it."""
+"""Advice for each rejection reason that the transport reports."""
 _DIGEST: Final = re.compile(r"Invalid digest from (\S+) .*reason=([a-z-]+)")
 
 
-class ProgramLog:
-    """The lines of one member; `peers` are their names by number."""
+class MemberLog:
+    """The log of one embedded member. `peers` maps node IDs to the names used in messages."""
 
     __slots__ = ("_name", "_rate_limit", "peers")
 

@@ -16,13 +16,13 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.changing_members import ChangingMembers
-from unisono._engine.embedded.fixed_members import FixedMembers
-from unisono._engine.embedded.key_file import make_key_file
+from unisono._engine.embedded.changing_members import DynamicMembers
+from unisono._engine.embedded.fixed_members import StaticMembers
+from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.membership import Membership
 from unisono._engine.embedded.names import Names
-from unisono._engine.embedded.program_log import ProgramLog
+from unisono._engine.embedded.program_log import MemberLog
 from unisono._engine.embedded.settings import make_settings
 
 NO_KEY_FILE: Final = Path("/nonexistent")
@@ -35,7 +35,7 @@ class Plan:
     """The validated arguments of `embedded`."""
 
     name: str
-    members: FixedMembers | ChangingMembers
+    members: StaticMembers | DynamicMembers
     hosts: frozenset[Peer]
     """All hosts that must be resolved: the peers and the listen address."""
     key_file: Path = NO_KEY_FILE
@@ -85,7 +85,7 @@ class _Starting:
     def __init__(self, plan: Plan, deadline: float) -> None:
         self._plan = plan
         self._deadline = deadline
-        self._log = ProgramLog(plan.name)
+        self._log = MemberLog(plan.name)
         self._names = Names(plan.hosts)
         self._member: Member | None = None
         self._membership: Membership | None = None
@@ -133,7 +133,7 @@ class _Starting:
 
     def _make_settings(self, addresses: Addresses) -> Settings:
         plan = self._plan
-        if plan.key_file != NO_KEY_FILE and make_key_file(plan.key_file):
+        if plan.key_file != NO_KEY_FILE and ensure_key_file(plan.key_file):
             text = f"created a new key in {plan.key_file}: copy it to the members on other hosts"
             self._log.write(logging.INFO, text)
         return make_settings(plan.name, str(plan.key_file), plan.members, addresses)

@@ -36,7 +36,7 @@ class Budget:
         self._greetings: dict[int, dict[Greeting, None]] = {}
 
     @classmethod
-    def of_process(cls) -> "Budget":
+    def for_process(cls) -> "Budget":
         """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         if limit == resource.RLIM_INFINITY:
@@ -62,7 +62,7 @@ class Budget:
         if not self._held[uid]:
             del self._held[uid]
 
-    def await_greeting(self, greeting: Greeting, uid: int) -> bool:
+    def add_handshake(self, greeting: Greeting, uid: int) -> bool:
         """Register a pending handshake, or return False if `uid` has no descriptor left for it.
 
         The user's oldest pending handshakes are aborted to make room, so that idle peers cannot

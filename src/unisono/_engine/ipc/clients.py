@@ -33,7 +33,7 @@ class Clients:
         """The number of clients that have ever connected."""
         return self._last
 
-    def next_number(self) -> ClientId:
+    def next_client_id(self) -> ClientId:
         """Allocate an ID for a new client."""
         self._last += 1
         return ClientId(self._last)
@@ -57,7 +57,7 @@ class Clients:
             return False
         waiting, self._to_flush = self._to_flush, {}
         for connection in waiting:
-            connection.flush_safely()
+            connection.flush_or_drop()
         return True
 
     def hold(self, client: ClientId, is_held: bool) -> None:
@@ -72,5 +72,5 @@ class Clients:
         """Flush as much output as `client` accepts, then close its connection."""
         connection = self.connections.get(client)
         if connection is not None:
-            connection.flush_safely()
+            connection.flush_or_drop()
             connection.fail(event, reason)

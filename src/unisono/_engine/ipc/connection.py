@@ -35,7 +35,7 @@ COPIED_BYTES_MAX: Final = 16 * 1024
 
 A datagram has at most 64 KiB, so a larger message pins at most four times its own size.
 """
-HELD_SECONDS: Final = 0.25
+HANGUP_POLL_SECONDS: Final = 0.25
 """Interval at which a held client's socket is polled for a hang-up."""
 _ZERO_COPY: Final = frozenset((cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE))
 
@@ -56,7 +56,7 @@ class Owner(Protocol):
         """Schedule another `flush` of the connection in a few milliseconds."""
         ...
 
-    def end_turn(self) -> None:
+    def end_batch(self) -> None:
         """Flush all connections with new events and tell the handler that the batch is complete."""
         ...
 
@@ -115,7 +115,7 @@ class Connection(ABC):
     def close(self) -> None:
         """Release all resources, including files created for the client."""
 
-    def flush_safely(self) -> None:
+    def flush_or_drop(self) -> None:
         """Flush queued output, and drop the client if that fails."""
         if not self.alive:
             return
@@ -144,7 +144,7 @@ class Connection(ABC):
         if self.output_bytes > CLIENT_OUTPUT_BYTES_SLOW:
             self._check_output()
 
-    def fall_behind(self) -> None:
+    def mark_behind(self) -> None:
         """Record that the client is not keeping up with its output, and notify the handler."""
         self.is_behind = True
         self.owner.handler.submit(ClientBehind(self.client))
@@ -176,7 +176,7 @@ class Connection(ABC):
         elif not self.owner.paused:
             self.start()
 
-    def let_end(self) -> None:
+    def release_hold_permanently(self) -> None:
         """Release any hold for good, so that a departed client's remaining requests are served."""
         self.hold(False)
         self._is_ending = True
@@ -198,7 +198,7 @@ class SocketConnection(Connection):
         """Suspend or resume reading, and poll for a hang-up while the socket is not being read."""
         super().hold(is_held)
         if self.is_held and self._timer is None:
-            self._timer = self.owner.loop.call_later(HELD_SECONDS, self._look_for_end)
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._look_for_end)
 
     def _look_for_end(self) -> None:
         self._timer = None
@@ -207,17 +207,17 @@ class SocketConnection(Connection):
         poll = select.poll()
         poll.register(self.stream, select.POLLRDHUP)
         if poll.poll(0):
-            self.let_end()
+            self.release_hold_permanently()
         else:
-            self._timer = self.owner.loop.call_later(HELD_SECONDS, self._look_for_end)
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._look_for_end)
 
     def wait_for_space(self, stream: socket.socket, wait: bool) -> None:
         """Start or stop waiting for `stream` to become writable in order to flush again."""
         if wait == self.is_behind:
             return
         if wait:
-            self.fall_behind()
-            self.owner.loop.add_writer(stream, self.flush_safely)
+            self.mark_behind()
+            self.owner.loop.add_writer(stream, self.flush_or_drop)
         else:
             self.is_behind = False
             self.owner.loop.remove_writer(stream)
@@ -260,7 +260,7 @@ class QbConnection(SocketConnection):
         length = len(message)
         self.replies.append((length, (message,)))
         self.queued(length)
-        self.flush_safely()
+        self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
         length = sum(map(len, pieces))

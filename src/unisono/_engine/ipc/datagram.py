@@ -20,16 +20,16 @@ from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_AT, FLOW_CRITICAL, FLOW_OPEN
 from unisono._engine.ipc.connection import Owner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
-from unisono._engine.ipc.shm import REQUESTS_PER_TURN_MAX
+from unisono._engine.ipc.shm import REQUESTS_PER_BATCH_MAX
 from unisono._linux.credentials import pass_credentials, receive_with_credentials
 from unisono._linux.qb.endpoint import abstract_address, datagram_socket
 from unisono._linux.qb.ring import create_file
 
-REQUEST_BYTES_PER_TURN_MAX: Final = 1024 * 1024
+REQUEST_BYTES_PER_BATCH_MAX: Final = 1024 * 1024
 """Maximum bytes read from one client per loop iteration, so that it cannot starve others."""
 
 
-class SocketConnection(QbConnection):
+class DatagramConnection(QbConnection):
     """A libqb connection over datagram sockets."""
 
     descriptors = 6  # stream, pidfd, directory, two sockets, control file
@@ -155,14 +155,14 @@ class SocketConnection(QbConnection):
 
     def _on_request(self) -> None:
         try:
-            budget = REQUEST_BYTES_PER_TURN_MAX
-            for _ in range(REQUESTS_PER_TURN_MAX):
+            budget = REQUEST_BYTES_PER_BATCH_MAX
+            for _ in range(REQUESTS_PER_BATCH_MAX):
                 taken = self._take_request()
                 budget -= taken
                 if not taken or budget <= 0:
                     break
         finally:
-            self.owner.end_turn()
+            self.owner.end_batch()
 
     def _take_request(self) -> int:
         """Receive and submit one request. Return its size, or 0 if none can be read now."""
@@ -196,5 +196,5 @@ class SocketConnection(QbConnection):
             )
             return False
         self._heard = True
-        self.flush_safely()
+        self.flush_or_drop()
         return self.alive

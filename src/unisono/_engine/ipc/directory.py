@@ -17,7 +17,7 @@ from typing import Final
 
 from unisono._base.ipc_interface import Credentials
 
-SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  libqb's place for its rings
+SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  where libqb keeps its rings
 DIRECTORY_MODE: Final = 0o700
 """Stricter than libqb's mode, which would let the client's group replace the ring files."""
 _OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -108,7 +108,7 @@ class InProcessConnection(Connection):
             self._serve()
         else:
             self.owner.handler.submit(ClientRequest(self.client, frame))
-            self.owner.end_turn()
+            self.owner.end_batch()
         return len(data)
 
     def read_into(self, buffer: memoryview) -> int:
@@ -135,7 +135,7 @@ class InProcessConnection(Connection):
         """Set the read callback. Output that is already queued is signalled in a later iteration."""
         self._on_input = call
         if call is not None and (self._output or not self.alive):
-            self.owner.loop.call_soon(self.flush_safely if self.alive else self._hand_over)
+            self.owner.loop.call_soon(self.flush_or_drop if self.alive else self._hand_over)
 
     def watch_room(self, call: Watcher) -> None:
         """Set the write callback. It never runs before this call has returned."""
@@ -149,7 +149,7 @@ class InProcessConnection(Connection):
             return
         self._on_input = self._on_room = None
         self._has_hung_up = True
-        self.let_end()
+        self.release_hold_permanently()
         self._serve()
 
     # -- member side -------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class InProcessConnection(Connection):
     def reply(self, message: Buffer) -> None:
         self._output.append(message)
         self.queued(len(message))
-        self.flush_safely()
+        self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
         length = sum(map(len, pieces))
@@ -179,7 +179,7 @@ class InProcessConnection(Connection):
         if self.is_behind:
             self.is_behind = False
         else:
-            self.fall_behind()
+            self.mark_behind()
 
     def close(self) -> None:
         """Let the client read the remaining output, followed by EOF."""
@@ -211,7 +211,7 @@ class InProcessConnection(Connection):
         except WireError as reason:
             self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
         if served:
-            self.owner.end_turn()
+            self.owner.end_batch()
             if self._on_room is not None:
                 self.owner.loop.call_soon(self._tell_room)
         if self._has_hung_up and (self.may_serve() or not self._unread_bytes):
@@ -245,7 +245,7 @@ class InProcessServer:
     def connect(self) -> ClientEnd:
         """Open a connection and return the client's end."""
         credentials = Credentials(Pid(os.getpid()), os.geteuid(), os.getegid())
-        connection = InProcessConnection(self, self.clients.next_number(), credentials)
+        connection = InProcessConnection(self, self.clients.next_client_id(), credentials)
         self._connections[connection] = None
         self.clients.connections[connection.client] = connection
         return ClientEnd(connection)
@@ -279,7 +279,7 @@ class InProcessServer:
         """Fail: in-process connections never need a retry."""
         raise AssertionError(connection)
 
-    def end_turn(self) -> None:
+    def end_batch(self) -> None:
         """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
         self.handler.submitted()

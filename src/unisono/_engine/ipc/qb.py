@@ -18,7 +18,7 @@ from unisono._base.limits import HANDSHAKE_SECONDS_MAX, IPC_MESSAGE_BYTES_MAX, I
 from unisono._base.ring_interface import Log
 from unisono._base.wire.ipc import qb
 from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.datagram import SocketConnection
+from unisono._engine.ipc.datagram import DatagramConnection
 from unisono._engine.ipc.handler import Handler, ignore_log
 from unisono._engine.ipc.server import Greeting, Server
 from unisono._engine.ipc.shm import ShmConnection
@@ -30,7 +30,7 @@ SHM: Final = "shm"
 SOCKET: Final = "socket"
 
 
-class QbGreeting(Greeting):
+class QbHandshake(Greeting):
     """A libqb peer whose connect request has not yet arrived in full."""
 
     __slots__ = ("_data", "credentials", "wish")
@@ -59,7 +59,7 @@ class QbGreeting(Greeting):
         return True
 
 
-class QbServer(Server[QbGreeting]):
+class QbServer(Server[QbHandshake]):
     """A libqb server for one service. `kind` selects the transport: "shm" or "socket"."""
 
     _credentials = True
@@ -83,15 +83,15 @@ class QbServer(Server[QbGreeting]):
             log_events=log_events,
             handshake_seconds_max=handshake_seconds_max,
         )
-        self._transport = {SHM: ShmConnection, SOCKET: SocketConnection}[kind]
+        self._transport = {SHM: ShmConnection, SOCKET: DatagramConnection}[kind]
         self._client_descriptors = self._transport.descriptors
 
-    def _greet(self, stream: socket.socket) -> QbGreeting:
+    def _greet(self, stream: socket.socket) -> QbHandshake:
         # SO_PASSCRED is inherited from the listener. Setting it here would miss data that arrived
         # before accept() returned.
-        return QbGreeting(stream)
+        return QbHandshake(stream)
 
-    def _welcome(self, greeting: QbGreeting) -> None:
+    def _welcome(self, greeting: QbHandshake) -> None:
         peer, stream = greeting.credentials, greeting.stream
         assert peer is not None
         code = self._refusal(greeting, peer)
@@ -106,7 +106,7 @@ class QbServer(Server[QbGreeting]):
         """Create the connection and send the connect reply. Return 0, or an errno on failure."""
         size = min(max(wish, IPC_MESSAGE_BYTES_MIN), IPC_MESSAGE_BYTES_MAX)
         try:
-            connection = self._transport(self, stream, self.clients.next_number(), peer, size)
+            connection = self._transport(self, stream, self.clients.next_client_id(), peer, size)
         except OSError as reason:
             return EACCES if reason.errno == EPERM else reason.errno or EMFILE
         token = int.from_bytes(os.urandom(8)) >> 1

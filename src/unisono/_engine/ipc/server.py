@@ -58,7 +58,7 @@ class Greeting(ABC):
 
     def end(self) -> None:
         """Close the socket and unregister the handshake."""
-        self.owner.end_greeting(self)
+        self.owner.abort_handshake(self)
 
     @abstractmethod
     def read(self) -> bool:
@@ -158,7 +158,7 @@ class Server(ABC, Generic[_Greeting]):
             self._retry_timer.cancel()
             self._retry_timer = None
         for greeting in list(self._greetings):
-            self.end_greeting(greeting)
+            self.abort_handshake(greeting)
         for connection in list(self._connections):
             connection.alive = False
             self._release(connection)
@@ -175,7 +175,7 @@ class Server(ABC, Generic[_Greeting]):
         self.on_log(event, connection, reason)
         self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
 
-    def end_turn(self) -> None:
+    def end_batch(self) -> None:
         """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
         self.handler.submitted()
@@ -192,7 +192,7 @@ class Server(ABC, Generic[_Greeting]):
         """Emit a log event about a client."""
         self._log_events(Log(event, connection.client, self.service, reason))
 
-    def end_greeting(self, greeting: _Greeting) -> None:
+    def abort_handshake(self, greeting: _Greeting) -> None:
         """Close the socket of a peer that has not completed its handshake."""
         self._forget_greeting(greeting)
         greeting.stream.close()
@@ -237,7 +237,7 @@ class Server(ABC, Generic[_Greeting]):
         stuck, self._stuck = self._stuck, {}
         before = sum(connection.output_bytes for connection in stuck)
         for connection in stuck:
-            connection.flush_safely()
+            connection.flush_or_drop()
         if not self._stuck or sum(connection.output_bytes for connection in stuck) < before:
             self._retry_step = 0
 
@@ -253,15 +253,15 @@ class Server(ABC, Generic[_Greeting]):
         code = self.handler.admit(self.service, peer)
         if code in (0, EAGAIN):  # EAGAIN may no longer apply when the handshake completes
             greeting.holder = peer.uid
-            code = 0 if self._budget.await_greeting(greeting, peer.uid) else EMFILE
+            code = 0 if self._budget.add_handshake(greeting, peer.uid) else EMFILE
         if code:
             greeting.holder = REFUSED
             greeting.refusal = code
             self._refused(peer, code)
-            self._budget.await_greeting(greeting, REFUSED)
+            self._budget.add_handshake(greeting, REFUSED)
         self._greetings[greeting] = None
         greeting.timer = self.loop.call_later(
-            self._handshake_seconds_max, self.end_greeting, greeting
+            self._handshake_seconds_max, self.abort_handshake, greeting
         )
         self.loop.add_reader(greeting.stream, self._on_greeting, greeting)
 
@@ -272,7 +272,7 @@ class Server(ABC, Generic[_Greeting]):
         except BlockingIOError:
             return
         except (OSError, WireError):
-            self.end_greeting(greeting)
+            self.abort_handshake(greeting)
             return
         self._forget_greeting(greeting)
         self._welcome(greeting)

@@ -20,7 +20,7 @@ from unisono._engine.ipc.connection import Owner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken, create_ring
 
-REQUESTS_PER_TURN_MAX: Final = 128
+REQUESTS_PER_BATCH_MAX: Final = 128
 """Maximum number of requests read from one client per event-loop iteration."""
 _WAKE_BYTES: Final = memoryview(bytes(4_096))
 
@@ -110,7 +110,7 @@ class ShmConnection(QbConnection):
             self.sent(self.replies, self._replies.put(self.replies))
         if self.events or self.replies:
             if not self.is_behind:
-                self.fall_behind()
+                self.mark_behind()
             self.owner.retry(self)
         else:
             self.is_behind = False
@@ -142,7 +142,7 @@ class ShmConnection(QbConnection):
 
     def _on_stream(self) -> None:
         try:
-            count = len(self.stream.recv(REQUESTS_PER_TURN_MAX))
+            count = len(self.stream.recv(REQUESTS_PER_BATCH_MAX))
         except BlockingIOError:
             return
         except OSError:
@@ -169,13 +169,17 @@ class ShmConnection(QbConnection):
         except WireError as reason:
             self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
         finally:
-            owner.end_turn()
+            owner.end_batch()
 
     def _check_owed(self) -> None:
         """Cap the announced count at the number of requests in the ring, logging any excess."""
         found = self._requests.committed
         if found < self._owed:
-            self.owner.on_log(LogEvent.CLIENT_MISCOUNTED, self, f"{self._owed} instead of {found}")
+            self.owner.on_log(
+                LogEvent.CLIENT_MISCOUNTED,
+                self,
+                f"announced {self._owed} requests but wrote {found}",
+            )
             self._owed = found
 
     def _pay(self) -> None:

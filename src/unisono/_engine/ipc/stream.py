@@ -111,7 +111,7 @@ class FrameDecoder:
         self._at = 0
 
 
-class StreamGreeting(Greeting):
+class StreamHandshake(Greeting):
     """A stream peer whose first frame has not yet arrived in full."""
 
     __slots__ = ("credentials", "decoder", "first")
@@ -138,7 +138,7 @@ class StreamConnection(SocketConnection):
     __slots__ = ("_decoder", "_first", "_is_busy", "_output")
 
     def __init__(
-        self, owner: Owner, greeting: StreamGreeting, client: ClientId, credentials: Credentials
+        self, owner: Owner, greeting: StreamHandshake, client: ClientId, credentials: Credentials
     ) -> None:
         super().__init__(owner, greeting.stream, client, credentials)
         self._decoder = greeting.decoder
@@ -158,7 +158,7 @@ class StreamConnection(SocketConnection):
     def reply(self, message: Buffer) -> None:
         self._output.append(message)
         self.queued(len(message))
-        self.flush_safely()
+        self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
         length = sum(map(len, pieces))
@@ -212,7 +212,7 @@ class StreamConnection(SocketConnection):
             self._serve()
         else:
             self.owner.handler.submit(ClientRequest(self.client, frame))
-            self.owner.end_turn()
+            self.owner.end_batch()
 
     def _serve(self) -> None:
         """Submit buffered frames until none is complete or the client may no longer be served."""
@@ -227,23 +227,23 @@ class StreamConnection(SocketConnection):
         except WireError as reason:
             self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
         finally:
-            self.owner.end_turn()
+            self.owner.end_batch()
 
 
-class StreamServer(Server[StreamGreeting]):
+class StreamServer(Server[StreamHandshake]):
     """The server for clients that use the stream protocol."""
 
     _credentials = False
     _client_descriptors = 2  # stream, pidfd
 
-    def _greet(self, stream: socket.socket) -> StreamGreeting:
-        return StreamGreeting(stream)
+    def _greet(self, stream: socket.socket) -> StreamHandshake:
+        return StreamHandshake(stream)
 
-    def _welcome(self, greeting: StreamGreeting) -> None:
+    def _welcome(self, greeting: StreamHandshake) -> None:
         peer, stream = greeting.credentials, greeting.stream
         code = self._refusal(greeting, peer)
         if not code:
-            self._adopt(StreamConnection(self, greeting, self.clients.next_number(), peer))
+            self._adopt(StreamConnection(self, greeting, self.clients.next_client_id(), peer))
             return
         error = _REFUSALS.get(code, CsError.LIBRARY)
         with suppress(OSError):

@@ -109,9 +109,9 @@ def _make_pen(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
     def where() -> tuple[int, int]:
         return at, number
 
-    def move(to: int, next_number: int) -> None:
+    def move(to: int, next_client_id: int) -> None:
         nonlocal at, number
-        at, number = HEADER_BYTES if to == end else to, next_number
+        at, number = HEADER_BYTES if to == end else to, next_client_id
 
     return _RingWriter(on_log, shortcut, use, where, move)
 
