@@ -27,7 +27,7 @@ from unisono.ais._wire.ckpt import (
 )
 from unisono.ais._wire.evt import OpenChannel, Publish
 from unisono.ais._wire.lck import Lock, Locked, LockMode, OpenResource, Unlock
-from unisono.ais._wire.messages import DONE_ANSWER, decode_message, encode_message
+from unisono.ais._wire.messages import DONE_RESPONSE, decode_message, encode_message
 from unisono.ais._wire.objects import Done, Opened
 from unisono.ais._wire.stream import (
     HEADER,
@@ -132,13 +132,13 @@ class Unisono(Client):
         for key in range(KEYS):
             self.ask(CreateSection(handle, b"%d" % key), SectionName)
         self.bodies = [encode_message(Overwrite(handle, b"%d" % key, DATA)) for key in range(KEYS)]
-        self.result_bytes = len(encode_results(1, (DONE_ANSWER,)))
+        self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
     def publish(self, node: int) -> None:
         """Events on one channel."""
         handle = self.ask(OpenChannel(b"bench", 7), Opened).handle
         self.bodies = [encode_message(Publish(handle, (b"bench",), DATA))]
-        self.result_bytes = len(encode_results(1, (DONE_ANSWER,)))
+        self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
     def requests(self, count: int) -> bytes:
         frames = [encode_frame(FrameKind.CONFIRMED, None, self.answered)]

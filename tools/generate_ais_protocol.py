@@ -12,7 +12,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 from tools.pages import REFERENCE, finish
 from unisono.ais._wire import ckpt, clm, evt, identity, lck, msg
 from unisono.ais._wire.messages import MESSAGES
-from unisono.ais._wire.objects import Answer
+from unisono.ais._wire.objects import Response
 from unisono.ais._wire.stream import VERSION, FrameKind, Goodbye, Hello, Welcome
 
 TARGET = REFERENCE / "ais-protocol.md"
@@ -21,12 +21,12 @@ FRAMES = {
     FrameKind.REQUEST: ("program", "a message; the sequence is 1, 2, 3 and so on"),
     FrameKind.CONFIRMED: ("program", "nothing; the program has all answers up to this sequence"),
     FrameKind.WELCOME: ("daemon", "record `Welcome`; the answer to `Hello`"),
-    FrameKind.RESULT: ("daemon", "record `Answer`; the sequence is that of the request"),
+    FrameKind.RESULT: ("daemon", "record `Response`; the sequence is that of the request"),
     FrameKind.NOTICE: ("daemon", "a message that was not asked for; the sequence is 0"),
     FrameKind.GOODBYE: ("daemon", "record `Goodbye`; then the connection ends"),
 }
 FLAGS = (
-    identity.Right, identity.Doubt, ckpt.CheckpointFlag, ckpt.Update, evt.ChannelFlag,
+    identity.Right, identity.CredentialFlag, ckpt.CheckpointFlag, ckpt.Update, evt.ChannelFlag,
     msg.QueueFlag, msg.GroupTrack, lck.LockFlag, clm.Track,
 )  # fmt: skip
 """Several of them are added up, in fields that are numbers."""
@@ -72,7 +72,7 @@ same order, the byte strings, and all other fields:
 
 A byte string that is itself an item of a list is its length in four bytes, then the bytes.
 
-Times are nanoseconds; `END` is 2^63 - 1. An `Answer` has the code 1 if all went well; then its
+Times are nanoseconds; `END` is 2^63 - 1. An `Response` has the code 1 if all went well; then its
 body is a message.
 
 """
@@ -98,7 +98,7 @@ def kind_name(kind: Any) -> str:
     if origin is tuple:
         return f"list of {kind_name(arguments[0])}"
     if NoneType in arguments:
-        return f"optional {kind_name(next(each for each in arguments if each is not NoneType))}"
+        return f"optional {kind_name(next(argument for argument in arguments if argument is not NoneType))}"
     return f"`{kind.__name__}`"
 
 
@@ -112,14 +112,14 @@ def inner(kind: Any) -> Iterator[Any]:
     """Records and enumerations within a kind."""
     arguments = get_args(kind)
     if arguments:
-        for each in arguments:
-            yield from inner(each)
+        for argument in arguments:
+            yield from inner(argument)
     elif isinstance(kind, type) and issubclass(kind, IntEnum):
         yield kind
     elif hasattr(kind, "_fields"):
         yield kind
-        for each in get_type_hints(kind).values():
-            yield from inner(each)
+        for get_type_hint in get_type_hints(kind).values():
+            yield from inner(get_type_hint)
 
 
 def text() -> str:
@@ -130,7 +130,7 @@ def text() -> str:
         for kind, (sender, body) in FRAMES.items()
     ]
     lines.append(RECORDS)
-    first = (Hello, Welcome, Answer, Goodbye)
+    first = (Hello, Welcome, Response, Goodbye)
     used = dict.fromkeys(first)
     for record in (*first, *MESSAGES.values()):
         for hint in get_type_hints(record).values():
@@ -145,7 +145,7 @@ def text() -> str:
     used |= dict.fromkeys(FLAGS)
     lines.append("\n| enumeration or flags | values |\n|---|---|\n")
     lines += [
-        f"| `{kind.__name__}` | {', '.join(f'{each.name} {each.value}' for each in kind)} |\n"
+        f"| `{kind.__name__}` | {', '.join(f'{item.name} {item.value}' for item in kind)} |\n"
         for kind in used
         if issubclass(kind, IntEnum)
     ]

@@ -11,12 +11,12 @@ AIS_POLICY_ENTRIES_MAX: Final = 64
 """The maximum number of entries in a policy or in a list of expected owners."""
 AIS_ENTRY_NAMES_BYTES_MAX: Final = 512
 """The maximum combined length of the user, group and label in one policy entry."""
-AIS_LISTED_MAX: Final = 256
+AIS_LIST_PAGE_SIZE: Final = 256
 """The maximum number of objects that one list request examines."""
 AIS_OBJECTS_MAX: Final = 4_096
 """The default cluster-wide limit on objects of each kind. Quotas are configurable."""
 AIS_OBJECTS_PER_USER_MAX: Final = 256
-AIS_ROOT_SHARE: Final = 4
+AIS_ROOT_QUOTA_FACTOR: Final = 4
 """The factor by which root's quotas exceed those of other users."""
 AIS_BYTES_MAX: Final = 1024 * MIB
 """The default limit on the total size of checkpoints, queues and retained events."""
@@ -31,13 +31,13 @@ AIS_DEADLOCK_STEPS_MAX: Final = 10_000
 AIS_CONNECTIONS_MAX: Final = 8_192
 AIS_CONNECTIONS_PER_USER_MAX: Final = 256
 """The default limit on one user's connections, summed over all nodes."""
-AIS_OPENINGS_PER_CONNECTION_MAX: Final = 1_024
+AIS_HANDLES_PER_CONNECTION_MAX: Final = 1_024
 AIS_REQUESTS_PER_CONNECTION_MAX: Final = 256
 """The maximum number of pending requests and unacknowledged responses per connection."""
-AIS_REQUESTS_AT_ONCE: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
+AIS_REQUEST_WINDOW: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 """The client library's request window. It leaves room for requests that block."""
-AIS_FORMER_CONNECTIONS_MAX: Final = 1_024
-AIS_FORMER_NS: Final = 60 * SECOND
+AIS_LOST_CONNECTIONS_MAX: Final = 1_024
+AIS_LOST_CONNECTION_TTL_NS: Final = 60 * SECOND
 """How long the responses of a lost connection are kept for its client to query."""
 AIS_SECTION_BYTES_MAX: Final = 512 * KIB
 """The maximum size of a section and of one read, chosen to fit in one message."""
@@ -50,7 +50,7 @@ AIS_PATTERNS_MAX: Final = 10
 AIS_PATTERN_BYTES_MAX: Final = 255
 AIS_RETENTION_NS_MAX: Final = 100_000 * SECOND
 """The maximum retention time of an event: a little over a day, as in OpenSAF."""
-AIS_SUBSCRIPTIONS_PER_OPENING_MAX: Final = 16
+AIS_SUBSCRIPTIONS_PER_HANDLE_MAX: Final = 16
 """The subscription limit per handle. Each may have to be compared with every retained event."""
 AIS_DELIVERY_QUEUE_EVENTS_MAX: Final = 1_000
 """The maximum number of undelivered events per client (event.delivery_queue_size in OpenAIS)."""
@@ -62,7 +62,7 @@ AIS_EVENT_BYTES_SMALL: Final = KIB
 """The maximum data size of an event whose encoding is cached."""
 AIS_EVENT_OVERHEAD_BYTES: Final = 512
 """The memory overhead charged for each undelivered event."""
-AIS_NOTICES_UNREAD_MAX: Final = 1_000
+AIS_NOTIFICATIONS_UNREAD_MAX: Final = 1_000
 """The maximum number of unread notifications of one kind in a client."""
 AIS_SECTION_OVERHEAD_BYTES: Final = 128
 """The memory overhead reserved for each section that a checkpoint may contain."""
@@ -75,7 +75,7 @@ AIS_AREA_BYTES_MAX: Final = 4 * MIB
 """The maximum size of one priority area (SA_MSG_MAX_PRIORITY_AREA_SIZE_ID)."""
 AIS_QUEUES_PER_GROUP_MAX: Final = 256
 """The maximum number of queues in a group (SA_MSG_MAX_NUM_QUEUES_PER_GROUP_ID)."""
-AIS_NODE_FACTS_NS_MAX: Final = SECOND
+AIS_BOOT_TIME_WAIT_NS: Final = SECOND
 """How long a new membership view waits for its nodes to report their start times."""
 AIS_TIMERS_MAX: Final = 4_096
 """The maximum number of timers in one process."""
@@ -89,30 +89,30 @@ AIS_AUDIT_USERS_MAX: Final = 1_024
 """The maximum number of users whose audit lines are rate-limited separately."""
 AIS_AUDIT_OBJECTS_MAX: Final = 4_096
 """The maximum number of objects whose suppressed denials are counted separately."""
-AIS_OPENINGS_MAX: Final = 65_536
-AIS_OPENINGS_PER_USER_MAX: Final = 4_096
+AIS_HANDLES_MAX: Final = 65_536
+AIS_HANDLES_PER_USER_MAX: Final = 4_096
 """The default limit on a user's handles. Subscriptions count too, since each costs matching time.
 """
-AIS_CROWD: Final = 16
+AIS_FANOUT_THRESHOLD: Final = 16
 """The number of subscriptions, group members or locks above which a request is expensive."""
 AIS_COMPARISON_BYTES: Final = 256
 """The batch weight of one comparison, chosen so that a batch takes about 30 ms at most."""
-AIS_FILLED_BYTES: Final = 8 * KIB
+AIS_PADDING_BYTES_PER_COMPARISON: Final = 8 * KIB
 """The amount of zero padding in a section write that costs as much as one comparison."""
-AIS_FILLED_BYTES_MAX: Final = 4 * MIB
+AIS_PADDING_BYTES_MAX: Final = 4 * MIB
 """The maximum zero padding in a run of writes. A run with more is split into single requests."""
-AIS_ANSWER_BYTES_FREE: Final = 64
+AIS_RESPONSE_BYTES_EXEMPT: Final = 64
 """The size up to which a response is exempt from the quota, because accounting is too slow."""
-AIS_ANSWER_BYTES_MAX: Final = 512 * MIB
-AIS_ANSWER_BYTES_PER_USER_MAX: Final = 16 * MIB
+AIS_RESPONSE_BYTES_MAX: Final = 512 * MIB
+AIS_RESPONSE_BYTES_PER_USER_MAX: Final = 16 * MIB
 """The default limit on the size of one user's unacknowledged responses."""
 AIS_PARTS_MAX: Final = 1_024
 """The maximum number of parts in a write, ranges in a read or sections in a query."""
 AIS_BATCH_BYTES_MAX: Final = 256 * KIB
 """The maximum weight of one batch of operations, and of one user's queries per TICK."""
-AIS_QUESTION_BYTES: Final = KIB
+AIS_QUERY_OVERHEAD_BYTES: Final = KIB
 """The weight added to each query response to account for its typical processing time."""
-AIS_TURN_SECONDS: Final = 0.03
+AIS_QUERY_BUDGET_SECONDS: Final = 0.03
 """The time budget for one user's queries per TICK. Some short responses are slow to compute."""
 AIS_RUN_BYTES_MAX: Final = 64 * KIB
 """The maximum size of a run of requests that the daemon processes as one operation."""
@@ -126,16 +126,16 @@ AIS_UNREAD_BYTES_PER_USER_MAX: Final = 128 * MIB
 """The amount of unread output per user and node above which slow clients are disconnected."""
 AIS_OPERATION_OVERHEAD_BYTES: Final = 256
 """The overhead charged per request, in memory and in a batch. The cheapest take about 30 µs."""
-AIS_STRANGER_SECONDS: Final = 1.0
+AIS_AUTH_TIMEOUT_SECONDS: Final = 1.0
 """The time that members of the daemons' group have to authenticate.
 
 Each group change in the meantime grants half of this time.
 """
-AIS_GUESSES_MAX: Final = 1_000
+AIS_INVALID_HANDLES_MAX: Final = 1_000
 """The number of invalid handles after which a client is disconnected for probing."""
 AIS_COMPARE_SECONDS: Final = 10.0
 """The interval between cluster-wide comparisons of a part of the state."""
-AIS_DIFFERENCES_MAX: Final = 3
+AIS_DIVERGENCES_MAX: Final = 3
 """The number of state transfers after divergence that a daemon attempts before it exits."""
 AIS_COMPARED_BYTES: Final = 128 * KIB
 """The amount of state hashed per comparison (a few milliseconds), unless one object is larger."""

@@ -154,7 +154,7 @@ class AisDaemons:
                 f"`start_ais({process.node})`"
             )
         who = Credentials(process.pid, process.uid, process.gid)
-        program, stream = connect(who, DAEMON, self._make_direction)
+        client, stream = connect(who, DAEMON, self._make_direction)
         daemon.streams = [each for each in daemon.streams if not each.is_closed]
         daemon.streams.append(stream)
         principal = Principal(
@@ -165,7 +165,7 @@ class AisDaemons:
         loop.call_soon(
             admission.receive, cast("socket", stream), principal, context=daemon.process.context()
         )
-        return program
+        return client
 
     # -- final checks ------------------------------------------------------------------------------
 
@@ -178,7 +178,7 @@ class AisDaemons:
                 digests = shared.state.digests()
                 if states.setdefault(shared.replica.order, digests) != digests:
                     return "AIS state has diverged between nodes that applied the same operations"
-        errors = (line for line in self.lines if "An error in the services" in line)
+        errors = (line for line in self.lines if "Internal error in the AIS services" in line)
         return next(errors, "")
 
     async def close(self) -> None:

@@ -15,19 +15,19 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._daemon.members import QUESTIONS
 from unisono.ais._services.clm import Membership
-from unisono.ais._services.context import Refused
+from unisono.ais._services.context import RequestError
 from unisono.ais._services.state import State
 from unisono.ais._wire.clm import ClusterNode
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import (
-    Input,
     Members,
     Operation,
+    OperationType,
     decode_message,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import END, Answer, Audit, Notice, QuorumChanged, Reply
+from unisono.ais._wire.objects import END, AuditRecord, Notification, QuorumChanged, Reply, Response
 from unisono.ais._wire.records import encode
 from unisono.ais._wire.stream import (
     VERSION,
@@ -60,7 +60,7 @@ class Cluster:
         self.members = {node: Membership(node) for node in nodes}
         self.programs: dict[ConnectionId, Program] = {}
         self.servers: list[asyncio.Server] = []
-        self.audit: list[Audit] = []
+        self.audit: list[AuditRecord] = []
         self.is_quorate = True
         self.is_mute = False
         """Whether nobody gets an answer."""
@@ -78,10 +78,10 @@ class Cluster:
     async def serve(self, directory: Path, node: int, uid: int, gid: int = 0) -> Path:
         """Programs that connect through the directory are this user's, on this node."""
         directory.mkdir()  # noqa: ASYNC240  of the test's own
-        who = Principal(node, uid, gid or uid, pid=uid)
+        principal = Principal(node, uid, gid or uid, pid=uid)
 
         async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await self._serve(who, reader, writer)
+            await self._serve(principal, reader, writer)
 
         server = await asyncio.start_unix_server(accept, directory / "ais.sock")
         self.servers.append(server)
@@ -102,7 +102,7 @@ class Cluster:
             self.end(ident, CsError.LIBRARY, "this node was cut off")
         if nodes:
             body = encode(Members, Members(nodes))
-            self.order(Input.MEMBERS, body, ConnectionId(nodes[0], 1, 0))
+            self.order(OperationType.MEMBERS, body, ConnectionId(nodes[0], 1, 0))
 
     def set_quorum(self, is_quorate: bool) -> None:
         """Requests are served, or refused; programs are told."""
@@ -120,7 +120,7 @@ class Cluster:
         for node in nodes:
             self.incarnations[node] += 1
             me = ConnectionId(node, self.incarnations[node], 0)
-            self.order(Input.MEMBERS, encode(Members, Members(self.nodes)), me)
+            self.order(OperationType.MEMBERS, encode(Members, Members(self.nodes)), me)
 
     def end(self, ident: ConnectionId, code: CsError, reason: str) -> None:
         """The daemon ends a connection."""
@@ -144,7 +144,7 @@ class Cluster:
 
     def order(
         self,
-        kind: Input,
+        kind: OperationType,
         body: bytes = b"",
         origin: ConnectionId | None = None,
         sequence: int = 0,
@@ -163,16 +163,16 @@ class Cluster:
         if (due := self.state.deadline()) < END:
             loop = asyncio.get_running_loop()
             seconds = max(0, due - now) / SECOND + 0.001
-            self._alarm = loop.call_later(seconds, self.order, Input.TICK)
+            self._alarm = loop.call_later(seconds, self.order, OperationType.TICK)
 
     def _deliver(self) -> None:
         for output in self.state.drain():
             match output:
-                case Reply(ident, sequence, answer):
-                    self._write(ident, encode_frame(FrameKind.RESULT, answer, sequence))
-                case Notice(ident, value):
+                case Reply(ident, sequence, response):
+                    self._write(ident, encode_frame(FrameKind.RESULT, response, sequence))
+                case Notification(ident, value):
                     self._write(ident, encode_frame(FrameKind.NOTICE, value))
-                case Audit():
+                case AuditRecord():
                     self.audit.append(output)
         for membership in self.members.values():
             for notice in membership.drain():
@@ -185,52 +185,54 @@ class Cluster:
     # -- programs ----------------------------------------------------------------------------------
 
     async def _serve(
-        self, who: Principal, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, principal: Principal, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        ident = ConnectionId(who.node, self.incarnations[who.node], next(self._numbers))
+        ident = ConnectionId(principal.node, self.incarnations[principal.node], next(self._numbers))
         program = self.programs[ident] = Program(ident, writer)
         frames = FrameReader()
         with suppress(ConnectionError):  # it went without reading everything
             while data := await reader.read(1 << 16):
                 for frame in frames.feed(data):
                     if not self.is_deaf:
-                        self._on_frame(program, who, frame)
+                        self._on_frame(program, principal, frame)
         self.programs.pop(ident, None)
-        self.members[who.node].leave(ident)
-        self.order(Input.DISCONNECT, b"", ident)
+        self.members[principal.node].leave(ident)
+        self.order(OperationType.DISCONNECT, b"", ident)
         writer.close()
 
-    def _on_frame(self, program: Program, who: Principal, frame: Frame) -> None:
+    def _on_frame(self, program: Program, principal: Principal, frame: Frame) -> None:
         match frame.kind:
             case FrameKind.HELLO:
-                self.order(Input.CONNECT, encode(Principal, who), program.ident)
-                welcome = Welcome(VERSION, program.ident, who.node)
+                self.order(OperationType.CONNECT, encode(Principal, principal), program.ident)
+                welcome = Welcome(VERSION, program.ident, principal.node)
                 self._write(program.ident, encode_frame(FrameKind.WELCOME, welcome))
             case FrameKind.CONFIRMED:
                 program.confirmed = frame.sequence
             case FrameKind.REQUEST if frame.body[:2] in QUESTIONS:
-                answer = self._ask_membership(program.ident, decode_body(frame))
-                self._write(program.ident, encode_frame(FrameKind.RESULT, answer, frame.sequence))
+                response = self._ask_membership(program.ident, decode_body(frame))
+                self._write(program.ident, encode_frame(FrameKind.RESULT, response, frame.sequence))
             case FrameKind.REQUEST:
                 self._on_request(program, frame)
 
     def _on_request(self, program: Program, frame: Frame) -> None:
-        answer: Answer | None = Answer(CsError.TRY_AGAIN, b"no quorum")
+        response: Response | None = Response(CsError.TRY_AGAIN, b"no quorum")
         if self.is_quorate and program.ident.node in self.nodes:
-            answer = self.state.examine(program.ident, frame.body)
-        if answer is None:
-            self.order(Input.REQUEST, frame.body, program.ident, frame.sequence, program.confirmed)
+            response = self.state.dry_run(program.ident, frame.body)
+        if response is None:
+            self.order(
+                OperationType.REQUEST, frame.body, program.ident, frame.sequence, program.confirmed
+            )
         else:
             self._deliver()
-            self._write(program.ident, encode_frame(FrameKind.RESULT, answer, frame.sequence))
+            self._write(program.ident, encode_frame(FrameKind.RESULT, response, frame.sequence))
 
-    def _ask_membership(self, ident: ConnectionId, request: Any) -> Answer:
+    def _ask_membership(self, ident: ConnectionId, request: Any) -> Response:
         try:
             result = self.members[ident.node].ask(ident, request)
-        except Refused as refused:
-            return Answer(refused.code, refused.reason.encode(), refused.part)
+        except RequestError as refused:
+            return Response(refused.code, refused.reason.encode(), refused.part)
         assert decode_message(encode_message(result)) == result
-        return Answer(CsError.OK, body=encode_message(result))
+        return Response(CsError.OK, body=encode_message(result))
 
 
 class Threaded:

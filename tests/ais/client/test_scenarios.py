@@ -15,7 +15,7 @@ from tests.ais.client.worlds import QUOTAS, Simulated, World
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
 from unisono.ais import sa
-from unisono.ais._wire.ckpt import Chosen
+from unisono.ais._wire.ckpt import SectionFilter
 from unisono.ais._wire.clm import Change, Track
 from unisono.ais._wire.evt import LOST, LOST_PATTERN
 from unisono.ais._wire.lck import LockMode, LockStatus
@@ -331,7 +331,7 @@ def test_ckpt_13_iteration_skips_what_has_gone(one: Node, two: Node) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     for name in (b"a", b"b", b"c", b"d", b"e"):
         assert sa.saCkptSectionCreate(here, (name, END), name)[0] == Error.OK
-    error, iteration = sa.saCkptSectionIterationInitialize(there, Chosen.ANY, 0)
+    error, iteration = sa.saCkptSectionIterationInitialize(there, SectionFilter.ANY, 0)
     assert error == Error.OK
     assert sa.saCkptSectionDelete(here, b"a") == Error.OK
     assert sa.saCkptSectionDelete(here, b"c") == Error.OK

@@ -18,7 +18,7 @@ from unisono.ais._limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
-    AIS_NOTICES_UNREAD_MAX,
+    AIS_NOTIFICATIONS_UNREAD_MAX,
 )
 from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.objects import END, LIMITS, Quota
@@ -315,11 +315,11 @@ def test_event_channel_when_opened_for_one_thing_then_not_for_the_other(instance
 
 def test_limits_when_asked_for_then_are_those_of_the_cluster(instance: Path) -> None:
     evt, msg, lck = (start(service, instance) for service in ("Evt", "Msg", "Lck"))
-    objects = LIMITS[Quota.OBJECTS].in_all
+    objects = LIMITS[Quota.OBJECTS].total
     assert [sa.saEvtLimitGet(evt, number)[1] for number in (1, 2, 4)] == [objects, 65_536, 10]
     assert sa.saMsgLimitGet(msg, sa.SA_MSG_MAX_MESSAGE_SIZE_ID) == (Error.OK, AIS_MESSAGE_BYTES_MAX)
     assert sa.saMsgLimitGet(msg, sa.SA_MSG_MAX_NUM_QUEUES_ID) == (Error.OK, objects)
-    assert sa.saLckLimitGet(lck, 1) == (Error.OK, LIMITS[Quota.LOCKS].in_all)
+    assert sa.saLckLimitGet(lck, 1) == (Error.OK, LIMITS[Quota.LOCKS].total)
     assert sa.saLckOptionCheck(lck) == (Error.OK, 3)
     assert sa.saMsgMetadataSizeGet(msg) == (Error.OK, 0)
     queue = sa.saMsgQueueOpen(msg, "q", QUEUE, 1, END)[1]
@@ -387,10 +387,10 @@ def test_notices_when_more_than_can_wait_then_the_newest_are_told_and_dispatchin
     assert error == Error.OK
     notices = find_service(handle).connection.core.everything
     assert notices is not None
-    for number in range(AIS_NOTICES_UNREAD_MAX + 5):
+    for number in range(AIS_NOTIFICATIONS_UNREAD_MAX + 5):
         notices.put(SectionsChanged(1, (b"%d" % number,)))
     for _ in range(2):
         assert sa.saCkptDispatch(handle, DISPATCH_ALL) == Error.OK
-    assert len(told) == AIS_NOTICES_UNREAD_MAX
-    assert told[-1] == b"%d" % (AIS_NOTICES_UNREAD_MAX + 4)
+    assert len(told) == AIS_NOTIFICATIONS_UNREAD_MAX
+    assert told[-1] == b"%d" % (AIS_NOTIFICATIONS_UNREAD_MAX + 4)
     assert sa.saCkptFinalize(handle) == Error.OK

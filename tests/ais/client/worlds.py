@@ -323,7 +323,9 @@ class Daemons(World):
             async with services_on(self._directory, len(NODES)) as self._services:
                 await self._services.start(*NODES, sections=QUOTAS)
                 members = [each._members for each in self._services.services.values()]
-                await self._services.until(lambda: all(each._membership._told for each in members))
+                await self._services.until(
+                    lambda: all(each._membership._published for each in members)
+                )
                 ended.append(asyncio.Event())
                 ready.set()
                 await ended[0].wait()

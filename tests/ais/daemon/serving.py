@@ -1,6 +1,6 @@
 """AIS daemons in this process, on rings of real daemons, and programs that use them.
 
-Interface:   `Services` with `start`; `Program` speaks the frames itself, so that it can be wrong.
+Interface:   `Services` with `start`; `RawClient` speaks the frames itself, so that it can be wrong.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from unisono.ais._daemon.user_names import Names
 from unisono.ais._services.configuration import load
 from unisono.ais._services.state import State
 from unisono.ais._wire.messages import decode_message, encode_message
-from unisono.ais._wire.objects import Answer
+from unisono.ais._wire.objects import Response
 from unisono.ais._wire.stream import (
     HEADER,
     Frame,
@@ -43,7 +43,7 @@ def request_frame(message: bytes, sequence: int) -> bytes:
     return HEADER.pack(size, FrameKind.REQUEST, bytes(3), sequence) + message
 
 
-class Program:
+class RawClient:
     """One connection, without the library."""
 
     def __init__(self, stream: socket.socket) -> None:
@@ -51,7 +51,7 @@ class Program:
         self.stream = stream
         self.reader = FrameReader()
         self.frames: list[Frame] = []
-        self.answers: dict[int, Answer] = {}
+        self.responses: dict[int, Response] = {}
         self.notices: list[Any] = []
         self.goodbye: Goodbye | None = None
         self.sequence = 0
@@ -59,10 +59,10 @@ class Program:
     @classmethod
     async def connect(cls, path: Path, hello: bytes | None = None) -> Self:
         """Connected and welcome."""
-        program = cls(socket.socket(socket.AF_UNIX))
-        await asyncio.get_running_loop().sock_connect(program.stream, str(path))
-        await program.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
-        return program
+        client = cls(socket.socket(socket.AF_UNIX))
+        await asyncio.get_running_loop().sock_connect(client.stream, str(path))
+        await client.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
+        return client
 
     def close(self) -> None:
         self.stream.close()
@@ -80,7 +80,7 @@ class Program:
             body = decode_body(frame)
             match frame.kind:
                 case FrameKind.RESULT:
-                    self.answers[frame.sequence] = body
+                    self.responses[frame.sequence] = body
                 case FrameKind.NOTICE:
                     self.notices.append(body)
                 case FrameKind.GOODBYE:
@@ -112,9 +112,11 @@ class Program:
     async def ask(self, request: Any) -> Any:
         """The result, or the code of the error."""
         sequence = await self.begin(request)
-        await self.until(lambda: sequence in self.answers)
-        answer = self.answers.pop(sequence)
-        return decode_message(answer.body) if answer.code == CsError.OK else CsError(answer.code)
+        await self.until(lambda: sequence in self.responses)
+        response = self.responses.pop(sequence)
+        return (
+            decode_message(response.body) if response.code == CsError.OK else CsError(response.code)
+        )
 
 
 class Users:
@@ -139,7 +141,7 @@ class Services:
         self.ring = ring
         self.services: dict[int, AisService] = {}
         self.tasks: dict[int, asyncio.Task[None]] = {}
-        self.programs: list[Program] = []
+        self.programs: list[RawClient] = []
         self.processes: list[asyncio.subprocess.Process] = []
         self.lines: list[str] = []
 
@@ -184,10 +186,10 @@ class Services:
     def path(self, node: int) -> Path:
         return self.ring.path(node) / "ais.sock"
 
-    async def connect(self, node: int, hello: bytes | None = None) -> Program:
-        program = await Program.connect(self.path(node), hello)
-        self.programs.append(program)
-        return program
+    async def connect(self, node: int, hello: bytes | None = None) -> RawClient:
+        client = await RawClient.connect(self.path(node), hello)
+        self.programs.append(client)
+        return client
 
     async def connect_as(
         self,
@@ -197,7 +199,7 @@ class Services:
         *,
         real: int | None = None,
         start: Sequence[str] = (),
-    ) -> Program:
+    ) -> RawClient:
         """A program of another user. It is `relay.py` that speaks, told what to say."""
         ours, theirs = socket.socketpair()
         words = (self.path(node), uid if real is None else real, uid, gid, "")
@@ -205,10 +207,10 @@ class Services:
         with theirs:
             process = await asyncio.create_subprocess_exec(*argv, stdin=theirs)
         self.processes.append(process)
-        program = Program(ours)
-        self.programs.append(program)
-        await program.send(encode_frame(FrameKind.HELLO, Hello()))
-        return program
+        client = RawClient(ours)
+        self.programs.append(client)
+        await client.send(encode_frame(FrameKind.HELLO, Hello()))
+        return client
 
     def audit(self, *words: str) -> list[str]:
         """Lines of the audit log that have all these words."""
@@ -222,8 +224,8 @@ class Services:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def close(self) -> None:
-        for program in self.programs:
-            program.close()
+        for client in self.programs:
+            client.close()
         for process in self.processes:
             await process.wait()
         await self.stop(*self.tasks)
@@ -237,7 +239,7 @@ class Services:
         await self.until(lambda: len(orders()) == 1)
         digests = [self.state(node).digests() for node in self.tasks]
         assert all(each == digests[0] for each in digests)
-        assert not any(line.startswith("AIS: An error") for line in self.lines), self.lines
+        assert not any(line.startswith("AIS: Internal error") for line in self.lines), self.lines
 
     def state(self, node: int) -> State:
         shared = self.services[node]._state

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from tests.ais.daemon.serving import Program, Services
+from tests.ais.daemon.serving import RawClient, Services
 from unisono._base.errors import CsError
-from unisono.ais._limits import AIS_GUESSES_MAX
+from unisono.ais._limits import AIS_INVALID_HANDLES_MAX
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire import ckpt, evt, lck, msg
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
-from unisono.ais._wire.messages import Input, Operation, encode_message, encode_operation
+from unisono.ais._wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais._wire.objects import END, Close, Done, Kind, SetPolicy, Unlink
 from unisono.ais._wire.stream import FrameKind, Hello, encode_frame
 
@@ -35,7 +35,7 @@ OPEN_TO_ALL = (Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.READ, 
 class Victim:
     """Ann, with one object of each kind, and Bob on either node."""
 
-    def __init__(self, services: Services, ann: Program, bobs: list[Program]) -> None:
+    def __init__(self, services: Services, ann: RawClient, bobs: list[RawClient]) -> None:
         self.services = services
         self.ann = ann
         self.bobs = bobs
@@ -134,16 +134,16 @@ async def test_at_04_handle_when_opened_for_reading_then_not_written(victim: Vic
 
 async def test_at_05_handles_when_guessed_then_mean_nothing(victim: Victim) -> None:
     bob = victim.bobs[0]
-    for start in range(0, AIS_GUESSES_MAX, 100):
+    for start in range(0, AIS_INVALID_HANDLES_MAX, 100):
         for handle in range(start, start + 100):
             await bob.begin(Overwrite(handle, b"", b"his"))
-        await bob.until(lambda: bob.sequence in bob.answers)
+        await bob.until(lambda: bob.sequence in bob.responses)
         await bob.send(encode_frame(FrameKind.CONFIRMED, sequence=bob.sequence))
-    assert {answer.code for answer in bob.answers.values()} == {CsError.BAD_HANDLE}
+    assert {response.code for response in bob.responses.values()} == {CsError.BAD_HANDLE}
     await bob.begin(Close(1))
     await bob.until_end()
     assert bob.goodbye
-    assert victim.services.audit("op=speak", "res=deny", f"uid={BOB}")
+    assert victim.services.audit("op=protocol", "res=deny", f"uid={BOB}")
 
 
 async def test_at_12_sender_when_he_calls_himself_root_then_the_event_says_who_it_was(
@@ -169,7 +169,7 @@ async def test_at_17_events_when_not_wanted_then_fill_nobodys_queue(victim: Vict
     sender = (await bob.ask(evt.OpenChannel(b"open", 1))).handle
     for _ in range(1_200 // 100):
         numbers = [await bob.begin(evt.Publish(sender, (b"p",), b"his")) for _ in range(100)]
-        await bob.until(lambda last=numbers[-1]: last in bob.answers)
+        await bob.until(lambda last=numbers[-1]: last in bob.responses)
         await bob.send(encode_frame(FrameKind.CONFIRMED, sequence=bob.sequence))
     await ann.ask(evt.Publish(handle, (b"p",), b"hers"))
     await ann.until(lambda: ann.notices)
@@ -192,11 +192,11 @@ async def test_at_01_user_when_not_admitted_then_refused_before_he_says_anything
 
 
 async def test_at_30_program_when_set_uid_then_refused(victim: Victim) -> None:
-    program = await victim.services.connect_as(1, ANN, real=BOB)
-    await program.until_end()
-    assert program.goodbye
-    assert b"real user" in program.goodbye.reason
-    assert victim.services.audit("op=speak", "res=deny", f"uid={ANN}")
+    client = await victim.services.connect_as(1, ANN, real=BOB)
+    await client.until_end()
+    assert client.goodbye
+    assert b"real user" in client.goodbye.reason
+    assert victim.services.audit("op=protocol", "res=deny", f"uid={ANN}")
 
 
 PASSER = """
@@ -223,13 +223,13 @@ async def test_at_32_connection_when_handed_to_another_process_then_ended(victim
         await readable.wait()
         asyncio.get_running_loop().remove_reader(ours)
         _, (stream,), _, _ = socket.recv_fds(ours, 1, 1)
-        thief = Program(socket.socket(fileno=stream))
+        thief = RawClient(socket.socket(fileno=stream))
         victim.services.programs.append(thief)
         await thief.send(encode_frame(FrameKind.REQUEST, Unlink(Kind.CHECKPOINT, b"x"), 1))
         await thief.until_end()
     assert thief.goodbye
     assert thief.goodbye.code == CsError.ACCESS
-    assert victim.services.audit("op=speak", "res=deny", f"pid={process.pid}")
+    assert victim.services.audit("op=protocol", "res=deny", f"pid={process.pid}")
     await process.wait()
 
 
@@ -255,16 +255,16 @@ async def test_at_33_connection_when_its_process_has_ended_then_its_child_has_no
 ) -> None:
     ours, theirs = socket.socketpair()
     hello = encode_frame(FrameKind.HELLO, Hello()).hex()
-    program = Program(ours)
-    victim.services.programs.append(program)
+    client = RawClient(ours)
+    victim.services.programs.append(client)
     with theirs:
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-IS", "-c", HEIR, str(victim.services.path(1)), hello, stdin=theirs
         )
     await process.wait()
-    await program.until_end()
-    assert program.goodbye
-    assert program.goodbye.code == CsError.ACCESS
+    await client.until_end()
+    assert client.goodbye
+    assert client.goodbye.code == CsError.ACCESS
 
 
 LIAR = """
@@ -299,7 +299,7 @@ async def test_at_41_daemon_when_it_does_not_check_then_all_others_do(victim: Vi
     await victim.services.until(lambda: any(each.node == 2 for each in connections))
     bob = next(each for each in connections if each.node == 2)
     body = encode_message(Unlink(Kind.CHECKPOINT, b"x"))
-    operation = Operation(Input.REQUEST, bob, 0, 1000, body=body)
+    operation = Operation(OperationType.REQUEST, bob, 0, 1000, body=body)
     await state.replica.commit(*pack([encode_operation(operation)]))
     await victim.services.until(
         lambda: len(victim.services.audit("res=deny", f"uid={BOB}", "kind=checkpoint")) == 2

@@ -14,7 +14,7 @@ from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
-from unisono.ais._wire.messages import Input, Operation, encode_operation
+from unisono.ais._wire.messages import Operation, OperationType, encode_operation
 from unisono.ais._wire.objects import END, Kind, QuorumChanged
 from unisono.ais._wire.records import encode
 
@@ -25,16 +25,16 @@ async def test_lock_when_its_node_ends_then_the_next_program_has_it(cluster: Ser
     await cluster.start(1, 2, 3)
     first, second = await cluster.connect(1), await cluster.connect(2)
     handles = [
-        (await program.ask(OpenResource(b"master", True))).handle for program in (first, second)
+        (await client.ask(OpenResource(b"master", True))).handle for client in (first, second)
     ]
     locked = await first.ask(Lock(handles[0], LockMode.EXCLUSIVE))
     assert locked.status == LockStatus.GRANTED
     waiting = await second.begin(Lock(handles[1], LockMode.EXCLUSIVE))
     await first.until(lambda: first.notices)
-    assert waiting not in second.answers
+    assert waiting not in second.responses
     await cluster.stop(1)
-    await second.until(lambda: waiting in second.answers)
-    assert second.answers[waiting].code == CsError.OK
+    await second.until(lambda: waiting in second.responses)
+    assert second.responses[waiting].code == CsError.OK
     await first.until_end()
     assert first.goodbye
     cluster.services.pop(1)
@@ -72,17 +72,17 @@ print(any(b"secret" in data for data in heard), len(heard))
 async def test_stranger_when_in_the_group_then_left_out_and_told_of(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sealed_group, "AIS_STRANGER_SECONDS", 0.1)
+    monkeypatch.setattr(sealed_group, "AIS_AUTH_TIMEOUT_SECONDS", 0.1)
     await cluster.start(1, 2, 3)
-    program = await cluster.connect(1)
+    client = await cluster.connect(1)
     stranger = await asyncio.create_subprocess_exec(
         sys.executable, "-c", STRANGER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE
     )
     assert stranger.stdin is not None
     assert stranger.stdout is not None
     assert await stranger.stdout.readline() == b"here\n"
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
-    await program.ask(Overwrite(handle, b"", b"a secret"))
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await client.ask(Overwrite(handle, b"", b"a secret"))
     told = f"process {stranger.pid} on node 2: in the daemons' group without its key"
     await cluster.until(lambda: any(told in line for line in cluster.lines))
     stranger.stdin.write(b"\n")
@@ -90,7 +90,7 @@ async def test_stranger_when_in_the_group_then_left_out_and_told_of(
     assert has_secret == b"False"
     assert int(count) > 3
     await stranger.wait()
-    assert (await program.ask(Read(handle, (Range(b""),)))).data == (b"a secret",)
+    assert (await client.ask(Read(handle, (Range(b""),)))).data == (b"a secret",)
     await cluster.agree()
 
 
@@ -102,7 +102,7 @@ async def test_at_39_operation_when_about_programs_of_another_node_then_dropped_
     assert state is not None
     assert state.replica is not None
     root = encode(Principal, Principal(2, 0, 0))
-    forged = Operation(Input.CONNECT, ConnectionId(2, END, 1), 1, body=root)
+    forged = Operation(OperationType.CONNECT, ConnectionId(2, END, 1), 1, body=root)
     await state.replica.commit(*pack([encode_operation(forged)]))
     await cluster.agree()
     assert [cluster.state(node).rejected for node in (1, 2, 3)] == [1, 1, 1]
@@ -115,9 +115,9 @@ async def test_dist_9_node_when_its_state_differs_then_it_says_so_and_copies_the
 ) -> None:
     monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.05)
     await cluster.start(1, 2, 3)
-    program, misled = await cluster.connect(1), await cluster.connect(2)
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
-    await program.ask(Overwrite(handle, b"", b"data"))
+    client, misled = await cluster.connect(1), await cluster.connect(2)
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await client.ask(Overwrite(handle, b"", b"data"))
     await cluster.agree()
     (found,) = cluster.state(2).collections[Kind.CHECKPOINT].objects.values()
     found.sections[b""].data = b"dada"
@@ -132,7 +132,7 @@ async def test_dist_9_node_when_its_state_differs_then_it_says_so_and_copies_the
     assert told == ["AIS: The state of node 2 is not what the others have"] * 3
     differences = [cluster.services[n].status()["ais"]["differences"] for n in (1, 2, 3)]
     assert differences == [0, 1, 0]
-    assert not program.notices
+    assert not client.notices
     await cluster.agree()
 
 
@@ -153,13 +153,13 @@ async def test_node_when_its_state_differs_again_and_again_then_its_daemon_ends(
 @pytest.mark.long
 async def test_quorum_when_lost_then_programs_are_told_and_refused(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
-    program = await cluster.connect(1)
-    handle = (await program.ask(OpenResource(b"x", True))).handle
+    client = await cluster.connect(1)
+    handle = (await client.ask(OpenResource(b"x", True))).handle
     for node in (2, 3):
         await cluster.stop(node)
         cluster.ring.nodes[node].close()
-    await program.until(lambda: QuorumChanged(False) in program.notices)
-    assert await program.ask(Lock(handle, LockMode.SHARED)) == CsError.TRY_AGAIN
+    await client.until(lambda: QuorumChanged(False) in client.notices)
+    assert await client.ask(Lock(handle, LockMode.SHARED)) == CsError.TRY_AGAIN
 
 
 @pytest.mark.long
@@ -167,16 +167,16 @@ async def test_ring_daemon_when_it_starts_again_then_programs_are_served_again(
     cluster: Services,
 ) -> None:
     await cluster.start(1, 2, 3)
-    program, other = await cluster.connect(1), await cluster.connect(2)
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
-    await program.ask(Overwrite(handle, b"", b"data"))
+    client, other = await cluster.connect(1), await cluster.connect(2)
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    await client.ask(Overwrite(handle, b"", b"data"))
     cluster.ring.nodes[1].close()
-    await program.until(lambda: QuorumChanged(False) in program.notices)
+    await client.until(lambda: QuorumChanged(False) in client.notices)
     handle = (await other.ask(OpenCheckpoint(b"x", 1))).handle
     cluster.ring.make(1, quorum=QuorumSettings(votequorum=True, expected_votes=3)).start()
-    await program.until_end()
-    assert program.goodbye
-    assert b"cut off" in program.goodbye.reason
+    await client.until_end()
+    assert client.goodbye
+    assert b"cut off" in client.goodbye.reason
     again = await cluster.connect(1)
     handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
@@ -189,9 +189,9 @@ async def test_programs_when_they_come_and_go_without_quorum_then_nothing_piles_
     cluster.prepare(1, "admit: everybody")  # and waits for the other daemons
     await cluster.until(cluster.services[1].ready.done)
     for _ in range(20):
-        program = await cluster.connect(1)
-        await program.until(lambda program=program: program.frames)
-        program.close()
+        client = await cluster.connect(1)
+        await client.until(lambda client=client: client.frames)
+        client.close()
     await cluster.until(lambda: not cluster.services[1].status()["ais"]["programs"])
     shared = cluster.services[1]._state
     assert shared is not None
@@ -200,13 +200,13 @@ async def test_programs_when_they_come_and_go_without_quorum_then_nothing_piles_
 
 async def test_many_requests_at_once_are_answered_in_order(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
-    program = await cluster.connect(2)
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
+    client = await cluster.connect(2)
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
     numbers = []
     for number in range(50):
-        await program.begin(Overwrite(handle, b"", b"%d" % number))
-        numbers.append(await program.begin(Read(handle, (Range(b""),))))
-    await program.until(lambda: numbers[-1] in program.answers)
-    found = [program.answers[number].body for number in numbers]
+        await client.begin(Overwrite(handle, b"", b"%d" % number))
+        numbers.append(await client.begin(Read(handle, (Range(b""),))))
+    await client.until(lambda: numbers[-1] in client.responses)
+    found = [client.responses[number].body for number in numbers]
     assert [body.endswith(b"%d" % at) for at, body in enumerate(found)] == [True] * 50
     await cluster.agree()

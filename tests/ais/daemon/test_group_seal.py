@@ -9,8 +9,10 @@ ANN, BOB = (1, 100), (2, 100)
 TODAY, TOMORROW = b"today", b"tomorrow"
 
 
-def seal(who: tuple[int, int], secret: bytes = b"secret", salt: bytes = b"s" * 16) -> GroupSeal:
-    return GroupSeal([secret, b"previous"], b"purpose", who, salt)
+def seal(
+    principal: tuple[int, int], secret: bytes = b"secret", salt: bytes = b"s" * 16
+) -> GroupSeal:
+    return GroupSeal([secret, b"previous"], b"purpose", principal, salt)
 
 
 def test_message_when_opened_then_the_data_and_only_once() -> None:
@@ -65,9 +67,9 @@ def test_key_when_replaced_one_member_after_the_other_then_all_understand_each_o
     old, new = b"old", b"new"
     for ann_has, bob_has in ([old], [old, new]), ([old, new], [new, old]), ([new, old], [new]):
         ann, bob = GroupSeal(ann_has, b"", ANN, bytes(16)), GroupSeal(bob_has, b"", BOB, bytes(16))
-        for sender, who, receiver in ((ann, ANN, bob), (bob, BOB, ann)):
-            receiver.admit(sender.prove(b"", TODAY), who, TODAY)
-            assert receiver.open(sender.seal(b"data"), who) == b"data"
+        for sender, principal, receiver in ((ann, ANN, bob), (bob, BOB, ann)):
+            receiver.admit(sender.prove(b"", TODAY), principal, TODAY)
+            assert receiver.open(sender.seal(b"data"), principal) == b"data"
 
 
 def test_process_when_it_starts_anew_then_has_another_key() -> None:

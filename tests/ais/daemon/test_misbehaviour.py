@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from tests.ais.daemon.serving import Program, Services, request_frame
+from tests.ais.daemon.serving import RawClient, Services, request_frame
 from tests.ais.services.samples import mutated, sample
 from unisono import ais
 from unisono._base.errors import CsError
 from unisono._base.limits import MIB
-from unisono.ais._daemon import program as program_module
-from unisono.ais._limits import AIS_ROOT_SHARE, AIS_UNREAD_BYTES_SLOW
+from unisono.ais._daemon import client_connection
+from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
 from unisono.ais._services import delivery_queue
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
@@ -26,7 +26,7 @@ from unisono.ais._wire.msg import (
     QueueFlag,
     TrackGroup,
 )
-from unisono.ais._wire.objects import AskLimits, Close, Done, Kind, Limits, Unlink
+from unisono.ais._wire.objects import Close, Done, GetLimits, Kind, Limits, Unlink
 from unisono.ais._wire.stream import HEADER, FrameKind, Hello, encode_frame
 
 LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
@@ -42,13 +42,13 @@ async def test_at_50_requests_when_anything_is_asked_then_each_has_an_answer(
     random = Random(count)
     for kind in MESSAGES.values():
         for start in range(0, count, 100):
-            program = await services.connect(1)
+            client = await services.connect(1)
             for _ in range(min(100, count - start)):
-                await program.begin_raw(mutated(encode_message(sample(kind, random)), random))
-            await program.ask(OpenCheckpoint(b"", 0))
-            assert len(program.answers) == program.sequence - 1
-            assert not program.goodbye
-            program.close()
+                await client.begin_raw(mutated(encode_message(sample(kind, random)), random))
+            await client.ask(OpenCheckpoint(b"", 0))
+            assert len(client.responses) == client.sequence - 1
+            assert not client.goodbye
+            client.close()
     other = await services.connect(1)
     assert await other.ask(Read(1, ())) == CsError.BAD_HANDLE
     await services.agree()
@@ -81,13 +81,13 @@ async def test_program_when_it_sends_rubbish_then_it_is_told_and_others_are_serv
 async def test_at_43_programs_when_silent_then_ended_and_others_are_served(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(program_module, "HANDSHAKE_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(client_connection, "HANDSHAKE_SECONDS_MAX", 0.1)
     await services.start(1)
     silent = [await services.connect(1, HELLO[:count]) for count in range(10)]
     good = await services.connect(1)
     assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
-    for program in silent:
-        await program.until_end()
+    for client in silent:
+        await client.until_end()
     assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
 
 
@@ -102,10 +102,10 @@ async def test_program_when_it_asks_and_does_not_read_then_its_requests_wait(
     numbers = [await greedy.begin(Read(handle, (Range(b""),))) for _ in range(100)]
     for _ in range(20):
         assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
-    (most,) = {max(each.unread_bytes for each in services.services[1]._programs.values())}
+    (most,) = {max(each.unread_bytes for each in services.services[1]._clients.values())}
     assert AIS_UNREAD_BYTES_SLOW < most < 2 * AIS_UNREAD_BYTES_SLOW
-    await greedy.until(lambda: len(greedy.answers) == len(numbers))
-    assert {answer.code for answer in greedy.answers.values()} == {CsError.OK}
+    await greedy.until(lambda: len(greedy.responses) == len(numbers))
+    assert {response.code for response in greedy.responses.values()} == {CsError.OK}
 
 
 async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded_memory(
@@ -113,7 +113,7 @@ async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded
 ) -> None:
     """However many of them one user has."""
     monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", MIB)
-    monkeypatch.setattr(program_module, "AIS_UNREAD_BYTES_PER_USER_MAX", 4 * MIB)
+    monkeypatch.setattr(client_connection, "AIS_UNREAD_BYTES_PER_USER_MAX", 4 * MIB)
     await services.start(1)
     everything = (Filter(FilterKind.PASS_ALL),)
     for number in range(5):
@@ -128,8 +128,8 @@ async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded
         assert backlog.event_bytes < MIB + 100_000
         assert backlog.output_bytes < 5 * MIB
     assert backlog.event_bytes > MIB // 2
-    for program in services.programs:
-        program.close()
+    for client in services.programs:
+        client.close()
     await services.until(lambda: not services.services[1].status()["ais"]["programs"])
     assert (backlog.event_bytes, backlog.output_bytes) == (0, 0)
 
@@ -146,15 +146,15 @@ async def test_at_44_user_when_he_floods_the_ring_then_others_have_their_turn(
     for _ in range(50):
         await greedy.begin(Overwrite(handles[0], b"", bytes(100_000)))
     assert await good.ask(Overwrite(handles[1], b"", b"data")) == Done()
-    assert isinstance(good, Program)
-    await greedy.until(lambda: len(greedy.answers) == 50)
+    assert isinstance(good, RawClient)
+    await greedy.until(lambda: len(greedy.responses) == 50)
 
 
 async def test_at_43_user_when_he_has_all_connections_then_the_next_one_is_refused(
     services: Services,
 ) -> None:
     await services.start(1, sections="quota {\n connections_per_user: 2\n}")
-    most = 2 * (AIS_ROOT_SHARE if os.geteuid() == 0 else 1)
+    most = 2 * (AIS_ROOT_QUOTA_FACTOR if os.geteuid() == 0 else 1)
     programs = [await services.connect(1) for _ in range(most)]
     assert await programs[-1].ask(Read(1, ())) == CsError.BAD_HANDLE
     last = await services.connect(1)
@@ -169,17 +169,17 @@ async def test_at_43_user_when_he_has_all_connections_then_the_next_one_is_refus
 async def test_program_when_what_it_waits_at_ends_then_has_not_guessed(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(program_module, "AIS_GUESSES_MAX", 1)
+    monkeypatch.setattr(client_connection, "AIS_INVALID_HANDLES_MAX", 1)
     await services.start(1)
-    program = await services.connect(1)
+    client = await services.connect(1)
     for _ in range(3):
-        queue = (await program.ask(OpenQueue(b"q", QueueFlag.CREATE, ais.QUEUE))).handle
-        waiting = await program.begin(Get(queue))
-        assert await program.ask(Close(queue)) == Done()
-        assert program.answers.pop(waiting).code == CsError.BAD_HANDLE
-    await program.ask(CreateGroup(b"g", GroupPolicy.ROUND_ROBIN))
-    group = (await program.ask(TrackGroup(b"g", GroupTrack.CHANGES))).handle
-    await program.ask(Unlink(Kind.GROUP, b"g"))
+        queue = (await client.ask(OpenQueue(b"q", QueueFlag.CREATE, ais.QUEUE))).handle
+        waiting = await client.begin(Get(queue))
+        assert await client.ask(Close(queue)) == Done()
+        assert client.responses.pop(waiting).code == CsError.BAD_HANDLE
+    await client.ask(CreateGroup(b"g", GroupPolicy.ROUND_ROBIN))
+    group = (await client.ask(TrackGroup(b"g", GroupTrack.CHANGES))).handle
+    await client.ask(Unlink(Kind.GROUP, b"g"))
     for _ in range(3):
-        assert await program.ask(Close(group)) == CsError.BAD_HANDLE
-    assert isinstance(await program.ask(AskLimits()), Limits)
+        assert await client.ask(Close(group)) == CsError.BAD_HANDLE
+    assert isinstance(await client.ask(GetLimits()), Limits)

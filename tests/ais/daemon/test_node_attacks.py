@@ -9,13 +9,19 @@ from typing import Any
 import pytest
 
 from tests.ais.daemon.conftest import services_on
-from tests.ais.daemon.serving import SECRET, Program, Services
+from tests.ais.daemon.serving import SECRET, RawClient, Services
 from unisono._base.errors import CsError
 from unisono.ais._services.operation_queue import pack
 from unisono.ais._wire import lck
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais._wire.identity import ALL_RIGHTS, ConnectionId, Entry, Principal, Right
-from unisono.ais._wire.messages import Input, Members, Operation, encode_message, encode_operation
+from unisono.ais._wire.messages import (
+    Members,
+    Operation,
+    OperationType,
+    encode_message,
+    encode_operation,
+)
 from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
 from unisono.ais._wire.records import encode
 
@@ -25,14 +31,14 @@ PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
 KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
 
-async def keep(program: Program, name: bytes = b"x", *policy: Entry) -> int:
+async def keep(client: RawClient, name: bytes = b"x", *policy: Entry) -> int:
     """The handle of a checkpoint that has something in it."""
-    handle: int = (await program.ask(OpenCheckpoint(name, 7, KEPT, policy))).handle
-    assert await program.ask(Overwrite(handle, b"", b"hers")) == Done()
+    handle: int = (await client.ask(OpenCheckpoint(name, 7, KEPT, policy))).handle
+    assert await client.ask(Overwrite(handle, b"", b"hers")) == Done()
     return handle
 
 
-async def check(services: Services, victim: Program, handle: int) -> None:
+async def check(services: Services, victim: RawClient, handle: int) -> None:
     """She has what she had, and all nodes agree on it."""
     assert (await victim.ask(Read(handle, (Range(b""),)))).data == (b"hers",)
     assert not victim.goodbye
@@ -107,11 +113,11 @@ async def test_at_35_users_when_the_daemon_has_no_numbers_for_them_then_refused_
             await services.until(lambda: "Programs are served" in log.read_text())
             assert "has not all users" in log.read_text()
             for uid in (ANN, BOB):
-                program = await services.connect_as(1, uid)
-                await program.until_end()
-                assert program.goodbye
-                assert program.goodbye.code == CsError.ACCESS
-                assert b"stands for all users" in program.goodbye.reason
+                client = await services.connect_as(1, uid)
+                await client.until_end()
+                assert client.goodbye
+                assert client.goodbye.code == CsError.ACCESS
+                assert b"stands for all users" in client.goodbye.reason
             await services.until(lambda: log.read_text().count("op=connect objid=0 res=deny") == 2)
         finally:
             daemon.terminate()
@@ -126,10 +132,10 @@ async def test_at_36_roots_of_two_containers_when_each_is_another_user_here_then
     assert setpriv
     assert unshare
 
-    async def enter(node: int, uid: int) -> Program:
-        who = (setpriv or "", f"--reuid={uid}", "--regid=100", "--clear-groups")
+    async def enter(node: int, uid: int) -> RawClient:
+        principal = (setpriv or "", f"--reuid={uid}", "--regid=100", "--clear-groups")
         return await pair.connect_as(
-            node, -1, start=(*who, unshare or "", "--user", "--map-root-user")
+            node, -1, start=(*principal, unshare or "", "--user", "--map-root-user")
         )
 
     victim = await enter(1, ANN)
@@ -189,7 +195,7 @@ async def test_at_40_root_when_his_node_is_not_trusted_then_is_nobody_but_that_n
     await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: squash\n}")
     ann = await pair.connect_as(1, ANN)
     handle = await keep(ann)
-    program = ConnectionId(2, END, 1)
+    client = ConnectionId(2, END, 1)
     for_node = Entry(Right.OPEN | Right.READ, node=2)
     await keep(ann, b"shared", Entry(ALL_RIGHTS, is_owner=True), for_node)
     requests: list[Any] = [
@@ -201,16 +207,16 @@ async def test_at_40_root_when_his_node_is_not_trusted_then_is_nobody_but_that_n
     permissive = encode(Settings, Settings(is_permissive=True, version=99))
     await say(
         pair, 2,
-        Operation(Input.SETTINGS, program, 1, body=permissive),
-        Operation(Input.CONNECT, program, 1, body=root),
+        Operation(OperationType.SETTINGS, client, 1, body=permissive),
+        Operation(OperationType.CONNECT, client, 1, body=root),
         *(
-            Operation(Input.REQUEST, program, 1, number, body=encode_message(request))
+            Operation(OperationType.REQUEST, client, 1, number, body=encode_message(request))
             for number, request in enumerate(requests, 1)
         ),
     )  # fmt: skip
     await pair.agree()
-    answers = pair.state(1).connections[program].answers
-    assert [answer.code for answer in answers.values()] == [CsError.ACCESS] * 3
+    responses = pair.state(1).connections[client].responses
+    assert [response.code for response in responses.values()] == [CsError.ACCESS] * 3
     await pair.until(lambda: len(pair.audit("res=deny", "user=node:2", "flags=8")) == 8)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
     somebody = await pair.connect_as(2, BOB)
@@ -228,7 +234,7 @@ async def test_daemon_when_it_says_that_another_node_is_gone_then_not_believed(
     assert state is not None
     assert state.replica is not None
     alone = encode(Members, Members((2,), state.replica.round_name))
-    await say(pair, 2, Operation(Input.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
+    await say(pair, 2, Operation(OperationType.MEMBERS, ConnectionId(2, END, 0), 1, body=alone))
     await check(pair, ann, handle)
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
 
@@ -247,7 +253,7 @@ async def test_node_when_its_programs_are_not_served_then_they_are_told(pair: Se
 async def test_daemon_when_it_has_other_rules_about_nodes_then_left_out(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.ais._daemon.sealed_group.AIS_STRANGER_SECONDS", 0.1)
+    monkeypatch.setattr("unisono.ais._daemon.sealed_group.AIS_AUTH_TIMEOUT_SECONDS", 0.1)
     rules = "node {\n nodeid: 3\n trust: squash\n}"
     keys = "admit: everybody\n nodes: 2"
     await cluster.start(1, 2, keys=keys, sections=rules)

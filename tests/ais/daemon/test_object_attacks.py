@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from tests.ais.daemon.serving import Program, Services
+from tests.ais.daemon.serving import RawClient, Services
 from tests.ais.services.samples import mutated, sample
 from unisono._base.errors import CsError
 from unisono.ais._daemon import service
-from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_OPENINGS_PER_CONNECTION_MAX
+from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_HANDLES_PER_CONNECTION_MAX
 from unisono.ais._wire import ckpt, evt, lck, msg
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
@@ -27,7 +27,7 @@ from unisono.ais._wire.ckpt import (
 )
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
 from unisono.ais._wire.messages import MESSAGES, encode_message
-from unisono.ais._wire.objects import END, AskLimits, Closed, Done, Kind, SetPolicy
+from unisono.ais._wire.objects import END, Closed, Done, GetLimits, Kind, SetPolicy
 from unisono.ais._wire.stream import FrameKind, encode_frame
 
 pytestmark = pytest.mark.root
@@ -43,7 +43,7 @@ SECOND = 1_000_000_000
 class People:
     """Ann on node 1, and Bob on both."""
 
-    def __init__(self, services: Services, ann: Program, bobs: list[Program]) -> None:
+    def __init__(self, services: Services, ann: RawClient, bobs: list[RawClient]) -> None:
         self.services = services
         self.ann = ann
         self.bobs = bobs
@@ -61,11 +61,11 @@ async def people(pair: Services) -> AsyncIterator[People]:
     await pair.agree()
 
 
-async def ask_raw(program: Program, message: bytes) -> CsError:
+async def ask_raw(client: RawClient, message: bytes) -> CsError:
     """What no library would send."""
-    sequence = await program.begin_raw(message)
-    await program.until(lambda: sequence in program.answers)
-    return CsError(program.answers.pop(sequence).code)
+    sequence = await client.begin_raw(message)
+    await client.until(lambda: sequence in client.responses)
+    return CsError(client.responses.pop(sequence).code)
 
 
 async def test_requests_when_out_of_range_or_broken_then_invalid(people: People) -> None:
@@ -104,13 +104,13 @@ async def test_hidden_names_when_tried_then_as_if_there_were_none(people: People
     """AT-09."""
     assert (await people.ann.ask(OpenCheckpoint(b"secret/there", 7, KEPT))).handle
     for bob in people.bobs:
-        answers = []
+        responses = []
         for name in (b"secret/there", b"secret/where"):
             sequence = await bob.begin(OpenCheckpoint(name, 1))
-            await bob.until(lambda sequence=sequence, bob=bob: sequence in bob.answers)
-            answer = bob.answers[sequence]
-            answers.append((answer.code, answer.reason.replace(name, b"")))
-        assert answers == [(CsError.NOT_EXIST, b"there is no checkpoint ''")] * 2
+            await bob.until(lambda sequence=sequence, bob=bob: sequence in bob.responses)
+            response = bob.responses[sequence]
+            responses.append((response.code, response.reason.replace(name, b"")))
+        assert responses == [(CsError.NOT_EXIST, b"there is no checkpoint ''")] * 2
 
 
 async def test_listener_when_the_policy_is_narrowed_then_hears_nothing_more(people: People) -> None:
@@ -146,13 +146,13 @@ async def test_event_when_its_number_is_guessed_then_only_its_publisher_clears_i
         assert await bob.ask(evt.ClearRetention(handle, ident)) == CsError.ACCESS
         assert await bob.ask(evt.ClearRetention(handle, ident + 1)) == CsError.NOT_EXIST
     greedy = people.bobs[0]
-    for _ in range(AIS_OPENINGS_PER_CONNECTION_MAX // 100 + 1):
+    for _ in range(AIS_HANDLES_PER_CONNECTION_MAX // 100 + 1):
         numbers = [await greedy.begin(evt.OpenChannel(b"news", 2)) for _ in range(100)]
-        await greedy.until(lambda numbers=numbers: numbers[-1] in greedy.answers)
+        await greedy.until(lambda numbers=numbers: numbers[-1] in greedy.responses)
         await greedy.send(encode_frame(FrameKind.CONFIRMED, sequence=greedy.sequence))
-    codes = [answer.code for answer in greedy.answers.values()]
+    codes = [response.code for response in greedy.responses.values()]
     assert set(codes) == {CsError.OK, CsError.NO_RESOURCES}
-    assert codes.count(CsError.OK) < AIS_OPENINGS_PER_CONNECTION_MAX
+    assert codes.count(CsError.OK) < AIS_HANDLES_PER_CONNECTION_MAX
     await ann.ask(evt.Subscribe(channel, 1, EVERYTHING))
     await ann.until(lambda: ann.notices)
     assert ann.notices[0].event.data == b"hers"
@@ -170,8 +170,8 @@ async def test_reply_when_it_comes_again_or_from_somebody_else_then_not_taken(
     assert await other.ask(msg.Reply(received.ident, b"me")) == CsError.NOT_EXIST
     assert await bob.ask(msg.Reply(received.ident, b"bob")) == Done()
     assert await bob.ask(msg.Reply(received.ident, b"ann")) == CsError.NOT_EXIST
-    await ann.until(lambda: question in ann.answers)
-    assert ann.answers[question].body.endswith(b"bob")
+    await ann.until(lambda: question in ann.responses)
+    assert ann.responses[question].body.endswith(b"bob")
 
 
 async def test_denial_when_hidden_among_many_then_the_last_one_is_told_with_their_number(
@@ -209,7 +209,7 @@ async def harass(services: Services, node: int, seed: int, count: int) -> int:
             await bob.begin_raw(mutated(encode_message(request), random))
             await asyncio.sleep(0)  # others have their turn
             count -= 1
-        await bob.ask(AskLimits())
+        await bob.ask(GetLimits())
         bob.close()
     return connections
 

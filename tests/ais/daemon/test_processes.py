@@ -100,15 +100,15 @@ class Cluster:
             assert self.daemons[index].poll() is None, text
             time.sleep(0.05)
 
-    def run(self, index: int, user: int, program: str) -> "subprocess.Popen[str]":
-        argv = [sys.executable, "-c", HEAD + program, self.path(index)]
+    def run(self, index: int, user: int, client: str) -> "subprocess.Popen[str]":
+        argv = [sys.executable, "-c", HEAD + client, self.path(index)]
         pipe = subprocess.PIPE
         return subprocess.Popen(
             argv, stdin=pipe, stdout=pipe, text=True, user=user, group=100, extra_groups=[]
         )
 
-    def ask(self, index: int, user: int, program: str) -> str:
-        with self.run(index, user, program) as process:
+    def ask(self, index: int, user: int, client: str) -> str:
+        with self.run(index, user, client) as process:
             return process.communicate(timeout=SECONDS_MAX)[0].strip()
 
     def stop(self) -> None:

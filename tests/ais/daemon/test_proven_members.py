@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.ais._daemon.proven_members import ProvenMembers, ProvenView, name_phase
+from unisono.ais._daemon.proven_members import ProvenMembers, ProvenView, phase_id
 from unisono.ais._limits import AIS_NONCES_MAX
 
 Member = tuple[int, int]
@@ -17,7 +17,7 @@ def view(*members: Member, quorate: bool = True) -> ProvenView:
 
 def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
     """A nonce, in the phase that began with these members."""
-    return group.nonce(member, name_phase(members or group.everybody), value)
+    return group.nonce(member, phase_id(members or group.everybody), value)
 
 
 def prove(group: ProvenMembers, *members: Member) -> ProvenView | None:
@@ -46,7 +46,7 @@ def test_stranger_when_silent_then_the_others_go_on_without_him() -> None:
     assert prove(group, A, B) == view(A, B)
     assert group.view([A, B, X], quorate=True) is None
     assert prove(group, A, B) is None
-    assert group.strangers == {X}
+    assert group.unauthenticated == {X}
     assert group.view([A, B, C, X], quorate=True) is None
     assert prove(group, A, B, C) == view(A, B, C)
     assert group.view([A, B, C], quorate=True) is None
@@ -117,21 +117,21 @@ def test_views_when_anything_happens_then_equal_for_newcomers_and_others(seed: i
     phase = b""
     for number in range(300):
         views: dict[Member, Any] = {}
-        who = random.choice(people)
+        principal = random.choice(people)
         what = random.choice(("move", "nonce", "nonce", "proved", "proved", "proved", "closed"))
         if what == "move":
-            present ^= {who}
-            if who in present:
-                groups[who] = ProvenMembers()
+            present ^= {principal}
+            if principal in present:
+                groups[principal] = ProvenMembers()
             else:
-                groups.pop(who)
+                groups.pop(principal)
             views = {each: groups[each].view(present, quorate=True) for each in present}
-            phase = name_phase(present) if who in present else phase
+            phase = phase_id(present) if principal in present else phase
         elif what == "nonce":
             for each in present:
-                groups[each].nonce(who, phase, b"%d" % number)
-        elif what == "proved" and who in present - {X} and groups[who].is_challenged:
-            views = {each: groups[each].proved(who) for each in present}
+                groups[each].nonce(principal, phase, b"%d" % number)
+        elif what == "proved" and principal in present - {X} and groups[principal].is_challenged:
+            views = {each: groups[each].proved(principal) for each in present}
         elif what == "closed":
             views = {each: groups[each].closed() for each in present}
         told = {groups[each]._told for each in present if groups[each].is_complete}

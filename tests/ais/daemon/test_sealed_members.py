@@ -75,21 +75,21 @@ class Group:
             if view := daemon.members.view(self.members, quorate=self.quorate):
                 daemon.change(view)
 
-    def give(self, who: Member, other: "Group") -> None:
+    def give(self, principal: Member, other: "Group") -> None:
         """The network breaks, or is whole again: he is with these others from now on."""
-        other.daemons[who] = self.daemons.pop(who)
-        self.waiting.pop(who, None)
+        other.daemons[principal] = self.daemons.pop(principal)
+        self.waiting.pop(principal, None)
         self.tell()
         other.tell()
 
-    def pose(self, who: Member | None) -> None:
+    def pose(self, principal: Member | None) -> None:
         """The stranger leaves, and comes back as this one."""
         if self.stranger:
             self.waiting.pop(self.stranger, None)
             self.stranger = None
             self.tell()
-        if who:
-            self.stranger = who
+        if principal:
+            self.stranger = principal
             self.tell()
 
     def deliver(self) -> bool:
@@ -109,11 +109,11 @@ class Group:
             daemon.receive(message, sender)
         return True
 
-    def write(self, who: Member) -> None:
+    def write(self, principal: Member) -> None:
         for _ in range(self.random.randrange(10)):
             self.numbers += 1
-            sealed = self.daemons[who].members.seal(b"%d" % self.numbers)
-            self.waiting.setdefault(who, []).append(sealed)
+            sealed = self.daemons[principal].members.seal(b"%d" % self.numbers)
+            self.waiting.setdefault(principal, []).append(sealed)
 
     def attack(self) -> None:
         assert self.stranger
@@ -135,7 +135,7 @@ class Group:
             while self.deliver():
                 self.check()
             for daemon in self.daemons.values():
-                daemon.members.hurry()
+                daemon.members.on_timeout()
 
 
 SEEDS = 100
@@ -169,7 +169,7 @@ def test_stranger_when_he_sends_old_messages_again_then_all_views_are_equal_with
         elif chance < 0.31 and group.daemons:
             group.slow = random.choice([None, *group.daemons])
         elif chance < 0.4 and group.daemons:
-            random.choice(list(group.daemons.values())).members.hurry()
+            random.choice(list(group.daemons.values())).members.on_timeout()
         elif chance < 0.6 and group.daemons:
             group.write(random.choice(list(group.daemons)))
         else:

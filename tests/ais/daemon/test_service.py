@@ -7,7 +7,7 @@ import pytest
 
 from tests.ais.daemon.serving import Services, Users
 from unisono._base.errors import CsError
-from unisono.ais._daemon import program as program_module
+from unisono.ais._daemon import client_connection
 from unisono.ais._limits import AIS_REQUEST_BYTES_MAX
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
@@ -19,10 +19,10 @@ from unisono.ais._wire.ckpt import (
     Read,
     Write,
 )
-from unisono.ais._wire.clm import AskNode, ClusterNode
+from unisono.ais._wire.clm import ClusterNode, GetNode
 from unisono.ais._wire.identity import Entry
 from unisono.ais._wire.messages import encode_message
-from unisono.ais._wire.objects import AskLimits, Done, Limits
+from unisono.ais._wire.objects import Done, GetLimits, Limits
 from unisono.ais._wire.stream import FrameKind, encode_frame
 
 ONE_SECTION = CheckpointAttributes(1, 1000, 0, 1, 1000, 0)
@@ -30,12 +30,12 @@ ONE_SECTION = CheckpointAttributes(1, 1000, 0, 1, 1000, 0)
 
 async def test_program_when_it_writes_then_reads_what_it_wrote(services: Services) -> None:
     await services.start(1)
-    program = await services.connect(1)
-    opened = await program.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))
-    assert await program.ask(Overwrite(opened.handle, b"", b"data")) == Done()
-    assert (await program.ask(Read(opened.handle, (Range(b""),)))).data == (b"data",)
-    assert await program.ask(Read(1, (Range(b""),))) == CsError.BAD_HANDLE
-    while (node := await program.ask(AskNode())) == CsError.TRY_AGAIN:
+    client = await services.connect(1)
+    opened = await client.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))
+    assert await client.ask(Overwrite(opened.handle, b"", b"data")) == Done()
+    assert (await client.ask(Read(opened.handle, (Range(b""),)))).data == (b"data",)
+    assert await client.ask(Read(1, (Range(b""),))) == CsError.BAD_HANDLE
+    while (node := await client.ask(GetNode())) == CsError.TRY_AGAIN:
         pass  # the daemon looks its nodes up
     assert isinstance(node, ClusterNode)
     assert (node.node, node.is_member) == (1, True)
@@ -45,33 +45,33 @@ async def test_program_when_it_writes_then_reads_what_it_wrote(services: Service
 async def test_requests_when_others_have_turns_between_them_then_answered_in_order(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(program_module, "TURN_SECONDS", -1)
+    monkeypatch.setattr(client_connection, "TIME_SLICE_SECONDS", -1)
     await services.start(1)
-    program = await services.connect(1)
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))).handle
-    requests = [Overwrite(handle, b"", b"data"), Read(handle, (Range(b""),)), AskNode(7)] * 20
-    first = program.sequence + 1
+    client = await services.connect(1)
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))).handle
+    requests = [Overwrite(handle, b"", b"data"), Read(handle, (Range(b""),)), GetNode(7)] * 20
+    first = client.sequence + 1
     frames = (encode_frame(FrameKind.REQUEST, each, at) for at, each in enumerate(requests, first))
-    await program.send(b"".join(frames))
-    program.sequence += len(requests)
-    assert (await program.ask(Read(handle, (Range(b""),)))).data == (b"data",)
-    assert len(program.answers) == len(requests)
+    await client.send(b"".join(frames))
+    client.sequence += len(requests)
+    assert (await client.ask(Read(handle, (Range(b""),)))).data == (b"data",)
+    assert len(client.responses) == len(requests)
 
 
 async def test_request_when_as_large_as_possible_then_written_and_beyond_refused(
     services: Services,
 ) -> None:
     await services.start(1)
-    program = await services.connect(1)
+    client = await services.connect(1)
     two = CheckpointAttributes(1, 2**20, 0, 2, 2**19, 1)
-    handle = (await program.ask(OpenCheckpoint(b"x", 7, two))).handle
+    handle = (await client.ask(OpenCheckpoint(b"x", 7, two))).handle
     for name in (b"a", b"b"):
-        await program.ask(CreateSection(handle, name))
+        await client.ask(CreateSection(handle, name))
     empty = Write(handle, (Part(b"a", 0, b""), Part(b"b", 0, b"")))
     space = AIS_REQUEST_BYTES_MAX - len(encode_message(empty))
     for more, result in ((0, Done(2)), (1, CsError.TOO_BIG)):
         parts = Part(b"a", 0, bytes(space // 2)), Part(b"b", 0, bytes(space - space // 2 + more))
-        assert await program.ask(Write(handle, parts)) == result
+        assert await client.ask(Write(handle, parts)) == result
 
 
 async def test_program_when_the_configuration_changes_then_stays_as_long_as_it_is_admitted(
@@ -81,16 +81,16 @@ async def test_program_when_the_configuration_changes_then_stays_as_long_as_it_i
     users = {1: {"me": me, "other": me + 1, "root": 0}}
     await services.start(1, keys="admit: uid=me", sections="node {\n users: names\n}", users=users)
     service = services.services[1]
-    program = await services.connect(1)
-    await program.ask(AskLimits())
+    client = await services.connect(1)
+    await client.ask(GetLimits())
     settings = service._settings
     service.configure(settings)
-    assert isinstance(await program.ask(AskLimits()), Limits)
+    assert isinstance(await client.ask(GetLimits()), Limits)
     everybody_else = (Entry(0, uid=me, denies=True), Entry(0, everybody=True))
     service.configure(settings._replace(admitted=everybody_else))
-    await program.until_end()
-    assert program.goodbye
-    assert program.goodbye.code == CsError.ACCESS
+    await client.until_end()
+    assert client.goodbye
+    assert client.goodbye.code == CsError.ACCESS
 
 
 async def test_program_when_excluded_while_its_names_are_looked_up_then_not_served(
@@ -102,10 +102,10 @@ async def test_program_when_excluded_while_its_names_are_looked_up_then_not_serv
     services.prepare(1, "admit: uid=me", "node {\n users: names\n}", users)
     await services.until(lambda: services.services[1].status()["ais"]["serves"])
     service = services.services[1]
-    program = await services.connect(1)
+    client = await services.connect(1)
     await services.until(lambda: service._names._tasks)
     service.configure(service._settings._replace(admitted=(Entry(0, uid=me, denies=True),)))
     is_found.set()
-    await program.until_end()
-    assert program.goodbye
-    assert program.goodbye.code == CsError.ACCESS
+    await client.until_end()
+    assert client.goodbye
+    assert client.goodbye.code == CsError.ACCESS

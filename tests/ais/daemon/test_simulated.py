@@ -17,7 +17,7 @@ from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwri
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.lck import Lock, LockMode, OpenResource, Unlock
 from unisono.ais._wire.messages import decode_message, encode_message
-from unisono.ais._wire.objects import END, Closed, Notice, Output, Reply, Settings
+from unisono.ais._wire.objects import END, Closed, Notification, Output, Reply, Settings
 from unisono.testing import Cluster, Process
 
 KEPT = CheckpointAttributes(1, 9, END, 1, 9, 0)
@@ -37,29 +37,29 @@ class Counter:
         self.tried = 0
         self.lines: list[str] = []
         self.connection = ConnectionId(0, 0, 0)
-        self.answers: dict[int, asyncio.Future[Any]] = {}
+        self.responses: dict[int, asyncio.Future[Any]] = {}
         self.sequence = 0
         self.shared: SharedState
 
     def deliver(self, output: Output) -> None:
         if isinstance(output, Reply) and output.connection == self.connection:
-            self.answers.pop(output.sequence).set_result(output.answer)
-        elif isinstance(output, Notice) and isinstance(output.value, Closed):
+            self.responses.pop(output.sequence).set_result(output.response)
+        elif isinstance(output, Notification) and isinstance(output.value, Closed):
             if output.connection == self.connection and not output.value.handle:
-                for answer in self.answers.values():
-                    answer.set_exception(Ended())
-                self.answers.clear()
+                for response in self.responses.values():
+                    response.set_exception(Ended())
+                self.responses.clear()
 
     async def ask(self, request: Any) -> Any:
         self.sequence += 1
         sequence = self.sequence
-        future = self.answers[sequence] = asyncio.get_running_loop().create_future()
+        future = self.responses[sequence] = asyncio.get_running_loop().create_future()
         self.shared.requests.confirm(self.connection, sequence - 1)
         self.shared.request(self.connection, sequence, encode_message(request))
-        answer = await future
-        if answer.code != CsError.OK:
-            raise Ended(answer)
-        return decode_message(answer.body)
+        response = await future
+        if response.code != CsError.OK:
+            raise Ended(response)
+        return decode_message(response.body)
 
     async def serve(self, instance: Process) -> None:
         async with unisono.connect(instance, reconnect=True) as node:

@@ -1,6 +1,6 @@
 """Programs on the nodes of a cluster whose AIS states apply the same operations, in virtual time.
 
-Every step checks what must always hold: the states and their outputs are equal, `examine` foretells
+Every step checks what must always hold: the states and their outputs are equal, `dry_run` foretells
 the answer and changes nothing, and a state made from a snapshot equals the one that gave it.
 """
 
@@ -12,14 +12,14 @@ from unisono._base.ids import SECOND
 from unisono.ais._services.state import State
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import (
-    Input,
     Members,
     Operation,
+    OperationType,
     decode_message,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import Answer, Audit, Notice, Reply, Settings
+from unisono.ais._wire.objects import AuditRecord, Notification, Reply, Response, Settings
 from unisono.ais._wire.records import encode
 
 BEGIN = 1_000_000 * SECOND
@@ -28,44 +28,46 @@ BEGIN = 1_000_000 * SECOND
 class Program:
     """One connection."""
 
-    def __init__(self, cluster: "Cluster", ident: ConnectionId, who: Principal) -> None:
+    def __init__(self, cluster: "Cluster", ident: ConnectionId, principal: Principal) -> None:
         self.cluster = cluster
         self.ident = ident
-        self.who = who
+        self.principal = principal
         self.sequence = 0
-        self.answers: dict[int, Answer] = {}
+        self.responses: dict[int, Response] = {}
         self.notices: list[Any] = []
         cluster.programs[ident] = self
-        cluster.order(Input.CONNECT, encode(Principal, who), ident)
+        cluster.order(OperationType.CONNECT, encode(Principal, principal), ident)
 
     def send(self, request: Any) -> int:
         """Ask; the sequence of the request."""
         self.sequence += 1
         data = request if isinstance(request, bytes) else encode_message(request)
-        foretold = self.cluster.examine(self.ident, data)
+        foretold = self.cluster.dry_run(self.ident, data)
         if foretold and self.ident not in self.cluster.states[0].context.connections:
-            self.answers[self.sequence] = foretold  # its daemon says so
+            self.responses[self.sequence] = foretold  # its daemon says so
             return self.sequence
-        self.cluster.order(Input.REQUEST, data, self.ident, self.sequence)
+        self.cluster.order(OperationType.REQUEST, data, self.ident, self.sequence)
         if foretold is not None:
-            assert self.answers[self.sequence] == foretold, request
+            assert self.responses[self.sequence] == foretold, request
         return self.sequence
 
-    def answer(self, sequence: int) -> Any:
+    def response(self, sequence: int) -> Any:
         """The result, the code of the error, or None without an answer."""
-        answer = self.answers.get(sequence)
-        if answer is None:
+        response = self.responses.get(sequence)
+        if response is None:
             return None
-        return decode_message(answer.body) if answer.code == CsError.OK else CsError(answer.code)
+        return (
+            decode_message(response.body) if response.code == CsError.OK else CsError(response.code)
+        )
 
     def ask(self, request: Any) -> Any:
         """The same at once."""
-        return self.answer(self.send(request))
+        return self.response(self.send(request))
 
     def open(self, request: Any) -> int:
         """A handle."""
         opened = self.ask(request)
-        assert not isinstance(opened, CsError), self.answers[self.sequence]
+        assert not isinstance(opened, CsError), self.responses[self.sequence]
         return int(opened.handle)
 
     def told(self) -> list[Any]:
@@ -75,7 +77,7 @@ class Program:
 
     def exit(self) -> None:
         """The program ends."""
-        self.cluster.order(Input.DISCONNECT, b"", self.ident)
+        self.cluster.order(OperationType.DISCONNECT, b"", self.ident)
 
 
 class Cluster:
@@ -85,13 +87,17 @@ class Cluster:
         self.now = BEGIN
         self.states = [State(), State()]
         self.programs: dict[ConnectionId, Program] = {}
-        self.audit: list[Audit] = []
+        self.audit: list[AuditRecord] = []
         self.numbers = iter(range(1, 1 << 30))
         if settings:
-            self.order(Input.SETTINGS, encode(Settings, settings))
+            self.order(OperationType.SETTINGS, encode(Settings, settings))
 
     def order(
-        self, kind: Input, body: bytes = b"", origin: ConnectionId | None = None, sequence: int = 0
+        self,
+        kind: OperationType,
+        body: bytes = b"",
+        origin: ConnectionId | None = None,
+        sequence: int = 0,
     ) -> None:
         """All apply this; what comes of it goes to the programs."""
         origin = origin or ConnectionId(1, 1, 0)
@@ -104,56 +110,56 @@ class Cluster:
         assert outputs == others
         for output in outputs:
             match output:
-                case Reply(connection, number, answer):
-                    self.programs[connection].answers[number] = answer
-                case Notice(connection, value):
+                case Reply(connection, number, response):
+                    self.programs[connection].responses[number] = response
+                case Notification(connection, value):
                     self.programs[connection].notices.append(value)
-                case Audit():
+                case AuditRecord():
                     self.audit.append(output)
 
-    def examine(self, ident: ConnectionId, data: bytes) -> Answer | None:
+    def dry_run(self, ident: ConnectionId, data: bytes) -> Response | None:
         """What a daemon says before, which changes nothing."""
         state = self.states[0]
         before = state.context.last_id, len(state.context.connections)
-        answer = state.examine(ident, data)
+        response = state.dry_run(ident, data)
         assert before == (state.context.last_id, len(state.context.connections))
         state.drain()
-        return answer
+        return response
 
     def connect(self, node: int = 1, uid: int = 1001, gid: int = 0, **more: Any) -> Program:
         """A new program; its group has the user's number."""
-        who = Principal(node, uid, gid or uid, **more)
-        return Program(self, ConnectionId(node, 1, next(self.numbers)), who)
+        principal = Principal(node, uid, gid or uid, **more)
+        return Program(self, ConnectionId(node, 1, next(self.numbers)), principal)
 
     def wait(self, seconds: float) -> None:
         """Time passes, and the daemons notice what is due."""
         end = self.now + int(seconds * SECOND)
         while (due := self.states[0].deadline()) <= end:
             self.now = max(due, self.now)
-            self.order(Input.TICK)
+            self.order(OperationType.TICK)
         self.now = end
-        self.order(Input.TICK)
+        self.order(OperationType.TICK)
 
     def lose(self, *gone: int) -> None:
         """These nodes leave."""
         nodes = sorted({ident.node for ident in self.programs}.difference(gone))
         origin = ConnectionId(nodes[0], 1, 0)
-        self.order(Input.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
+        self.order(OperationType.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
 
     def restart(self, node: int) -> None:
         """The daemon of this node ends, and another one begins."""
         nodes = tuple(sorted({ident.node for ident in self.programs}))
-        self.order(Input.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
+        self.order(OperationType.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
 
     def join(self) -> None:
         """A node comes, and gets the state of another."""
-        self.states[1] = copied(self.states[0])
+        self.states[1] = restored(self.states[0])
 
     def check(self) -> None:
         """What holds at any time."""
         one, two = self.states
         assert list(one.snapshot()) == list(two.snapshot())
-        again = copied(one)
+        again = restored(one)
         assert list(again.snapshot()) == list(one.snapshot())
         assert again.context.used == one.context.used
         assert again.deadline() == one.deadline()
@@ -161,7 +167,7 @@ class Cluster:
         assert not one.faults
 
 
-def copied(state: State) -> State:
+def restored(state: State) -> State:
     """By state transfer."""
     new = State()
     new.restore(iter(list(state.snapshot())))

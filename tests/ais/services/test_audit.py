@@ -5,13 +5,13 @@ from unisono._runtime.limits import LOG_TEXT_CHARACTERS_MAX
 from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_AUDIT_OBJECTS_MAX, AIS_AUDIT_USERS_MAX
 from unisono.ais._services.audit import AuditLog
 from unisono.ais._wire.identity import Principal
-from unisono.ais._wire.objects import Audit, Kind
+from unisono.ais._wire.objects import AuditRecord, Kind
 
 ANN = Principal(2, 1001, 100, pid=7)
 
 
-def denied(who: Principal = ANN, name: bytes = b"x") -> Audit:
-    return Audit(who, Kind.QUEUE, b"access", name, 1001, True, b"no entry grants SEND")
+def denied(principal: Principal = ANN, name: bytes = b"x") -> AuditRecord:
+    return AuditRecord(principal, Kind.QUEUE, b"access", name, 1001, True, b"no entry grants SEND")
 
 
 def test_line_always_says_who_did_what() -> None:

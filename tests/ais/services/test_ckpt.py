@@ -9,14 +9,13 @@ from tests.ais.services.cluster import Cluster, Program
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX, AIS_SECTIONS_MAX
-from unisono.ais._services.checkpoint import Section, free_name
-from unisono.ais._services.context import Refused
+from unisono.ais._services.checkpoint import Section, generate_name_number
+from unisono.ais._services.context import RequestError
 from unisono.ais._wire.ckpt import (
-    AskCheckpoint,
     CheckpointAttributes,
-    Chosen,
     CreateSection,
     DeleteSection,
+    GetCheckpointStatus,
     Iterate,
     NextSection,
     OpenCheckpoint,
@@ -24,6 +23,7 @@ from unisono.ais._wire.ckpt import (
     Part,
     Range,
     Read,
+    SectionFilter,
     SectionName,
     SectionNames,
     SectionsChanged,
@@ -49,8 +49,8 @@ def create(program: Program, attributes: CheckpointAttributes = ATTRIBUTES, **mo
 
 
 def data(program: Program, handle: int, section: bytes = b"s") -> Any:
-    answer = program.ask(Read(handle, (Range(section),)))
-    return answer if isinstance(answer, CsError) else answer.data[0]
+    response = program.ask(Read(handle, (Range(section),)))
+    return response if isinstance(response, CsError) else response.data[0]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def data(program: Program, handle: int, section: bytes = b"s") -> Any:
         ),
         (Unlink(Kind.CHECKPOINT, b"x"), CsError.NOT_EXIST),
         (Close(1), CsError.BAD_HANDLE),
-        (AskCheckpoint(1), CsError.BAD_HANDLE),
+        (GetCheckpointStatus(1), CsError.BAD_HANDLE),
         (b"", CsError.INVALID_PARAM),
         (b"\xff\xff", CsError.INVALID_PARAM),
         (Done(), CsError.INVALID_PARAM),
@@ -132,7 +132,7 @@ def test_checkpoint_when_full_then_has_no_space(cluster: Cluster) -> None:
     assert program.ask(CreateSection(at, b"t", END, b"def")) == CsError.NO_SPACE
     assert program.ask(Write(at, (Part(b"s", 5, b"x"),))) == CsError.NO_RESOURCES
     assert program.ask(Overwrite(at, b"s", b"123456")) == CsError.NO_RESOURCES
-    status = program.ask(AskCheckpoint(at))
+    status = program.ask(GetCheckpointStatus(at))
     assert (status.sections, status.memory_used) == (1, 3)
 
 
@@ -190,7 +190,7 @@ def test_ckpt_5_checkpoint_when_opened_again_in_time_then_stays(cluster: Cluster
     cluster.wait(2)
     at = two.open(OpenCheckpoint(b"x", BOTH))
     cluster.wait(3)
-    assert two.ask(AskCheckpoint(at)).sections == 0
+    assert two.ask(GetCheckpointStatus(at)).sections == 0
     assert two.ask(SetRetention(at, END)) == Done()
     two.exit()
     cluster.wait(10**6)
@@ -280,7 +280,7 @@ def test_ckpt_10_write_when_one_part_is_wrong_then_no_part_is_written(cluster: C
     program.ask(CreateSection(at, b"s", END, b"abc"))
     parts = Part(b"s", 0, b"x"), Part(b"t", 0, b"x"), Part(b"s", 1, b"x")
     assert program.ask(Write(at, parts)) == CsError.NOT_EXIST
-    assert program.answers[program.sequence].part == 1
+    assert program.responses[program.sequence].part == 1
     assert data(program, at) == b"abc"
 
 
@@ -338,10 +338,10 @@ def test_d_ckpt_3_ckpt_13_iteration_when_sections_go_then_skips_them(cluster: Cl
     assert status == CsError.NO_SECTIONS
     assert seen == [b"1", b"2", b"4"]
     for chosen, names in (
-        (Chosen.FOREVER, (b"1", b"9")),
-        (Chosen.EXPIRING_UNTIL, (b"2", b"4")),
-        (Chosen.EXPIRING_FROM, (b"2", b"4")),
-        (Chosen.CORRUPTED, ()),
+        (SectionFilter.FOREVER, (b"1", b"9")),
+        (SectionFilter.EXPIRING_UNTIL, (b"2", b"4")),
+        (SectionFilter.EXPIRING_FROM, (b"2", b"4")),
+        (SectionFilter.CORRUPTED, ()),
     ):
         assert program.ask(Iterate(at, chosen, cluster.now + SECOND)) == SectionNames(names)
 
@@ -351,7 +351,7 @@ def test_d_ckpt_2_checkpoint_when_closed_then_every_call_says_so(cluster: Cluste
     at = create(program)
     program.ask(Close(at))
     for request in (
-        Close(at), AskCheckpoint(at), Iterate(at), NextSection(at, (b"s",)), Read(at, ()),
+        Close(at), GetCheckpointStatus(at), Iterate(at), NextSection(at, (b"s",)), Read(at, ()),
         CreateSection(at, b"s"), DeleteSection(at, b"s"), Write(at, ()), TrackSections(at, True),
     ):  # fmt: skip
         assert program.ask(request) == CsError.BAD_HANDLE
@@ -381,9 +381,9 @@ def test_d_ckpt_10_sections_when_counted_then_equal_after_a_state_transfer(
 ) -> None:
     program = cluster.connect()
     at = create(program, SINGLE)
-    before = program.ask(AskCheckpoint(at))
+    before = program.ask(GetCheckpointStatus(at))
     cluster.join()
-    assert program.ask(AskCheckpoint(at)) == before
+    assert program.ask(GetCheckpointStatus(at)) == before
     assert before.sections == 1
 
 
@@ -391,8 +391,8 @@ def test_d_ckpt_12_read_when_from_an_offset_then_begins_with_it(cluster: Cluster
     program = cluster.connect()
     at = create(program, SINGLE)
     program.ask(Overwrite(at, b"", b"abcdef"))
-    answer = program.ask(Read(at, (Range(b"", 2, 3), Range(b"", 6), Range(b"", 0, 0))))
-    assert answer.data == (b"cde", b"", b"")
+    response = program.ask(Read(at, (Range(b"", 2, 3), Range(b"", 6), Range(b"", 0, 0))))
+    assert response.data == (b"cde", b"", b"")
 
 
 def test_section_when_its_expiration_is_moved_then_ends_at_the_new_time(cluster: Cluster) -> None:
@@ -430,10 +430,10 @@ def test_section_when_without_a_name_and_few_are_free_then_not_looked_for(
     found = copy(cluster.states[0].collections[Kind.CHECKPOINT].names[b"x"])
     section = Section(b"", END, 0)
     found.sections = {b"%d" % number: section for number in range(1, 5_000)}
-    assert free_name(found) == 5_000
+    assert generate_name_number(found) == 5_000
     found.sections = {b"%d" % number: section for number in range(1, 9_999)}
-    with pytest.raises(Refused, match="too short"):
-        free_name(found)
+    with pytest.raises(RequestError, match="too short"):
+        generate_name_number(found)
 
 
 def create_named(program: Program, name: bytes, attributes: CheckpointAttributes) -> int:

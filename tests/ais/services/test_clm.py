@@ -5,14 +5,14 @@ import pytest
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais._services.clm import Membership
-from unisono.ais._services.context import Refused
+from unisono.ais._services.context import RequestError
 from unisono.ais._wire.clm import (
     LOCAL_NODE,
     UNKNOWN_TIME,
-    AskNode,
     Change,
     ClusterNode,
     ClusterView,
+    GetNode,
     StopTracking,
     Track,
     TrackCluster,
@@ -52,23 +52,23 @@ def told(membership: Membership) -> list[dict[int, Change]]:
     return [changes(notice.value) for notice in membership.drain()]
 
 
-def code(membership: Membership, request: TrackCluster | StopTracking | AskNode) -> CsError:
-    with pytest.raises(Refused) as refused:
+def code(membership: Membership, request: TrackCluster | StopTracking | GetNode) -> CsError:
+    with pytest.raises(RequestError) as refused:
         membership.ask(ANN, request)
     return refused.value.code
 
 
 def test_d_clm_5_clm_1_node_when_local_then_found_by_its_id(membership: Membership) -> None:
     expected = ClusterNode(2, b"node2", (b"::2",), True, 1002, 8)
-    assert membership.ask(ANN, AskNode()) == expected
-    assert membership.ask(ANN, AskNode(2)) == expected
+    assert membership.ask(ANN, GetNode()) == expected
+    assert membership.ask(ANN, GetNode(2)) == expected
 
 
 def test_d_clm_1_clm_2_node_when_unknown_then_invalid(membership: Membership) -> None:
-    assert code(membership, AskNode(4)) == CsError.INVALID_PARAM
-    assert code(membership, AskNode(0)) == CsError.INVALID_PARAM
-    assert code(membership, AskNode(LOCAL_NODE, 0)) == CsError.TIMEOUT
-    assert code(Membership(1), AskNode()) == CsError.TRY_AGAIN
+    assert code(membership, GetNode(4)) == CsError.INVALID_PARAM
+    assert code(membership, GetNode(0)) == CsError.INVALID_PARAM
+    assert code(membership, GetNode(LOCAL_NODE, 0)) == CsError.TIMEOUT
+    assert code(Membership(1), GetNode()) == CsError.TRY_AGAIN
     assert code(Membership(1), TrackCluster(Track.CURRENT)) == CsError.TRY_AGAIN
 
 
@@ -139,7 +139,7 @@ def test_view_when_a_node_says_nothing_then_told_after_a_second(membership: Memb
     assert (told(membership), membership.deadline()) == ([], 6 * SECOND)
     membership.expire(6 * SECOND)
     assert (told(membership), membership.deadline()) == ([{4: JOINED}], END)
-    late = membership.ask(ANN, AskNode(4))
+    late = membership.ask(ANN, GetNode(4))
     assert isinstance(late, ClusterNode)
     assert late.booted == UNKNOWN_TIME
     membership.learn(4, 7)

@@ -8,7 +8,7 @@ from unisono.ais._services.comparison import Comparison
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
 from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import Input, Operation, Part
+from unisono.ais._wire.messages import Operation, OperationType, StatePart
 from unisono.ais._wire.objects import END
 
 KEPT = CheckpointAttributes(1, 100_000, END, 1, 100_000, 0)
@@ -25,14 +25,14 @@ def filled() -> Cluster:
     return cluster
 
 
-def compare(part: Part, *states: State) -> tuple[list[int], Part]:
+def compare(part: StatePart, *states: State) -> tuple[list[int], StatePart]:
     """Who differs, and what comes next; node 1 has the first state."""
-    operation = Operation(Input.COMPARE, ConnectionId(1, 1, 0), BEGIN, next(NUMBERS))
+    operation = Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), BEGIN, next(NUMBERS))
     comparisons = {node: Comparison(state) for node, state in enumerate(states, 1)}
     said = {node: each.measure(operation, part) for node, each in comparisons.items()}
     found = set()
     for each in comparisons.values():
-        verdicts = [each.hear(node, digest, tuple(said)) for node, digest in said.items()]
+        verdicts = [each.record_digest(node, digest, tuple(said)) for node, digest in said.items()]
         assert not any(verdicts[:-1])
         found.add((tuple(verdicts[-1]), each.next))
     ((differing, following),) = found
@@ -41,8 +41,8 @@ def compare(part: Part, *states: State) -> tuple[list[int], Part]:
 
 def test_dist_9_states_when_equal_then_nobody_differs_in_any_part() -> None:
     cluster = filled()
-    part, parts = Part(), 0
-    while parts == 0 or part != Part():
+    part, parts = StatePart(), 0
+    while parts == 0 or part != StatePart():
         differing, part = compare(part, *cluster.states)
         assert not differing
         parts += 1
@@ -54,7 +54,7 @@ def test_dist_9_state_when_one_byte_differs_then_its_node_is_found() -> None:
     wrong = cluster.states[1]
     (*_, last) = wrong.collections[1].objects.values()
     last.sections[b""].data = b"x" + last.sections[b""].data[1:]
-    part, found = Part(), []
+    part, found = StatePart(), []
     for _ in range(3):
         differing, part = compare(part, cluster.states[0], wrong, cluster.states[0])
         found += differing
@@ -64,15 +64,17 @@ def test_dist_9_state_when_one_byte_differs_then_its_node_is_found() -> None:
 def test_dist_9_two_nodes_when_they_differ_then_the_higher_one_is_believed() -> None:
     cluster = filled()
     cluster.states[0].context.last_id += 1
-    assert compare(Part(), *cluster.states)[0] == [1]
+    assert compare(StatePart(), *cluster.states)[0] == [1]
 
 
 def test_digest_when_about_another_place_then_means_nothing() -> None:
     comparison = Comparison(filled().states[0])
     first, second = (
-        comparison.measure(Operation(Input.COMPARE, ConnectionId(1, 1, 0), BEGIN, number), Part())
+        comparison.measure(
+            Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), BEGIN, number), StatePart()
+        )
         for number in (1, 2)
     )
-    assert comparison.hear(1, second, (1, 2)) == []
-    assert comparison.hear(2, first._replace(digest=b"other"), (1, 2)) == []
-    assert comparison.hear(2, second._replace(digest=b"other"), (1, 2)) == [1]
+    assert comparison.record_digest(1, second, (1, 2)) == []
+    assert comparison.record_digest(2, first._replace(digest=b"other"), (1, 2)) == []
+    assert comparison.record_digest(2, second._replace(digest=b"other"), (1, 2)) == [1]

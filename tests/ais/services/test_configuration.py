@@ -56,7 +56,7 @@ def test_file_when_good_then_all_of_it_holds() -> None:
     assert settings.common.namespaces == (
         Namespace(b"shop/", (Entry(0, uid=1001, node=2),), policy, True),
     )
-    assert settings.common.limits[Quota.LOCKS] == Limit(5, LIMITS[Quota.LOCKS].in_all)
+    assert settings.common.limits[Quota.LOCKS] == Limit(5, LIMITS[Quota.LOCKS].total)
     assert (settings.common.version, settings.common.is_permissive) == (7, True)
     assert settings.rules == (NodeRule(3, 1, True, Trust.SQUASH),)
     assert settings.logging.debug == "on"

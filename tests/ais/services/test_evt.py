@@ -13,7 +13,7 @@ from unisono.ais._limits import (
     AIS_EVENT_BYTES_MAX,
     AIS_EVENT_BYTES_WAITING_MAX,
     AIS_RETENTION_NS_MAX,
-    AIS_SUBSCRIPTIONS_PER_OPENING_MAX,
+    AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
 from unisono.ais._services.channel import passes
 from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
@@ -37,7 +37,7 @@ from unisono.ais._wire.objects import (
     Done,
     Kind,
     Limit,
-    Notice,
+    Notification,
     Quota,
     Settings,
     Unlink,
@@ -171,12 +171,12 @@ def test_queue_when_full_then_every_subscription_that_loses_events_is_told() -> 
 
 def test_subscriptions_when_too_many_then_refused_until_some_have_ended() -> None:
     limits = list(LIMITS)
-    limits[Quota.OPENINGS] = Limit(3, 100)
+    limits[Quota.HANDLES] = Limit(3, 100)
     ann = Cluster(Settings(limits=tuple(limits))).connect()
     for _ in range(2):  # an opening and its subscriptions count alike
         handle = ann.open(OpenChannel(b"x", 7))
-        answers = [ann.ask(Subscribe(handle, number, ANYTHING)) for number in range(3)]
-        assert answers == [Done(), Done(), CsError.NO_RESOURCES]
+        responses = [ann.ask(Subscribe(handle, number, ANYTHING)) for number in range(3)]
+        assert responses == [Done(), Done(), CsError.NO_RESOURCES]
         ann.ask(Close(handle))
 
 
@@ -299,7 +299,7 @@ def test_d_evt_5_d_evt_12_event_always_carries_its_sender_and_goes_to_whom_it_ma
     assert received(bob) == []
     bob.ask(Subscribe(reader, 2, ANYTHING, (Entry(0, uid=1001),)))
     (notice,) = bob.told()
-    assert notice.event.sender == ann.who._replace(pid=0)
+    assert notice.event.sender == ann.principal._replace(pid=0)
     assert notice.event.published == cluster.now
     ann.ask(Publish(at, (b"p",), b"secret", audience=(Entry(0, is_same=True),), retention=SECOND))
     bob.ask(Subscribe(reader, 3, ANYTHING, ANYBODY))
@@ -344,12 +344,12 @@ def test_state_when_copied_then_subscribers_of_that_node_hear_of_a_loss(cluster:
     subscriber(one)
     handle = subscriber(two)
     *_, notice = cluster.states[0].catch_up(2)
-    assert isinstance(notice, Notice)
-    assert notice == Notice(two.ident, EventDelivered(handle, 1, notice.value.event))
+    assert isinstance(notice, Notification)
+    assert notice == Notification(two.ident, EventDelivered(handle, 1, notice.value.event))
     assert notice.value.event.ident == LOST
 
 
-@pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_OPENING_MAX])
+@pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_HANDLE_MAX])
 def test_opening_when_it_has_too_many_subscriptions_then_refused(
     cluster: Cluster, count: int
 ) -> None:

@@ -24,8 +24,8 @@ VARIANTS = 5
 
 def ask(program: Program, known: Knowledge, request: Any, body: bytes) -> None:
     sequence = program.send(body)
-    assert sequence in program.answers or sequence in pending(program)
-    known.learn(request, program.answer(sequence))
+    assert sequence in program.responses or sequence in pending(program)
+    known.learn(request, program.response(sequence))
 
 
 def pending(program: Program) -> Any:

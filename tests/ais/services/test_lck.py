@@ -48,8 +48,8 @@ def lock(program: Program, handle: int, mode: LockMode = EX, flags: int = 0, **m
 
 
 def status(program: Program, sequence: int) -> Any:
-    answer = program.answer(sequence)
-    return answer.status if isinstance(answer, Locked) else answer
+    response = program.response(sequence)
+    return response.status if isinstance(response, Locked) else response
 
 
 def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
@@ -75,8 +75,8 @@ def test_lck_1_lock_when_wanted_then_holder_is_told_and_the_next_gets_it(cluster
     held = lock(one, at)
     assert two.ask(Lock(other, EX, NO_QUEUE)) == Locked(0, LockStatus.NOT_QUEUED)
     waiting = two.send(Lock(other, EX, signal=42))
-    assert one.told() == [LockWanted(held, EX, EX, 42, two.who._replace(groups=()))]
-    assert two.answer(waiting) is None
+    assert one.told() == [LockWanted(held, EX, EX, 42, two.principal._replace(groups=()))]
+    assert two.response(waiting) is None
     assert one.ask(Unlock(held)) == Done()
     assert status(two, waiting) == LockStatus.GRANTED
 
@@ -173,8 +173,8 @@ def test_d_lck_6_lck_5_circle_when_closed_then_the_last_request_is_refused(
         program.send(Lock(resource(program, name), EX))
         for program, name in zip(programs, (b"y", b"z", b"x"), strict=True)
     ]
-    answers = [status(*each) for each in zip(programs, waiting, strict=True)]
-    assert answers == [None, None, LockStatus.DEADLOCK]
+    responses = [status(*each) for each in zip(programs, waiting, strict=True)]
+    assert responses == [None, None, LockStatus.DEADLOCK]
 
 
 def test_circle_when_through_somebody_who_only_waits_then_found(cluster: Cluster) -> None:
@@ -194,7 +194,7 @@ def test_circle_when_detection_is_off_then_waits() -> None:
     one.send(Lock(resource(one, b"y"), EX))
     assert two.ask(Lock(resource(two, b"x"), EX, timeout=SECOND)) is None
     cluster.wait(1)
-    assert two.answer(two.sequence) == CsError.TIMEOUT
+    assert two.response(two.sequence) == CsError.TIMEOUT
     cluster.check()
 
 
@@ -204,7 +204,7 @@ def test_tasks_of_one_program_when_they_want_the_same_then_take_turns(cluster: C
     first, second = two.send(Lock(at, EX)), two.send(Lock(at, EX))
     one.ask(Unlock(held))
     assert status(two, second) is None
-    two.ask(Unlock(two.answer(first).lock))
+    two.ask(Unlock(two.response(first).lock))
     assert status(two, second) == LockStatus.GRANTED
 
 
@@ -221,7 +221,7 @@ def test_lck_6_shared_lock_when_somebody_waits_for_an_exclusive_one_then_waits_b
     one.ask(Unlock(held))
     one.ask(Unlock(again))
     assert (status(two, writer), status(three, reader)) == (LockStatus.GRANTED, None)
-    two.ask(Unlock(two.answer(writer).lock))
+    two.ask(Unlock(two.response(writer).lock))
     assert status(three, reader) == LockStatus.GRANTED
 
 
@@ -263,7 +263,7 @@ def test_d_lck_4_lck_8_locks_when_many_have_timed_out_then_do_not_count() -> Non
     two.send(Lock(other, EX))
     assert two.ask(Lock(other, EX)) == Locked(0, LockStatus.NO_MORE)
     one.ask(Unlock(held))
-    assert two.answer(waiting).status == LockStatus.GRANTED
+    assert two.response(waiting).status == LockStatus.GRANTED
     cluster.check()
 
 
@@ -290,6 +290,6 @@ def test_resource_when_neither_open_nor_locked_then_is_gone(cluster: Cluster) ->
     lock(one, at)
     waiting = two.send(Lock(other, EX))
     two.ask(Close(other))
-    assert two.answer(waiting) == CsError.BAD_HANDLE
+    assert two.response(waiting) == CsError.BAD_HANDLE
     one.ask(Close(at))
     assert two.ask(OpenResource(b"x")) == CsError.NOT_EXIST

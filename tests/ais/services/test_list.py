@@ -1,11 +1,15 @@
 """Lists of objects: nobody sees more than his rights allow, and no list is too long."""
 
 from tests.ais.services.cluster import Cluster
-from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LISTED_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais._limits import (
+    AIS_ENTRY_NAMES_BYTES_MAX,
+    AIS_LIST_PAGE_SIZE,
+    AIS_POLICY_ENTRIES_MAX,
+)
 from unisono.ais._wire.evt import OpenChannel
 from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais._wire.msg import CreateGroup
-from unisono.ais._wire.objects import AskObjects, Kind
+from unisono.ais._wire.objects import Kind, ListObjects
 
 OWNER = Entry(ALL_RIGHTS, is_owner=True)
 
@@ -18,17 +22,17 @@ def test_list_when_objects_belong_to_others_then_only_those_with_status_are_in_i
     ann.open(OpenChannel(b"b", 7))
     bob.open(OpenChannel(b"c", 7))
 
-    def names(program: object, request: AskObjects) -> list[bytes]:
+    def names(program: object, request: ListObjects) -> list[bytes]:
         return [each.name for each in program.ask(request).objects]  # type: ignore[attr-defined]  # a Program
 
-    wanted = AskObjects(Kind.CHANNEL)
+    wanted = ListObjects(Kind.CHANNEL)
     assert names(ann, wanted) == [b"a", b"b"]
     assert names(bob, wanted) == [b"a", b"c"]
     assert names(root, wanted) == []
     assert names(bob, wanted._replace(as_admin=True)) == [b"a", b"c"]
     assert names(root, wanted._replace(as_admin=True)) == [b"a", b"b", b"c"]
     assert cluster.audit[-1].operation == b"list as admin"
-    assert names(ann, AskObjects(Kind.QUEUE)) == []
+    assert names(ann, ListObjects(Kind.QUEUE)) == []
 
 
 def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) -> None:
@@ -39,7 +43,7 @@ def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) ->
         ann.open(OpenChannel(b"%d" % number, 7, policy))
     parts, last = [], 0
     while last or not parts:
-        found = ann.ask(AskObjects(Kind.CHANNEL, last))
+        found = ann.ask(ListObjects(Kind.CHANNEL, last))
         parts.append([each.name for each in found.objects])
         last = found.last
     assert [name for part in parts for name in part] == [b"%d" % n for n in range(10, 40)]
@@ -48,12 +52,12 @@ def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) ->
 
 def test_list_when_others_have_very_many_then_a_request_looks_at_some(cluster: Cluster) -> None:
     ann, bob = cluster.connect(1, 1001), cluster.connect(1, 1002)
-    for number in range(AIS_LISTED_MAX):
+    for number in range(AIS_LIST_PAGE_SIZE):
         ann.ask(CreateGroup(b"%04d" % number))
     bob.ask(CreateGroup(b"x"))
-    first = bob.ask(AskObjects(Kind.GROUP))
+    first = bob.ask(ListObjects(Kind.GROUP))
     assert first.objects == ()
-    answer = bob.answers[bob.sequence].body
-    assert b"%04d" % (AIS_LISTED_MAX - 1) not in answer  # whose it is, he may not know
-    (found,), last = bob.ask(AskObjects(Kind.GROUP, first.last))
+    response = bob.responses[bob.sequence].body
+    assert b"%04d" % (AIS_LIST_PAGE_SIZE - 1) not in response  # whose it is, he may not know
+    (found,), last = bob.ask(ListObjects(Kind.GROUP, first.last))
     assert (found.name, last) == (b"x", 0)

@@ -12,10 +12,10 @@ from unisono.ais._limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
 from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
 from unisono.ais._wire.msg import (
     AreaStatus,
-    AskQueue,
     CancelGets,
     CreateGroup,
     Get,
+    GetQueueStatus,
     GroupChange,
     GroupMember,
     GroupMembers,
@@ -90,7 +90,7 @@ def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
         (OpenQueue(b"y"), CsError.NOT_EXIST),
         (OpenQueue(b"x", CREATE, PERSISTENT), CsError.EXIST),
         (OpenQueue(b"g", CREATE, ATTRIBUTES), CsError.EXIST),
-        (AskQueue(b"y"), CsError.NOT_EXIST),
+        (GetQueueStatus(b"y"), CsError.NOT_EXIST),
         (SetQueueRetention(at, -1), CsError.INVALID_PARAM),
         (SetQueueRetention(persistent, 1), CsError.BAD_OPERATION),
         (SetThresholds(at, (1,), (1,)), CsError.INVALID_PARAM),
@@ -158,7 +158,7 @@ def test_d_msg_4_msg_3_queue_when_closed_then_kept_for_its_retention(cluster: Cl
     closed = cluster.now
     two.ask(Send(b"x", b"kept"))
     cluster.wait(1)
-    assert two.ask(AskQueue(b"x")).closed == closed
+    assert two.ask(GetQueueStatus(b"x")).closed == closed
     at = two.open(OpenQueue(b"x"))
     cluster.wait(2)
     assert got(two, at) == [b"kept"]
@@ -260,20 +260,20 @@ def test_d_msg_6_d_msg_8_msg_7_message_when_it_expects_a_reply_then_gets_one_at_
 
     sequence, received = call()
     assert (received.expects_reply, received.claim) == (True, b"me")
-    assert received.sender == one.who  # of the same user
+    assert received.sender == one.principal  # of the same user
     assert other.ask(Reply(received.ident, b"false")) == CsError.NOT_EXIST
     assert two.ask(Reply(received.ident, b"true", claim=b"you")) == Done()
-    assert one.answer(sequence) == Replied(two.who, cluster.now, 0, 0, b"you", b"true")
+    assert one.response(sequence) == Replied(two.principal, cluster.now, 0, 0, b"you", b"true")
     assert two.ask(Reply(received.ident, b"true")) == CsError.NOT_EXIST
 
     sequence, received = call(timeout=SECOND)
     cluster.wait(1)
-    assert one.answer(sequence) == CsError.TIMEOUT
+    assert one.response(sequence) == CsError.TIMEOUT
     assert two.ask(Reply(received.ident, b"late")) == CsError.NOT_EXIST
 
     sequence, received = call()
     assert two.ask(Reply(received.ident, b"too big")) == CsError.NO_SPACE
-    assert one.answer(sequence) == CsError.NO_SPACE
+    assert one.response(sequence) == CsError.NO_SPACE
 
     one.ask(Send(b"x"))
     assert two.ask(Reply(two.ask(Get(at)).ident)) == CsError.NOT_EXIST
@@ -287,15 +287,15 @@ def test_reply_when_it_cannot_come_any_more_then_the_sender_waits_no_longer(
     taken, left = one.send(Send(b"x", reply_bytes_max=5)), one.send(Send(b"x", reply_bytes_max=5))
     received = two.ask(Get(at))
     two.ask(Close(at))
-    assert (one.answer(taken), one.answer(left)) == (CsError.TIMEOUT, None)
+    assert (one.response(taken), one.response(left)) == (CsError.TIMEOUT, None)
     at = two.open(OpenQueue(b"x"))
     assert two.ask(Reply(received.ident)) == CsError.NOT_EXIST
     two.ask(Close(at))
     two.open(OpenQueue(b"x", EMPTY))
-    assert one.answer(left) == CsError.TIMEOUT
+    assert one.response(left) == CsError.TIMEOUT
     cancelled = one.send(Send(b"x", reply_bytes_max=5))
     assert one.ask(Cancel(cancelled)) == Done()
-    assert one.answer(cancelled) == CsError.INTERRUPT
+    assert one.response(cancelled) == CsError.INTERRUPT
     one.send(Send(b"x", reply_bytes_max=5))
     one.exit()
     assert cluster.states[0].deadline() == END
@@ -303,14 +303,14 @@ def test_reply_when_it_cannot_come_any_more_then_the_sender_waits_no_longer(
 
 def test_replies_when_their_receiver_confirms_nothing_then_take_no_more_than_his_share() -> None:
     limits = list(LIMITS)
-    limits[Quota.ANSWERS] = Limit(300, 9_000)
+    limits[Quota.RESPONSES] = Limit(300, 9_000)
     cluster = Cluster(Settings(limits=tuple(limits)))
     server, caller = cluster.connect(), cluster.connect(uid=1002)
     at = queue(server, policy=EVERYBODY_SENDS)
     calls = [caller.send(Send(b"x", reply_bytes_max=100)) for _ in range(5)]
-    answers = [server.ask(Reply(server.ask(Get(at)).ident, bytes(100))) for _ in calls]
-    assert [type(caller.answer(call)) for call in calls] == [Replied] + [CsError] * 4
-    assert answers == [Done()] + [CsError.NO_SPACE] * 4
+    responses = [server.ask(Reply(server.ask(Get(at)).ident, bytes(100))) for _ in calls]
+    assert [type(caller.response(call)) for call in calls] == [Replied] + [CsError] * 4
+    assert responses == [Done()] + [CsError.NO_SPACE] * 4
     cluster.check()
 
 
@@ -347,7 +347,7 @@ def test_msg_8_get_when_cancelled_then_interrupted(cluster: Cluster) -> None:
     waits = [program.send(Get(at)) for _ in range(3)]
     assert program.ask(Cancel(waits[1])) == Done()
     assert program.ask(CancelGets(at)) == Done(2)
-    assert [program.answer(each) for each in waits] == [CsError.INTERRUPT] * 3
+    assert [program.response(each) for each in waits] == [CsError.INTERRUPT] * 3
     assert program.ask(CancelGets(at)) == CsError.NOT_EXIST
 
 
@@ -357,13 +357,13 @@ def test_get_when_it_waits_then_gets_the_next_message_or_its_time_ends(cluster: 
     waits = [one.send(Get(at, timeout=SECOND)) for _ in range(3)]
     cluster.join()
     two.ask(Send(b"x", b"1"))
-    assert one.answer(waits[0]).data == b"1"
+    assert one.response(waits[0]).data == b"1"
     assert one.told() == []
     cluster.wait(1)
-    assert one.answer(waits[1]) == CsError.TIMEOUT
+    assert one.response(waits[1]) == CsError.TIMEOUT
     last = one.send(Get(at))
     one.ask(Close(at))
-    assert one.answer(last) == CsError.BAD_HANDLE
+    assert one.response(last) == CsError.BAD_HANDLE
 
 
 def test_d_msg_9_msg_9_get_when_its_buffer_is_too_small_then_the_message_stays(
@@ -373,9 +373,9 @@ def test_d_msg_9_msg_9_get_when_its_buffer_is_too_small_then_the_message_stays(
     at = queue(program)
     waiting = program.send(Get(at, 2))
     program.ask(Send(b"x", b"abc"))
-    assert program.answer(waiting) == CsError.NO_SPACE
+    assert program.response(waiting) == CsError.NO_SPACE
     assert program.ask(Get(at, 2)) == CsError.NO_SPACE
-    assert program.answers[program.sequence].part == 3
+    assert program.responses[program.sequence].part == 3
     assert program.ask(Get(at, 3)).data == b"abc"
 
 
@@ -389,7 +389,7 @@ def test_d_msg_11_msg_10_queue_when_nodes_come_and_go_then_each_message_comes_on
     cluster.join()
     received = [two.ask(Get(at)).data for _ in range(50)]
     cluster.lose(1)
-    assert one.ask(AskQueue(b"x")) == CsError.BAD_HANDLE
+    assert one.ask(GetQueueStatus(b"x")) == CsError.BAD_HANDLE
     cluster.join()
     assert received + got(two, at) == [b"%d" % number for number in range(100)]
 
@@ -422,7 +422,7 @@ def test_d_msg_1_msg_12_message_when_its_destination_is_missing_then_answered(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
-    assert program.answer(program.send(Send(b"x", reply_bytes_max=5))) == CsError.NOT_EXIST
+    assert program.response(program.send(Send(b"x", reply_bytes_max=5))) == CsError.NOT_EXIST
     assert cluster.states[0].context.connections[program.ident].pending == {}
 
 
@@ -436,7 +436,7 @@ def test_d_msg_5_queue_when_of_another_connection_then_out_of_reach(cluster: Clu
         assert two.ask(request) == CsError.BAD_HANDLE
     one.ask(CreateGroup(b"g"))
     for request in (
-        Send(b"x"), AskQueue(b"x"), Unlink(Kind.QUEUE, b"x"), Unlink(Kind.GROUP, b"g"),
+        Send(b"x"), GetQueueStatus(b"x"), Unlink(Kind.QUEUE, b"x"), Unlink(Kind.GROUP, b"g"),
         TrackGroup(b"g", 1), InsertQueue(b"g", b"x"), RemoveQueue(b"g", b"x"),
     ):  # fmt: skip
         assert bob.ask(request) == CsError.ACCESS, request
@@ -477,7 +477,7 @@ def test_queue_when_thresholds_are_crossed_then_its_reader_is_told(cluster: Clus
     for _ in range(2):
         program.ask(Send(b"x", bytes(45)))
     assert program.told() == [QueueCapacity(at, 3, True)]
-    assert program.ask(AskQueue(b"x")).areas[3] == AreaStatus(100, 90, 2, 80, 20)
+    assert program.ask(GetQueueStatus(b"x")).areas[3] == AreaStatus(100, 90, 2, 80, 20)
     got(program, at)
     assert program.told() == [QueueCapacity(at, 3, False)]
 

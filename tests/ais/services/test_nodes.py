@@ -1,13 +1,13 @@
 """Who a program is for all nodes, whatever the daemon of its node says about it."""
 
 from tests.support.cases import in_one_test
-from unisono.ais._services.nodes import find_rule, recognise
+from unisono.ais._services.nodes import apply_node_rule, find_rule
 from unisono.ais._services.policy import decide, may_create
 from unisono.ais._wire.identity import (
     ALL_RIGHTS,
     ANY,
     SAME_CREDENTIALS,
-    Doubt,
+    CredentialFlag,
     Entry,
     NodeRule,
     Principal,
@@ -27,21 +27,21 @@ def test_rule_when_a_node_has_none_then_that_of_all_others() -> None:
 
 
 def test_program_when_numbers_count_then_names_and_realms_that_its_daemon_states_do_not() -> None:
-    seen = recognise(ANN._replace(realm=7), NodeRule(2, realm=1))
+    seen = apply_node_rule(ANN._replace(realm=7), NodeRule(2, realm=1))
     assert (seen.realm, seen.user, seen.group, seen.group_names) == (1, b"", b"", ())
     assert (seen.uid, seen.gid, seen.groups) == (1001, 100, (50,))
 
 
 def test_program_when_names_count_then_its_number_does_not() -> None:
-    ann = recognise(ANN, NAMES)
-    elsewhere = recognise(ANN._replace(node=3, uid=5, gid=6, groups=()), NAMES)
+    ann = apply_node_rule(ANN, NAMES)
+    elsewhere = apply_node_rule(ANN._replace(node=3, uid=5, gid=6, groups=()), NAMES)
     assert decide(elsewhere, ALL_RIGHTS, ann, SAME_CREDENTIALS).is_allowed
-    bob = recognise(ANN._replace(user=b"bob"), NAMES)
+    bob = apply_node_rule(ANN._replace(user=b"bob"), NAMES)
     assert not decide(bob, Right.READ, ann, SAME_CREDENTIALS).is_allowed
     for name, is_allowed in ((b"ops", True), (b"staff", True), (b"shop", False)):
         policy = (Entry(Right.READ, group=name),)
         assert decide(bob, Right.READ, ann, policy).is_allowed == is_allowed
-    nameless = recognise(ANN._replace(user=b""), NAMES)
+    nameless = apply_node_rule(ANN._replace(user=b""), NAMES)
     assert not decide(nameless, Right.READ, nameless, SAME_CREDENTIALS).is_allowed
 
 
@@ -63,8 +63,8 @@ def test_program_when_names_count_then_its_number_does_not() -> None:
 def test_root_when_his_node_is_squashed_then_only_entries_about_the_node_admit_him(
     entry: Entry, is_allowed: bool
 ) -> None:
-    root = recognise(Principal(2, 0, 0, label=b"x"), NodeRule(2, trust=Trust.SQUASH))
-    assert (root.uid, root.gid, root.doubts) == (ANY, ANY, Doubt.SQUASHED)
+    root = apply_node_rule(Principal(2, 0, 0, label=b"x"), NodeRule(2, trust=Trust.SQUASH))
+    assert (root.uid, root.gid, root.flags) == (ANY, ANY, CredentialFlag.SQUASHED)
     assert root.account != Principal(1, 0, 0).account
     assert decide(root, Right.READ, Principal(1, 0, 0), (entry,)).is_allowed == is_allowed
     assert not may_create(root, b"x", ()).is_allowed

@@ -7,7 +7,7 @@ from typing import Any
 import unisono
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.clock import AgreedClock
+from unisono.ais._services.clock import ClusterClock
 from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import (
@@ -19,14 +19,14 @@ from unisono.ais._wire.ckpt import (
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais._wire.messages import (
-    Input,
     Members,
     Operation,
+    OperationType,
     decode_message,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import END, Notice, Reply
+from unisono.ais._wire.objects import END, Notification, Reply
 from unisono.ais._wire.records import encode
 from unisono.testing import Cluster, Process
 
@@ -40,10 +40,10 @@ class Daemon:
         self.node = node
         self.state = State(node)
         self.outbox = Outbox()
-        self.clock = AgreedClock(1_000 * SECOND, self.monotonic())
+        self.clock = ClusterClock(1_000 * SECOND, self.monotonic())
         self.program = ConnectionId(node, 1, 1)
         self.sequence = 0
-        self.answers: dict[int, asyncio.Future[Any]] = {}
+        self.responses: dict[int, asyncio.Future[Any]] = {}
         self.notices: list[Any] = []
         self.nodes: tuple[int, ...] = ()
         self.tasks: set[asyncio.Task[None]] = set()
@@ -68,7 +68,7 @@ class Daemon:
     def restore(self, records: Iterator[bytes]) -> None:
         self.state.restore(records)
         self.clock.adopt(self.state.context.now, self.monotonic())
-        self.outbox.copied(self.state.catch_up(self.node))
+        self.outbox.restored(self.state.catch_up(self.node))
 
     def watch(self, event: object) -> None:
         match event:
@@ -76,33 +76,35 @@ class Daemon:
                 self.nodes = tuple(sorted({member.node_id for member in members}))
             case unisono.Synced():
                 members_now = Members(self.nodes, self.replica.round_name)
-                task = asyncio.create_task(self.write(Input.MEMBERS, encode(Members, members_now)))
+                task = asyncio.create_task(
+                    self.write(OperationType.MEMBERS, encode(Members, members_now))
+                )
                 self.tasks.add(task)
 
-    async def write(self, kind: Input, body: bytes = b"", sequence: int = 0) -> None:
+    async def write(self, kind: OperationType, body: bytes = b"", sequence: int = 0) -> None:
         time = self.clock.read(self.monotonic())
         operation = encode_operation(Operation(kind, self.program, time, sequence, 0, body))
         await self.replica.commit(operation)
-        for output in self.outbox.certain(operation):
+        for output in self.outbox.committed(operation):
             if isinstance(output, Reply):
-                self.answers[output.sequence].set_result(output.answer)
-            elif isinstance(output, Notice):
+                self.responses[output.sequence].set_result(output.response)
+            elif isinstance(output, Notification):
                 self.notices.append(output.value)
         if self.outbox.needs_tick:
-            await self.write(Input.TICK)
+            await self.write(OperationType.TICK)
 
     # -- for its program ---------------------------------------------------------------------------
 
     async def ask(self, request: Any) -> Any:
         self.sequence += 1
         sequence = self.sequence
-        answered = self.answers[sequence] = asyncio.get_running_loop().create_future()
-        await self.write(Input.REQUEST, encode_message(request), sequence)
+        answered = self.responses[sequence] = asyncio.get_running_loop().create_future()
+        await self.write(OperationType.REQUEST, encode_message(request), sequence)
         while not answered.done():  # somebody else's operation will answer it
             await asyncio.sleep(0.1)
-            await self.write(Input.TICK)
-        answer = answered.result()
-        return decode_message(answer.body) if answer.code == CsError.OK else answer.code
+            await self.write(OperationType.TICK)
+        response = answered.result()
+        return decode_message(response.body) if response.code == CsError.OK else response.code
 
 
 def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -> None:
@@ -116,8 +118,8 @@ def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -
             unisono.connect(instance) as node,
             unisono.replicate(node, "ais", daemon, watch=daemon.watch) as daemon.replica,
         ):
-            who = Principal(instance.node, 1001, 1001)
-            await daemon.write(Input.CONNECT, encode(Principal, who))
+            principal = Principal(instance.node, 1001, 1001)
+            await daemon.write(OperationType.CONNECT, encode(Principal, principal))
             resource = (await daemon.ask(OpenResource(b"master", True))).handle
             locked = await daemon.ask(Lock(resource, LockMode.EXCLUSIVE))
             assert locked.status == LockStatus.GRANTED
@@ -140,4 +142,4 @@ def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -
     cluster.run(main())
     assert [len(sections) for sections in results.values()] == [1, 2]
     first, second = results
-    assert [notice.who.node for notice in daemons[first].notices].count(second) == 1
+    assert [notice.principal.node for notice in daemons[first].notices].count(second) == 1

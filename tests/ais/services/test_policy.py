@@ -17,7 +17,7 @@ from unisono.ais._wire.identity import (
     EVERYBODY_RECEIVES,
     EVERYBODY_SENDS,
     SAME_CREDENTIALS,
-    Doubt,
+    CredentialFlag,
     Entry,
     Policy,
     Principal,
@@ -25,10 +25,10 @@ from unisono.ais._wire.identity import (
     for_group,
 )
 from unisono.ais._wire.lck import OpenResource
-from unisono.ais._wire.messages import Input
+from unisono.ais._wire.messages import OperationType
 from unisono.ais._wire.msg import (
-    AskQueue,
     CreateGroup,
+    GetQueueStatus,
     InsertQueue,
     OpenQueue,
     QueueAttributes,
@@ -38,16 +38,16 @@ from unisono.ais._wire.msg import (
 )
 from unisono.ais._wire.objects import (
     LIMITS,
+    AccessDecision,
+    CheckAccess,
     Closed,
     Kind,
     Limit,
-    MayAsk,
     Namespace,
     Quota,
     SetPolicy,
     Settings,
     Unlink,
-    Verdict,
 )
 from unisono.ais._wire.records import encode
 
@@ -59,14 +59,14 @@ ATTRIBUTES = CheckpointAttributes(1, 100, 0, 1, 100, 10)
 
 
 @in_one_test(
-    ("policy", "who", "right", "expected"),
+    ("policy", "principal", "right", "expected"),
     [
         (SAME_CREDENTIALS, ANN, ALL_RIGHTS, True),
         (SAME_CREDENTIALS, ANN._replace(node=2, pid=7), ALL_RIGHTS, True),
         (SAME_CREDENTIALS, ANN._replace(gid=101), Right.READ, False),
         (SAME_CREDENTIALS, ANN._replace(realm=1), Right.READ, False),
-        (SAME_CREDENTIALS, ANN._replace(doubts=Doubt.UNMAPPED), Right.READ, False),
-        (SAME_CREDENTIALS, ANN._replace(doubts=Doubt.SQUASHED), Right.READ, False),
+        (SAME_CREDENTIALS, ANN._replace(flags=CredentialFlag.UNMAPPED), Right.READ, False),
+        (SAME_CREDENTIALS, ANN._replace(flags=CredentialFlag.SQUASHED), Right.READ, False),
         (SAME_CREDENTIALS, ROOT, Right.READ, False),
         (SAME_CREDENTIALS, BOB, Right.READ, False),
         (EVERYBODY_RECEIVES, BOB, Right.RECEIVE, True),
@@ -87,21 +87,21 @@ ATTRIBUTES = CheckpointAttributes(1, 100, 0, 1, 100, 10)
         (NOT_BOB, BOB._replace(user=b"bob", group=b"x"), Right.READ, False),
         (NOT_BOB, ANN._replace(user=b"ann", group=b"x"), Right.READ, True),
         ((Entry(2, node=3),), BOB, Right.READ, False),
-        ((Entry(2, node=1),), BOB._replace(doubts=Doubt.SQUASHED), Right.READ, True),
+        ((Entry(2, node=1),), BOB._replace(flags=CredentialFlag.SQUASHED), Right.READ, True),
         ((Entry(2, label=b"web"),), BOB._replace(label=b"web"), Right.READ, True),
         ((), ANN, Right.READ, False),
     ],
 )
 def test_policy_always_admits_whom_its_first_matching_entry_grants_the_right(
-    policy: Policy, who: Principal, right: int, expected: bool
+    policy: Policy, principal: Principal, right: int, expected: bool
 ) -> None:
-    decision = decide(who, right, ANN, policy)
+    decision = decide(principal, right, ANN, policy)
     assert decision.is_allowed is expected
     assert decision.reason
 
 
 @in_one_test(
-    ("who", "name", "expected"),
+    ("principal", "name", "expected"),
     [
         (ANN, b"user/1001/x", True),
         (BOB, b"user/1001/x", False),
@@ -114,7 +114,7 @@ def test_policy_always_admits_whom_its_first_matching_entry_grants_the_right(
         (ROOT._replace(realm=2), b"system/x", False),
         (ANN, b"system/x", False),
         (ROOT, b"system/x", True),
-        (ROOT._replace(doubts=Doubt.SQUASHED), b"system/x", False),
+        (ROOT._replace(flags=CredentialFlag.SQUASHED), b"system/x", False),
         (ANN, b"systemx", True),
         (ANN, b"team/x", False),
         (BOB, b"team/x", True),
@@ -122,13 +122,13 @@ def test_policy_always_admits_whom_its_first_matching_entry_grants_the_right(
     ],
 )
 def test_name_always_belongs_to_the_longest_namespace(
-    who: Principal, name: bytes, expected: bool
+    principal: Principal, name: bytes, expected: bool
 ) -> None:
     spaces = (
         Namespace(b"team/", (Entry(0, uid=1002),)),
         Namespace(b"team/open/", (Entry(0, everybody=True),)),
     )
-    assert may_create(who, name, spaces).is_allowed is expected
+    assert may_create(principal, name, spaces).is_allowed is expected
 
 
 def test_owner_when_somebody_else_was_expected_then_does_not_satisfy() -> None:
@@ -150,7 +150,7 @@ def test_object_of_another_user_when_opened_then_access_is_denied_and_told(
     assert bob.ask(opened()) == CsError.ACCESS
     assert bob.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
     assert bob.ask(Unlink(Kind.CHECKPOINT, b"x")) == CsError.ACCESS
-    assert [(line.who.uid, line.is_denied) for line in cluster.audit] == [
+    assert [(line.principal.uid, line.is_denied) for line in cluster.audit] == [
         (1001, False), (1002, True), (1002, True), (1002, True),
     ]  # fmt: skip
 
@@ -170,7 +170,7 @@ def test_object_when_hidden_then_looks_like_one_that_is_not_there() -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(b"h1"))
     assert bob.ask(OpenCheckpoint(b"h1", 1)) == bob.ask(OpenCheckpoint(b"h2", 1))
-    assert bob.answers[1].reason == bob.answers[2].reason.replace(b"h2", b"h1")
+    assert bob.responses[1].reason == bob.responses[2].reason.replace(b"h2", b"h1")
     cluster.check()
 
 
@@ -188,8 +188,8 @@ def test_objects_of_all_kinds_when_hidden_then_no_answer_differs() -> None:
     for code, question in (
         *((CsError.NOT_EXIST, question) for question in (
             OpenCheckpoint(b"h", 1), OpenChannel(b"h", 1), OpenResource(b"h"), OpenQueue(b"h"),
-            AskQueue(b"h"), *(Unlink(kind, b"h") for kind in Kind if kind != Kind.RESOURCE),
-            *(MayAsk(kind, b"h", bob.who, 1) for kind in Kind), TrackGroup(b"h", 1),
+            GetQueueStatus(b"h"), *(Unlink(kind, b"h") for kind in Kind if kind != Kind.RESOURCE),
+            *(CheckAccess(kind, b"h", bob.principal, 1) for kind in Kind), TrackGroup(b"h", 1),
             Send(b"h"), Send(b"h", reply_bytes_max=1),
             InsertQueue(b"his", b"h"), RemoveQueue(b"his", b"h"),
         )),
@@ -199,13 +199,13 @@ def test_objects_of_all_kinds_when_hidden_then_no_answer_differs() -> None:
         )),
     ):  # fmt: skip
         field = {Send: "destination", InsertQueue: "queue", RemoveQueue: "queue"}
-        answers = set()
+        responses = set()
         for name in (b"h1", b"h2", b"h3"):
             bob.ask(question._replace(**{field.get(type(question), "name"): name}))
-            answer = bob.answers[bob.sequence]
-            answers.add(answer._replace(reason=answer.reason.replace(name, b"")))
-        assert {answer.code for answer in answers} == {code}, question
-        assert len(answers) == 1, answers
+            response = bob.responses[bob.sequence]
+            responses.add(response._replace(reason=response.reason.replace(name, b"")))
+        assert {response.code for response in responses} == {code}, question
+        assert len(responses) == 1, responses
     assert ann.ask(Send(b"h3")) == CsError.QUEUE_NOT_AVAILABLE
     cluster.check()
 
@@ -214,15 +214,15 @@ def test_policy_when_narrowed_then_openings_end(cluster: Cluster) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(policy=(Entry(ALL_RIGHTS, everybody=True),)))
     handle = bob.open(opened())
-    assert ann.ask(MayAsk(Kind.CHECKPOINT, b"x", bob.who, Right.READ)) == Verdict(
+    assert ann.ask(CheckAccess(Kind.CHECKPOINT, b"x", bob.principal, Right.READ)) == AccessDecision(
         True, b"entry 1 grants READ"
     )
     ann.ask(SetPolicy(Kind.CHECKPOINT, b"x", SAME_CREDENTIALS))
     (closed,) = bob.told()
     assert isinstance(closed, Closed)
     assert closed.handle == handle
-    verdict = ann.ask(MayAsk(Kind.CHECKPOINT, b"x", bob.who, Right.READ))
-    assert verdict == Verdict(False, b"no entry of the policy grants READ")
+    verdict = ann.ask(CheckAccess(Kind.CHECKPOINT, b"x", bob.principal, Right.READ))
+    assert verdict == AccessDecision(False, b"no entry of the policy grants READ")
 
 
 def test_root_when_it_says_so_then_may_unlink_but_not_read(cluster: Cluster) -> None:
@@ -241,7 +241,7 @@ def test_cluster_when_permissive_then_denials_are_only_told_until_it_is_not() ->
     ann.open(opened())
     handle = bob.open(opened())
     assert cluster.audit[-1].is_denied
-    cluster.order(Input.SETTINGS, encode(Settings, Settings(version=1)))
+    cluster.order(OperationType.SETTINGS, encode(Settings, Settings(version=1)))
     assert [each.handle for each in bob.told()] == [handle]
     assert bob.ask(Overwrite(handle, b"", b"his")) == CsError.BAD_HANDLE
     ann.open(opened())
@@ -305,8 +305,10 @@ def test_entries_when_there_are_too_many_or_long_ones_then_refused_in_every_requ
 def test_question_when_about_somebody_with_too_many_groups_then_refused(cluster: Cluster) -> None:
     ann = cluster.connect()
     ann.open(opened(b"x"))
-    who = ann.who._replace(groups=tuple(range(2 * AIS_GROUPS_MAX + 1)))
-    assert ann.ask(MayAsk(Kind.CHECKPOINT, b"x", who, Right.READ)) == CsError.INVALID_PARAM
+    principal = ann.principal._replace(groups=tuple(range(2 * AIS_GROUPS_MAX + 1)))
+    assert (
+        ann.ask(CheckAccess(Kind.CHECKPOINT, b"x", principal, Right.READ)) == CsError.INVALID_PARAM
+    )
 
 
 def test_group_when_its_name_was_not_found_then_whoever_is_in_it_may_be_excluded() -> None:

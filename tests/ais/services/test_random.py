@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, Cluster, Program, copied
+from tests.ais.services.cluster import BEGIN, Cluster, Program, restored
 from tests.ais.services.samples import sample
 from tests.replicated.core.group import Group, Replica
 from tests.support.cases import one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import AIS_ROOT_SHARE
+from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR
 from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire import ckpt, evt, lck, msg, objects
@@ -25,9 +25,9 @@ from unisono.ais._wire.identity import (
     Right,
 )
 from unisono.ais._wire.messages import (
-    Input,
     Members,
     Operation,
+    OperationType,
     decode_message,
     encode_message,
     encode_operation,
@@ -69,7 +69,7 @@ OPENING: tuple[Any, ...] = (
     lck.OpenResource(b"a", True),
     lck.OpenResource(b"b", True),
 )
-LARGE = Quota.BYTES, Quota.ANSWERS
+LARGE = Quota.BYTES, Quota.RESPONSES
 FEW = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota in Quota)
 
 
@@ -122,9 +122,9 @@ def check_rights(state: State) -> None:
     """Openings are those that the plain sense of the policies above allows."""
     for collection in state.collections.values():
         for found in collection.objects.values():
-            for opening in found.openings.values():
-                who = state.connections[opening.connection].principal
-                if (who.uid, who.gid) != (found.owner.uid, found.owner.gid):
+            for opening in found.handles.values():
+                principal = state.connections[opening.connection].principal
+                if (principal.uid, principal.gid) != (found.owner.uid, found.owner.gid):
                     shared = {EVERYBODY_RECEIVES: Right.RECEIVE, EVERYBODY_SENDS: Right.SEND}
                     assert not opening.rights & ~(Right.OPEN | shared[found.policy])
 
@@ -133,15 +133,17 @@ def check_locks(state: State) -> None:
     """Only locks that were meant to are orphans."""
     for resource in state.collections[objects.Kind.RESOURCE].objects.values():
         for lock in resource.held.values():
-            assert lock.handle in resource.openings or lock.flags & lck.LockFlag.ORPHAN
+            assert lock.handle in resource.handles or lock.flags & lck.LockFlag.ORPHAN
 
 
 def check_limits(state: State) -> None:
     for (account, quota, _), used in state.context.used.items():
-        if quota == Quota.ANSWERS:
+        if quota == Quota.RESPONSES:
             continue  # checked before the answer is known
         limit = state.context.settings.limits[quota]
-        assert 0 < used <= (limit.in_all if account is None else AIS_ROOT_SHARE * limit.per_user)
+        assert (
+            0 < used <= (limit.total if account is None else AIS_ROOT_QUOTA_FACTOR * limit.per_user)
+        )
     for checkpoint in state.collections[objects.Kind.CHECKPOINT].objects.values():
         sizes = [len(section.data) for section in checkpoint.sections.values()]
         assert sum(sizes) == checkpoint.memory_used <= checkpoint.attributes.size
@@ -176,10 +178,10 @@ def test_requests_when_random_then_states_are_equal_and_answers_foretold(seed: i
         else:
             program = random.choice(programs)
             request = known[program].any_request(cluster.now, program.sequence)
-            answer = program.ask(request)
-            known[program].learn(request, answer)
+            response = program.ask(request)
+            known[program].learn(request, response)
             if "handle" in request._fields and request.handle not in known[program].own_handles():
-                assert isinstance(answer, CsError)
+                assert isinstance(response, CsError)
             check_rights(cluster.states[0])
     cluster.check()
     check_limits(cluster.states[0])
@@ -218,11 +220,11 @@ class Node(Replica):
 
     def restore(self, records: Iterator[bytes]) -> None:
         self.ais.restore(records)
-        self.outbox.copied(self.ais.catch_up(self.me[0]))
+        self.outbox.restored(self.ais.catch_up(self.me[0]))
 
     # -- what it writes, and tells its program -----------------------------------------------------
 
-    def write(self, now: int, kind: Input, body: bytes = b"", sequence: int = 0) -> None:
+    def write(self, now: int, kind: OperationType, body: bytes = b"", sequence: int = 0) -> None:
         confirmed = min(self.waits, default=sequence) - 1 if sequence else 0
         operation = encode_operation(
             Operation(kind, self.ident, now, sequence, max(0, confirmed), body)
@@ -231,15 +233,15 @@ class Node(Replica):
 
     def tell(self) -> None:
         """What is true for good."""
-        for number in [number for number in self.written if number <= self.certain]:
-            for output in self.outbox.certain(self.written.pop(number)):
+        for number in [number for number in self.written if number <= self.committed]:
+            for output in self.outbox.committed(self.written.pop(number)):
                 if isinstance(output, Reply) and output.connection == self.ident:
                     self.take(output)
 
     def take(self, reply: Reply) -> None:
         request = self.waits.pop(reply.sequence, None)
-        if request is not None and reply.answer.code == CsError.OK:
-            result = decode_message(reply.answer.body)
+        if request is not None and reply.response.code == CsError.OK:
+            result = decode_message(reply.response.body)
             self.known.learn(request, result)
             if isinstance(result, ckpt.SectionName):
                 self.kept.add(result.section)
@@ -265,10 +267,12 @@ class Node(Replica):
             self.connect()
         if not self.greeted:
             self.greeted = True
-            self.write(now, Input.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001)))
+            self.write(
+                now, OperationType.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001))
+            )
         if self.waits and self.random.random() < 0.1:  # somebody is impatient
             last = max(self.waits)
-            self.write(now, Input.REQUEST, encode_message(self.waits[last]), last)
+            self.write(now, OperationType.REQUEST, encode_message(self.waits[last]), last)
         self.sequence += 1
         request = self.known.any_request(now, self.sequence)
         if creates_only:
@@ -276,7 +280,7 @@ class Node(Replica):
             name = b"%d.%d.%d" % (self.me[0], self.programs, self.sequence)
             request = ckpt.CreateSection(handles[0], name) if handles else KEPT
         self.waits[self.sequence] = request
-        self.write(now, Input.REQUEST, encode_message(request), self.sequence)
+        self.write(now, OperationType.REQUEST, encode_message(request), self.sequence)
 
 
 KEPT = ckpt.OpenCheckpoint(b"k", 7, ckpt.CheckpointAttributes(1, 9_000, END, 9_000, 10, 10))
@@ -303,7 +307,7 @@ class Network:
                 if len(node.synced) > known[node.me]:
                     nodes = tuple(sorted({each for each, _ in self.group.replicas}))
                     members = Members(nodes, node.core.round_name)
-                    node.write(self.now, Input.MEMBERS, encode(Members, members))
+                    node.write(self.now, OperationType.MEMBERS, encode(Members, members))
                 node.tell()
 
     def reorder(self) -> None:
@@ -354,7 +358,7 @@ class Network:
         self.deliver(10_000)
         for node in self.nodes:
             if node.outbox.needs_tick:
-                node.write(self.now, Input.TICK)
+                node.write(self.now, OperationType.TICK)
         self.deliver(10_000)
 
 
@@ -367,7 +371,7 @@ def test_dist_13_nodes_when_cut_off_restarted_and_merged_then_states_are_equal(s
     for other in others:
         assert list(other.snapshot()) == list(one.snapshot())
         assert other.digests() == one.digests()
-    assert copied(one).context.used == one.context.used
+    assert restored(one).context.used == one.context.used
     for node in network.nodes:
         assert node.core.is_synced
         if node.ident in one.connections:

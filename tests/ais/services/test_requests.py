@@ -9,51 +9,51 @@ from unisono.ais._limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
     AIS_OPERATION_OVERHEAD_BYTES,
-    AIS_QUESTION_BYTES,
+    AIS_QUERY_OVERHEAD_BYTES,
 )
 from unisono.ais._services import requests as requests_module
 from unisono.ais._services.operation_queue import OperationQueue, pack, unpack
-from unisono.ais._services.requests import Requests, with_agreed_time
+from unisono.ais._services.requests import Requests, with_cluster_time
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, SetExpiration
 from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import Input, Operation, encode_message, encode_operation
+from unisono.ais._wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais._wire.msg import Get, OpenQueue, QueueAttributes, Send
-from unisono.ais._wire.objects import END, LIMITS, AskLimits, Limit, Quota, Reply, Settings
+from unisono.ais._wire.objects import END, LIMITS, GetLimits, Limit, Quota, Reply, Settings
 from unisono.ais._wire.records import encode
 
 ANN, BOB = (0, 1001, b""), (0, 1002, b"")
 ME = ConnectionId(1, 1, 1)
 OPEN = encode_message(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 1, 9, 0)))
-ASK = encode_message(AskLimits())
+ASK = encode_message(GetLimits())
 
 
 def test_operations_when_one_user_has_many_then_others_have_a_turn_in_the_next_batch() -> None:
     queue = OperationQueue()
     for number in range(10):
-        queue.add(ANN, Operation(Input.REQUEST, ME, 0, number, body=bytes(100)))
-    queue.add(BOB, Operation(Input.REQUEST, ME, 0, 77, body=bytes(100)))
+        queue.add(ANN, Operation(OperationType.REQUEST, ME, 0, number, body=bytes(100)))
+    queue.add(BOB, Operation(OperationType.REQUEST, ME, 0, 77, body=bytes(100)))
     assert queue.size(ANN) == 10 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
     of_three = 3 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
     assert [each.sequence for each in queue.take(of_three)] == [0, 77, 1]
     assert [each.sequence for each in queue.take(1)] == [2]
     assert (queue.size(ANN), queue.size(BOB)) == (7 * (100 + AIS_OPERATION_OVERHEAD_BYTES), 0)
-    queue.add(BOB, Operation(Input.DISCONNECT, ME, 0))
+    queue.add(BOB, Operation(OperationType.DISCONNECT, ME, 0))
     assert len(queue.drop_requests()) == 7
-    assert [each.input for each in queue.take(1000)] == [Input.DISCONNECT]
+    assert [each.input for each in queue.take(1000)] == [OperationType.DISCONNECT]
     assert not queue
 
 
 def test_program_when_it_comes_and_goes_before_anybody_hears_of_it_then_nothing_is_left() -> None:
     queue = OperationQueue()
     other = ME._replace(number=2)
-    queue.add(ANN, Operation(Input.CONNECT, ME, 0, body=bytes(100)))
-    queue.add(ANN, Operation(Input.DISCONNECT, other, 0))
+    queue.add(ANN, Operation(OperationType.CONNECT, ME, 0, body=bytes(100)))
+    queue.add(ANN, Operation(OperationType.DISCONNECT, other, 0))
     assert not queue.withdraw(ANN, other)
     assert queue.withdraw(ANN, ME)
     assert queue.size(ANN) == AIS_OPERATION_OVERHEAD_BYTES
-    queue.add(BOB, Operation(Input.CONNECT, ME, 0))
-    queue.add(BOB, Operation(Input.REQUEST, ME, 0))
+    queue.add(BOB, Operation(OperationType.CONNECT, ME, 0))
+    queue.add(BOB, Operation(OperationType.REQUEST, ME, 0))
     assert not queue.withdraw(BOB, ME)  # what it asked for is done
     assert len(list(queue.take(1000))) == 3
 
@@ -72,8 +72,8 @@ def test_question_when_behind_a_request_then_examined_after_it() -> None:
     written: list[Operation] = []
     requests = Requests(state, written.append, lambda connection: True)
     requests.begin(ME, ANN)
-    who = encode(Principal, Principal(1, 1001, 100))
-    state.apply(encode_operation(Operation(Input.CONNECT, ME, 1, body=who)))
+    principal = encode(Principal, Principal(1, 1001, 100))
+    state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
     assert [each.sequence for each in written] == [1]
@@ -82,9 +82,9 @@ def test_question_when_behind_a_request_then_examined_after_it() -> None:
     assert requests.take_waiting() == [ME]
     state.apply(encode_operation(written[0]))
     state.drain()
-    (reply,) = requests.examine([ME])
+    (reply,) = requests.dry_run([ME])
     assert isinstance(reply, Reply)
-    assert (reply.sequence, reply.answer.code) == (2, CsError.OK)
+    assert (reply.sequence, reply.response.code) == (2, CsError.OK)
     assert [each.sequence for each in written] == [1, 3]
     requests.end(ME)
     assert requests.size(ANN) == 0
@@ -93,17 +93,17 @@ def test_question_when_behind_a_request_then_examined_after_it() -> None:
 def test_questions_when_several_programs_of_a_user_have_many_then_they_share_his_turn(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(requests_module, "AIS_BATCH_BYTES_MAX", 2 * AIS_QUESTION_BYTES)
+    monkeypatch.setattr(requests_module, "AIS_BATCH_BYTES_MAX", 2 * AIS_QUERY_OVERHEAD_BYTES)
     state = State(1)
     requests = Requests(state, lambda _: None, lambda connection: True)
     for number, account in enumerate((ANN, ANN, BOB), 1):
         program = ConnectionId(1, 1, number)
-        who = encode(Principal, Principal(1, account[1], 100))
-        state.apply(encode_operation(Operation(Input.CONNECT, program, 1, body=who)))
+        principal = encode(Principal, Principal(1, account[1], 100))
+        state.apply(encode_operation(Operation(OperationType.CONNECT, program, 1, body=principal)))
         requests.begin(program, account)
         for sequence in range(1, 5):
             requests.add(program, sequence, ASK)
-    replies = requests.examine(requests.take_waiting())
+    replies = requests.dry_run(requests.take_waiting())
     assert [(each.connection.number, each.sequence) for each in replies] == [
         (1, 1), (1, 2), (3, 1), (3, 2),
     ]  # fmt: skip
@@ -112,13 +112,13 @@ def test_questions_when_several_programs_of_a_user_have_many_then_they_share_his
 def test_questions_when_they_take_long_then_others_have_their_turn_between_them() -> None:
     state = State(1)
     requests = Requests(state, lambda _: None, lambda connection: True, count().__next__)
-    who = encode(Principal, Principal(1, 1001, 100))
-    state.apply(encode_operation(Operation(Input.CONNECT, ME, 1, body=who)))
+    principal = encode(Principal, Principal(1, 1001, 100))
+    state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     requests.begin(ME, ANN)
     for sequence in (1, 2):
         requests.add(ME, sequence, ASK)
     for sequence in (1, 2):
-        (reply,) = requests.examine(requests.take_waiting())
+        (reply,) = requests.dry_run(requests.take_waiting())
         assert isinstance(reply, Reply)
         assert reply.sequence == sequence
 
@@ -129,7 +129,7 @@ def test_run_when_something_waits_before_it_then_not_taken_at_once() -> None:
     requests.begin(ME, ANN)
     requests.confirm(ME, 3)
     assert requests.add_run(ME, 4, b"run")
-    assert written == [Operation(Input.REQUESTS, ME, 0, 4, 3, b"run")]
+    assert written == [Operation(OperationType.REQUESTS, ME, 0, 4, 3, b"run")]
     requests.add(ME, 5, ASK)
     assert not requests.add_run(ME, 6, b"run")
     assert requests.take_waiting() == []  # before the run is written
@@ -142,37 +142,37 @@ def test_program_when_the_cluster_does_not_know_it_yet_then_its_requests_wait() 
     requests = Requests(State(1), written.append, lambda connection: True)
     requests.begin(ME, ANN)
     requests.add(ME, 1, OPEN)
-    assert requests.examine(requests.take_waiting()) == []
+    assert requests.dry_run(requests.take_waiting()) == []
     assert requests.need_tick
     (refused,) = requests.refuse(CsError.TRY_AGAIN, b"")
     assert refused.sequence == 1
 
 
 def test_time_when_in_a_request_then_converted_unless_it_is_none() -> None:
-    def later(time: int) -> int:
+    def convert(time: int) -> int:
         return time + 5
 
     def convert(expires: int) -> bytes:
-        return with_agreed_time(encode_message(SetExpiration(1, b"s", expires)), later)
+        return with_cluster_time(encode_message(SetExpiration(1, b"s", expires)), convert)
 
     assert convert(10) == encode_message(SetExpiration(1, b"s", 15))
     for time in (END, 0, -1):
         assert convert(time) == encode_message(SetExpiration(1, b"s", time))
     broken = encode_message(SetExpiration(1, b"s", 10))[:-1]
-    assert with_agreed_time(broken, later) == broken
-    assert with_agreed_time(ASK, later) == ASK
+    assert with_cluster_time(broken, convert) == broken
+    assert with_cluster_time(ASK, convert) == ASK
 
 
 def test_answers_when_large_and_confirmed_then_others_of_their_user_soon_have_the_space() -> None:
     limits = list(LIMITS)
-    limits[Quota.ANSWERS] = Limit(AIS_MESSAGE_BYTES_MAX, 10 * AIS_MESSAGE_BYTES_MAX)
+    limits[Quota.RESPONSES] = Limit(AIS_MESSAGE_BYTES_MAX, 10 * AIS_MESSAGE_BYTES_MAX)
     state = State(1)
     settings = encode(Settings, Settings(limits=tuple(limits)))
     state.apply(
-        encode_operation(Operation(Input.SETTINGS, ME._replace(number=0), 1, body=settings))
+        encode_operation(Operation(OperationType.SETTINGS, ME._replace(number=0), 1, body=settings))
     )
-    who = encode(Principal, Principal(1, 1001, 100))
-    state.apply(encode_operation(Operation(Input.CONNECT, ME, 1, body=who)))
+    principal = encode(Principal, Principal(1, 1001, 100))
+    state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     written: list[Operation] = []
     requests = Requests(state, written.append, lambda connection: True)
     requests.begin(ME, ANN)
@@ -180,10 +180,10 @@ def test_answers_when_large_and_confirmed_then_others_of_their_user_soon_have_th
     for sequence, request in enumerate((queue, Send(b"x", bytes(100)), Get(1_002)), 1):
         requests.add(ME, sequence, encode_message(request))
         state.apply(encode_operation(written.pop()))
-    assert len(state.connections[ME].answers) == 3
+    assert len(state.connections[ME].responses) == 3
     for _ in range(2):
         requests.confirm(ME, 3)
     (release,) = written  # the program may ask for nothing more for hours
     state.apply(encode_operation(release))
-    assert not state.connections[ME].answers
+    assert not state.connections[ME].responses
     assert not state.rejected

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, copied
+from tests.ais.services.cluster import BEGIN, restored
 from tests.ais.services.samples import mutated
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
@@ -23,8 +23,8 @@ from unisono.ais._wire.ckpt import (
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Published, Subscribe
 from unisono.ais._wire.identity import ConnectionId, Entry, Principal
 from unisono.ais._wire.messages import (
-    Input,
     Operation,
+    OperationType,
     decode_message,
     encode_message,
     encode_operation,
@@ -32,13 +32,13 @@ from unisono.ais._wire.messages import (
 )
 from unisono.ais._wire.objects import (
     LIMITS,
-    Answer,
-    AskLimits,
+    GetLimits,
     Limit,
-    Notice,
+    Notification,
     Quota,
     Replies,
     Reply,
+    Response,
     Settings,
 )
 from unisono.ais._wire.records import encode
@@ -52,7 +52,7 @@ FEW = tuple(
 )
 
 
-def apply(state: State, kind: Input, body: bytes, sequence: int = 0) -> list[Any]:
+def apply(state: State, kind: OperationType, body: bytes, sequence: int = 0) -> list[Any]:
     """What the program is told."""
     state.apply(encode_operation(Operation(kind, HERE, BEGIN, sequence, 0, body)))
     assert not state.faults
@@ -60,8 +60,8 @@ def apply(state: State, kind: Input, body: bytes, sequence: int = 0) -> list[Any
     for each in state.drain():
         if isinstance(each, Replies):
             told += [
-                Reply(each.connection, number, answer)
-                for number, answer in enumerate(each.answers, each.sequence)
+                Reply(each.connection, number, response)
+                for number, response in enumerate(each.responses, each.sequence)
             ]
         else:
             told.append(each)
@@ -69,15 +69,15 @@ def apply(state: State, kind: Input, body: bytes, sequence: int = 0) -> list[Any
 
 
 def ask(state: State, request: Any, sequence: int) -> Any:
-    replies = apply(state, Input.REQUEST, encode_message(request), sequence)
-    return decode_message(replies[-1].answer.body)
+    replies = apply(state, OperationType.REQUEST, encode_message(request), sequence)
+    return decode_message(replies[-1].response.body)
 
 
 def begun() -> tuple[State, list[int]]:
     """A program with a checkpoint and a channel, of whose events and writes it is told."""
     state = State()
-    apply(state, Input.SETTINGS, encode(Settings, Settings(version=1, limits=FEW)))
-    apply(state, Input.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
+    apply(state, OperationType.SETTINGS, encode(Settings, Settings(version=1, limits=FEW)))
+    apply(state, OperationType.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
     attributes = CheckpointAttributes(1, 300, 0, 3, 100, 10)
     table = ask(state, OpenCheckpoint(b"x", 7, attributes), 1).handle
     channel = ask(state, OpenChannel(b"x", 7), 2).handle
@@ -103,7 +103,7 @@ def some_message(random: Random, table: int, channel: int) -> bytes:
         event._replace(audience=(Entry(0, everybody=True),), claim=b"me"),
         event._replace(priority=9),
         Write(handle, (Part(b"a", 3, b"x"),)),
-        AskLimits(),
+        GetLimits(),
     ]
     message = encode_message(random.choice(requests))
     return mutated(message, random) if random.random() < 0.1 else message
@@ -113,31 +113,31 @@ def test_requests_when_together_then_as_one_by_one() -> None:
     for seed in range(150):
         random = Random(seed)
         together, handles = begun()
-        alone = copied(together)
+        alone = restored(together)
         message, messages = b"", []
         for _ in range(random.choice((1, 5, 30))):
             if not message or random.random() < 0.5:
                 message = some_message(random, *handles)
             messages.append(message)
-        told = apply(together, Input.REQUESTS, encode_run(messages), 9)
+        told = apply(together, OperationType.REQUESTS, encode_run(messages), 9)
         expected = [
             each
             for number, message in enumerate(messages, 9)
-            for each in apply(alone, Input.REQUEST, message, number)
+            for each in apply(alone, OperationType.REQUEST, message, number)
         ]
-        for kind in (Reply, Notice):
+        for kind in (Reply, Notification):
             assert [each for each in told if isinstance(each, kind)] == [
                 each for each in expected if isinstance(each, kind)
             ]
         assert list(together.snapshot()) == list(alone.snapshot())
         used = together.context.used
-        assert used == alone.context.used == copied(together).context.used
+        assert used == alone.context.used == restored(together).context.used
 
 
 def test_run_when_encoded_then_is_the_same_again_and_shorter() -> None:
     alike = [Publish(5, (b"topic",), b"%d" % number * 9, claim=b"me") for number in range(50)]
     writes = [Overwrite(5, b"%d" % number, b"data") for number in range(50)]
-    messages = [encode_message(each) for each in (*alike, *writes, AskLimits())]
+    messages = [encode_message(each) for each in (*alike, *writes, GetLimits())]
     body = encode_run(messages)
     found = list(decode_run(body))
     assert [each.messages for each in found] == [50, 50, 1]
@@ -161,7 +161,7 @@ def test_run_when_broken_then_refused_or_another_one() -> None:
 
 
 def test_answers_of_events_are_what_records_make_of_them() -> None:
-    expected = [Answer(CsError.OK, body=encode_message(Published(at))) for at in (7, 8)]
+    expected = [Response(CsError.OK, body=encode_message(Published(at))) for at in (7, 8)]
     assert encode_published(range(7, 9)) == expected
 
 
@@ -169,8 +169,8 @@ def test_events_when_one_is_too_large_or_answers_have_no_space_then_the_others_g
     state, (_, channel) = begun()
     sizes = [0, AIS_EVENT_BYTES_MAX + 1, *[0] * AIS_REQUESTS_PER_CONNECTION_MAX]
     messages = [encode_message(Publish(channel, (b"p",), bytes(size))) for size in sizes]
-    told = apply(state, Input.REQUESTS, encode_run(messages), 9)
-    codes = [each.answer.code for each in told if isinstance(each, Reply)]
+    told = apply(state, OperationType.REQUESTS, encode_run(messages), 9)
+    codes = [each.response.code for each in told if isinstance(each, Reply)]
     free = AIS_REQUESTS_PER_CONNECTION_MAX - 8
     full = len(sizes) - free
     assert (
@@ -185,7 +185,7 @@ def test_series_when_the_service_fails_then_all_are_told_and_nobody_waits(
     state, (_, channel) = begun()
     monkeypatch.setattr(state.context, "new_ids", None)
     body = encode_run([encode_message(Publish(channel, (b"p",)))] * 3)
-    state.apply(encode_operation(Operation(Input.REQUESTS, HERE, BEGIN, 9, 0, body)))
+    state.apply(encode_operation(Operation(OperationType.REQUESTS, HERE, BEGIN, 9, 0, body)))
     (replies,) = state.drain()
-    assert replies == Replies(HERE, 9, [Answer(CsError.LIBRARY, FAULT)] * 3)
+    assert replies == Replies(HERE, 9, [Response(CsError.LIBRARY, FAULT)] * 3)
     assert len(state.faults) == 1

@@ -6,17 +6,17 @@ from random import Random
 
 import pytest
 
-from tests.ais.services.cluster import BEGIN, Cluster, copied
+from tests.ais.services.cluster import BEGIN, Cluster, restored
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
 from unisono.ais._limits import (
-    AIS_FORMER_NS,
+    AIS_LOST_CONNECTION_TTL_NS,
     AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
 )
 from unisono.ais._services import state as state_module
-from unisono.ais._services.clock import AgreedClock
+from unisono.ais._services.clock import ClusterClock
 from unisono.ais._services.outbox import Outbox
 from unisono.ais._services.state import State
 from unisono.ais._wire.ckpt import (
@@ -28,29 +28,29 @@ from unisono.ais._wire.ckpt import (
     Read,
 )
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais._wire.identity import ConnectionId, Doubt, Principal
+from unisono.ais._wire.identity import ConnectionId, CredentialFlag, Principal
 from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais._wire.messages import (
-    Input,
     Members,
     Operation,
+    OperationType,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.msg import AskQueue, Get, OpenQueue, QueueAttributes, Send
+from unisono.ais._wire.msg import Get, GetQueueStatus, OpenQueue, QueueAttributes, Send
 from unisono.ais._wire.objects import (
     END,
     LIMITS,
-    Answer,
-    AskLimits,
-    AskOutcome,
-    Fate,
+    GetLimits,
+    GetOutcome,
     Limit,
     Limits,
-    Notice,
+    Notification,
     Outcome,
     Quota,
     Reply,
+    RequestState,
+    Response,
     Settings,
 )
 from unisono.ais._wire.records import encode
@@ -82,13 +82,15 @@ def operation(
 def state() -> State:
     """With one connection."""
     state = State()
-    state.apply(operation(Input.CONNECT, encode(Principal, ANN)))
+    state.apply(operation(OperationType.CONNECT, encode(Principal, ANN)))
     return state
 
 
-def asked(state: State, request: object, sequence: int, confirmed: int = 0) -> list[Answer]:
-    state.apply(operation(Input.REQUEST, encode_message(request), BEGIN, sequence, confirmed))
-    return [output.answer for output in state.drain() if isinstance(output, Reply)]
+def asked(state: State, request: object, sequence: int, confirmed: int = 0) -> list[Response]:
+    state.apply(
+        operation(OperationType.REQUEST, encode_message(request), BEGIN, sequence, confirmed)
+    )
+    return [output.response for output in state.drain() if isinstance(output, Reply)]
 
 
 def test_dist_4_request_when_it_comes_again_then_answered_and_not_repeated(state: State) -> None:
@@ -96,9 +98,9 @@ def test_dist_4_request_when_it_comes_again_then_answered_and_not_repeated(state
     first = asked(state, opening, 1)
     assert first[0].code == CsError.OK
     assert asked(state, opening, 1) == first
-    assert asked(copied(state), opening, 1) == first
+    assert asked(restored(state), opening, 1) == first
     assert len(state.connections[HERE].handles) == 1
-    assert asked(state, AskLimits(), 2, confirmed=1) != []
+    assert asked(state, GetLimits(), 2, confirmed=1) != []
     assert asked(state, opening, 1) == []
     resource = int.from_bytes(asked(state, OpenResource(b"x", True), 3)[0].body[2:10], "little")
     asked(state, Lock(resource, LockMode.EXCLUSIVE), 4)
@@ -108,16 +110,16 @@ def test_dist_4_request_when_it_comes_again_then_answered_and_not_repeated(state
 def test_requests_when_in_one_operation_then_may_come_again(state: State) -> None:
     opened = asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     handle = int.from_bytes(opened[0].body[2:10], "little")
-    requests = [CreateSection(handle, b"a"), *[Overwrite(handle, b"a", b"1")] * 2, AskLimits()]
+    requests = [CreateSection(handle, b"a"), *[Overwrite(handle, b"a", b"1")] * 2, GetLimits()]
     body = encode_run(map(encode_message, requests))
-    state.apply(operation(Input.REQUESTS, body, BEGIN, 2))
+    state.apply(operation(OperationType.REQUESTS, body, BEGIN, 2))
     state.drain()
-    before, answers = list(state.snapshot()), state.connections[HERE].answers
-    state.apply(operation(Input.REQUESTS, body, BEGIN, 2))
-    again = {output.sequence: output.answer for output in state.drain()}  # type: ignore[union-attr]  # replies
-    assert again == {number: answers[number] for number in range(2, 6)}
+    before, responses = list(state.snapshot()), state.connections[HERE].responses
+    state.apply(operation(OperationType.REQUESTS, body, BEGIN, 2))
+    again = {output.sequence: output.response for output in state.drain()}  # type: ignore[union-attr]  # replies
+    assert again == {number: responses[number] for number in range(2, 6)}
     assert list(state.snapshot()) == before
-    state.apply(operation(Input.REQUESTS, body[:-1], BEGIN, 2))
+    state.apply(operation(OperationType.REQUESTS, body[:-1], BEGIN, 2))
     assert state.rejected == 1
 
 
@@ -132,62 +134,64 @@ def test_dist_4_program_when_its_daemon_started_again_then_learns_what_was_done(
     created = program.send(CreateSection(handle, b"", data=b"1"))
     cluster.restart(1)
     again = cluster.connect(process=7)
-    assert [again.ask(AskOutcome(program.ident, each)) for each in range(waiting, created + 2)] == [
-        Outcome(Fate.ENDED, None),
-        Outcome(Fate.ANSWERED, program.answers[created]),
-        Outcome(Fate.NOT_DONE, None),
+    assert [again.ask(GetOutcome(program.ident, each)) for each in range(waiting, created + 2)] == [
+        Outcome(RequestState.ABORTED, None),
+        Outcome(RequestState.COMPLETED, program.responses[created]),
+        Outcome(RequestState.NOT_EXECUTED, None),
     ]
-    question = AskOutcome(program.ident, created)
+    question = GetOutcome(program.ident, created)
     for stranger in (cluster.connect(process=8), cluster.connect(2, process=7), other):
         assert stranger.ask(question) == CsError.NOT_EXIST
-    assert again.ask(AskOutcome(other.ident, 1)) == CsError.NOT_EXIST  # it is still there
+    assert again.ask(GetOutcome(other.ident, 1)) == CsError.NOT_EXIST  # it is still there
     cluster.check()
-    cluster.wait(AIS_FORMER_NS / SECOND)
+    cluster.wait(AIS_LOST_CONNECTION_TTL_NS / SECOND)
     assert again.ask(question) == CsError.NOT_EXIST
 
 
 def test_connections_when_very_many_end_with_their_daemon_then_the_oldest_are_forgotten(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state_module, "AIS_FORMER_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr(state_module, "AIS_LOST_CONNECTIONS_MAX", 2)
     programs = [cluster.connect(process=number) for number in range(4)]
     programs.append(cluster.connect(2))
     for program in programs:
-        program.ask(AskLimits())
+        program.ask(GetLimits())
     cluster.restart(1)
-    assert list(cluster.states[0].context.former) == [each.ident for each in programs[2:4]]
+    assert list(cluster.states[0].context.lost_connections) == [
+        each.ident for each in programs[2:4]
+    ]
 
 
 def test_dist_4_node_when_it_gets_the_state_of_another_then_finds_its_answers(
     state: State,
 ) -> None:
-    (answer,) = asked(state, AskLimits(), 1)
-    assert copied(state).catch_up(1) == [Reply(HERE, 1, answer)]
-    assert copied(state).catch_up(2) == []
+    (response,) = asked(state, GetLimits(), 1)
+    assert restored(state).catch_up(1) == [Reply(HERE, 1, response)]
+    assert restored(state).catch_up(2) == []
 
 
 def test_requests_when_never_confirmed_then_refused_after_a_while(state: State) -> None:
     for sequence in range(1, AIS_REQUESTS_PER_CONNECTION_MAX + 1):
-        assert asked(state, AskLimits(), sequence)[0].code == CsError.OK
-    assert asked(state, AskLimits(), sequence + 1)[0].code == CsError.TRY_AGAIN
-    assert asked(state, AskLimits(), sequence + 2, confirmed=sequence)[0].code == CsError.OK
+        assert asked(state, GetLimits(), sequence)[0].code == CsError.OK
+    assert asked(state, GetLimits(), sequence + 1)[0].code == CsError.TRY_AGAIN
+    assert asked(state, GetLimits(), sequence + 2, confirmed=sequence)[0].code == CsError.OK
 
 
 def test_answers_when_large_and_never_confirmed_then_messages_stay_in_their_queue(
     state: State,
 ) -> None:
     limits = list(LIMITS)
-    limits[Quota.ANSWERS] = Limit(300, 1000)
-    state.apply(operation(Input.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
+    limits[Quota.RESPONSES] = Limit(300, 1000)
+    state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
     asked(state, OpenQueue(b"x", 1, QueueAttributes((1000,) * 4)), 1)
     (handle,) = state.connections[HERE].handles
     for sequence in range(2, 6):
         asked(state, Send(b"x", bytes(100)), sequence, confirmed=sequence - 1)
     assert asked(state, Get(handle), 6, confirmed=5)[0].code == CsError.OK
     assert asked(state, Get(handle), 7, confirmed=5)[0].code == CsError.TRY_AGAIN
-    assert copied(state).context.used == state.context.used
+    assert restored(state).context.used == state.context.used
     assert asked(state, Get(handle), 8, confirmed=7)[0].code == CsError.OK
-    assert asked(state, AskQueue(b"x"), 9, confirmed=8)[0].code == CsError.OK
+    assert asked(state, GetQueueStatus(b"x"), 9, confirmed=8)[0].code == CsError.OK
 
 
 def test_dist_5_state_when_its_copy_is_broken_then_the_old_one_stays(state: State) -> None:
@@ -200,7 +204,7 @@ def test_dist_5_state_when_its_copy_is_broken_then_the_old_one_stays(state: Stat
         [b"\0\2" + records[0][2:]],
         [*records, b"\1"],
     ):
-        other = copied(state)
+        other = restored(state)
         with pytest.raises(WireError):
             other.restore(iter(broken))
         assert list(other.snapshot()) == records
@@ -212,13 +216,13 @@ def test_dist_6_ckpt_14_node_when_cut_off_then_its_programs_find_their_connectio
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
-    old = copied(cluster.states[0])  # node 2 without quorum: it writes nothing
+    old = restored(cluster.states[0])  # node 2 without quorum: it writes nothing
     cluster.lose(2)
     at = one.open(OpenCheckpoint(b"x", 3))
     one.ask(CreateSection(at, b"s", END, b"new"))
     old.restore(cluster.states[0].snapshot())
     assert two.ident not in old.connections
-    assert old.examine(two.ident, encode_message(AskLimits())) == Answer(
+    assert old.dry_run(two.ident, encode_message(GetLimits())) == Response(
         CsError.BAD_HANDLE, b"the cluster does not know this connection"
     )
     assert old.digests() == cluster.states[0].digests()
@@ -237,8 +241,8 @@ def test_dist_7_node_when_it_departs_then_all_that_it_held_ends_at_once(cluster:
     two.ask(Get(queue))
     two.send(Get(queue))
     cluster.lose(2)
-    assert one.answer(waits[0]).status == LockStatus.GRANTED
-    assert one.answer(waits[1]) == CsError.TIMEOUT
+    assert one.response(waits[0]).status == LockStatus.GRANTED
+    assert one.response(waits[1]) == CsError.TIMEOUT
     assert [one.ask(each) for each in (OpenCheckpoint(b"x", 1), OpenQueue(b"x"))] == [
         CsError.NOT_EXIST
     ] * 2
@@ -249,14 +253,14 @@ def test_daemon_when_it_starts_again_then_its_former_programs_are_gone(state: St
     members = encode(Members, Members((1, 2)))
     for incarnation, left in ((4, 1), (5, 1), (6, 0)):
         again = ConnectionId(1, incarnation, 0)
-        state.apply(encode_operation(Operation(Input.MEMBERS, again, BEGIN, body=members)))
+        state.apply(encode_operation(Operation(OperationType.MEMBERS, again, BEGIN, body=members)))
         assert len(state.connections) == left
 
 
 def test_members_when_of_an_earlier_round_then_nobody_is_taken_for_gone(state: State) -> None:
     without_me = encode(Members, Members((2,), b"round 1"))
     there = ConnectionId(2, 1, 0)
-    members = encode_operation(Operation(Input.MEMBERS, there, BEGIN, body=without_me))
+    members = encode_operation(Operation(OperationType.MEMBERS, there, BEGIN, body=without_me))
     state.apply(members, 2, b"round 2")
     assert list(state.connections) == [HERE]
     state.apply(members, 2, b"round 1")
@@ -268,22 +272,22 @@ def test_program_when_its_user_has_too_many_then_told_that_it_is_not_connected(
 ) -> None:
     limits = list(LIMITS)
     limits[Quota.CONNECTIONS] = Limit(1, 5)
-    state.apply(operation(Input.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
+    state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
     other = HERE._replace(number=2)
     body = encode(Principal, ANN)
-    state.apply(encode_operation(Operation(Input.CONNECT, other, BEGIN, body=body)))
+    state.apply(encode_operation(Operation(OperationType.CONNECT, other, BEGIN, body=body)))
     (notice,) = state.drain()
-    assert isinstance(notice, Notice)
+    assert isinstance(notice, Notification)
     assert (notice.connection, notice.value.handle) == (other, 0)
     assert other not in state.connections
 
 
 def test_settings_when_older_than_the_present_ones_then_ignored(state: State) -> None:
     for settings in (Settings(version=2), Settings(is_permissive=True, version=1)):
-        state.apply(operation(Input.SETTINGS, encode(Settings, settings)))
+        state.apply(operation(OperationType.SETTINGS, encode(Settings, settings)))
     assert state.context.settings == Settings(version=2)
     broken = Settings(limits=LIMITS[1:], version=3)
-    state.apply(operation(Input.SETTINGS, encode(Settings, broken)))
+    state.apply(operation(OperationType.SETTINGS, encode(Settings, broken)))
     assert (state.context.settings.version, state.rejected) == (2, 1)
 
 
@@ -292,10 +296,10 @@ def test_dist_8_deadlines_when_the_state_is_copied_then_the_same(cluster: Cluste
     at = program.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
     for seconds in (3, 1, 2):
         program.ask(CreateSection(at, b"%d" % seconds, cluster.now + seconds * SECOND))
-    other = copied(cluster.states[0])
+    other = restored(cluster.states[0])
     for seconds in (1, 2, 3):
         assert other.deadline() == cluster.states[0].deadline() == BEGIN + seconds * SECOND
-        other.apply(operation(Input.TICK, time=BEGIN + seconds * SECOND))
+        other.apply(operation(OperationType.TICK, time=BEGIN + seconds * SECOND))
         cluster.wait(1)
     assert other.digests() == cluster.states[0].digests()
 
@@ -310,11 +314,11 @@ def test_dist_9_digests_when_a_kind_of_object_changes_then_only_its_digest(state
 def test_dist_2_time_when_an_operation_has_an_earlier_one_then_does_not_run_back(
     state: State,
 ) -> None:
-    state.apply(operation(Input.TICK, time=BEGIN + 5))
-    state.apply(operation(Input.TICK, time=BEGIN))
+    state.apply(operation(OperationType.TICK, time=BEGIN + 5))
+    state.apply(operation(OperationType.TICK, time=BEGIN))
     assert state.context.now == BEGIN + 5
     for time in (-1, END, END // 2):
-        state.apply(operation(Input.TICK, time=time))
+        state.apply(operation(OperationType.TICK, time=time))
     assert (state.context.now, state.rejected) == (BEGIN + 5, 3)
 
 
@@ -328,11 +332,14 @@ def test_dist_1_operation_when_its_bytes_are_changed_then_all_states_take_it_ali
         Send(b"x", b"data", reply_bytes_max=4), Get(1008), Read(1002, (Range(b"s"),)),
     )  # fmt: skip
     limits = encode(Settings, Settings())
-    valid = [operation(Input.CONNECT, encode(Principal, ANN)), operation(Input.SETTINGS, limits)]
-    valid += [operation(Input.MEMBERS, encode(Members, Members((1, 2)))), operation(9)]
+    valid = [
+        operation(OperationType.CONNECT, encode(Principal, ANN)),
+        operation(OperationType.SETTINGS, limits),
+    ]
+    valid += [operation(OperationType.MEMBERS, encode(Members, Members((1, 2)))), operation(9)]
     for sequence in range(1, 1500):
         body = encode_message(random.choice(requests))
-        valid.append(operation(Input.REQUEST, body, BEGIN, sequence, sequence - 1))
+        valid.append(operation(OperationType.REQUEST, body, BEGIN, sequence, sequence - 1))
         data = bytearray(random.choice(valid[:4]) if random.random() < 0.1 else valid[-1])
         for _ in range(random.choice((0, 0, 1, 2))):
             data[random.randrange(len(data))] = random.choice((0, 1, 2, 127, 255))
@@ -342,33 +349,35 @@ def test_dist_1_operation_when_its_bytes_are_changed_then_all_states_take_it_ali
     assert list(states[0].snapshot()) == list(states[1].snapshot())
     assert states[0].rejected > 10
     assert not states[0].faults
-    copied(states[0])
+    restored(states[0])
 
 
 def test_dist_3_dist_12_question_when_examined_then_answered_without_an_operation(
     state: State,
 ) -> None:
-    (answer,) = asked(state, AskLimits(), 1)
-    assert state.examine(HERE, encode_message(AskLimits())) == answer
-    assert answer.body == encode_message(Limits(LIMITS))
+    (response,) = asked(state, GetLimits(), 1)
+    assert state.dry_run(HERE, encode_message(GetLimits())) == response
+    assert response.body == encode_message(Limits(LIMITS))
     before = list(state.snapshot())
     opening = encode_message(OpenCheckpoint(b"x", 7, ATTRIBUTES))
-    assert state.examine(HERE, opening) is None
+    assert state.dry_run(HERE, opening) is None
     assert (list(state.snapshot()), state.drain()) == (before, [])
-    denied = state.examine(HERE, encode_message(OpenCheckpoint(b"system/x", 7, ATTRIBUTES)))
+    denied = state.dry_run(HERE, encode_message(OpenCheckpoint(b"system/x", 7, ATTRIBUTES)))
     assert denied is not None
     assert denied.code == CsError.ACCESS
     assert len(state.drain()) == 1  # for the audit log
 
 
 def test_dist_11_request_when_larger_than_a_message_then_refused(state: State) -> None:
-    answer = state.examine(HERE, bytes(AIS_REQUEST_BYTES_MAX + 1))
-    assert answer is not None
-    assert answer.code == CsError.TOO_BIG
+    response = state.dry_run(HERE, bytes(AIS_REQUEST_BYTES_MAX + 1))
+    assert response is not None
+    assert response.code == CsError.TOO_BIG
 
 
 def test_daemon_when_it_speaks_for_another_node_then_not_believed(state: State) -> None:
-    other = Operation(Input.CONNECT, HERE._replace(number=2), BEGIN, body=encode(Principal, ANN))
+    other = Operation(
+        OperationType.CONNECT, HERE._replace(number=2), BEGIN, body=encode(Principal, ANN)
+    )
     state.apply(encode_operation(other), 2)
     foreign = encode(Principal, ANN._replace(node=2))
     state.apply(encode_operation(other._replace(body=foreign)), 1)
@@ -380,42 +389,42 @@ def test_daemon_when_it_speaks_for_another_node_then_not_believed(state: State) 
 def test_error_in_a_service_when_it_happens_then_told_and_the_daemons_go_on(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(state._handlers, AskLimits, lambda *_: 1 / 0)
-    assert asked(state, AskLimits(), 1)[0].code == CsError.LIBRARY
+    monkeypatch.setitem(state._handlers, GetLimits, lambda *_: 1 / 0)
+    assert asked(state, GetLimits(), 1)[0].code == CsError.LIBRARY
     assert "ZeroDivisionError" in state.faults[0]
 
 
 def test_user_when_not_known_here_then_creates_nothing(cluster: Cluster) -> None:
-    program = cluster.connect(doubts=Doubt.UNMAPPED)
+    program = cluster.connect(flags=CredentialFlag.UNMAPPED)
     assert program.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
 
 
 def test_outbox_when_an_own_operation_is_certain_then_gives_what_came_up_to_it() -> None:
     outbox = Outbox()
-    notes = [Notice(HERE, number) for number in range(5)]
+    notes = [Notification(HERE, number) for number in range(5)]
     outbox.applied(b"theirs", notes[:1], is_own=False)
     assert outbox.needs_tick
     outbox.applied(b"mine", notes[1:2], is_own=True)
     outbox.applied(b"theirs", [], is_own=False)
     assert not outbox.needs_tick
     outbox.applied(b"theirs", notes[2:3], is_own=False)
-    assert outbox.certain(b"mine") == notes[:2]
-    outbox.copied(notes[3:4])
-    assert outbox.certain(b"mine") == []
+    assert outbox.committed(b"mine") == notes[:2]
+    outbox.restored(notes[3:4])
+    assert outbox.committed(b"mine") == []
     outbox.applied(b"tick", notes[4:], is_own=True)
-    assert outbox.certain(b"tick") == notes[3:]
+    assert outbox.committed(b"tick") == notes[3:]
 
 
 def test_outbox_when_all_are_known_to_have_an_operation_then_gives_all_up_to_it_at_once() -> None:
     outbox = Outbox()
-    notes = [Notice(HERE, number) for number in range(3)]
+    notes = [Notification(HERE, number) for number in range(3)]
     assert not outbox.applied(b"theirs", notes[:1], is_own=False)
-    assert outbox.applied(b"theirs", notes[1:], is_own=False, is_certain=True) == notes
+    assert outbox.applied(b"theirs", notes[1:], is_own=False, is_committed=True) == notes
     assert not outbox.needs_tick
 
 
 def test_clock_when_others_are_set_then_follows_the_state() -> None:
-    clock = AgreedClock(wall=1000, monotonic=10)
+    clock = ClusterClock(wall=1000, monotonic=10)
     assert clock.read(20) == 1010
     clock.follow(1005, 20)
     assert clock.read(20) == 1010

@@ -8,18 +8,18 @@ import pytest
 from tests.ais.services.samples import sample
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.ais._wire.ckpt import Chosen, Iterate, Range, Read
+from unisono.ais._wire.ckpt import Iterate, Range, Read, SectionFilter
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import (
     MESSAGES,
-    Input,
     Operation,
+    OperationType,
     decode_message,
     decode_operation,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import Done, Opened, Verdict
+from unisono.ais._wire.objects import AccessDecision, Done, Opened
 from unisono.ais._wire.records import decode, encode
 
 
@@ -49,7 +49,7 @@ def test_message_when_encoded_then_is_the_same_again_and_broken_ones_are_refused
 def test_record_always_begins_with_numbers_and_lengths() -> None:
     number = (258).to_bytes(8, "little")
     assert encode(Opened, Opened(258)) == number
-    assert encode(Verdict, Verdict(True, b"why")) == b"\1" + bytes(7) + b"\3\0\0\0why"
+    assert encode(AccessDecision, AccessDecision(True, b"why")) == b"\1" + bytes(7) + b"\3\0\0\0why"
     two = Read(258, (Range(b"s", 258, 258),))
     assert encode(Read, two) == number + b"\1\0\0\0" + b"\1\0\0\0" + number * 2 + b"s"
 
@@ -58,8 +58,8 @@ def test_record_when_a_value_is_impossible_then_refused() -> None:
     with pytest.raises(UsageError, match="cannot be encoded"):
         encode(Done, Done(1 << 63))
     with pytest.raises(WireError):
-        decode(Verdict, b"\2" + bytes(11))
-    data = encode(Iterate, Iterate(1, Chosen.ANY, 0))
+        decode(AccessDecision, b"\2" + bytes(11))
+    data = encode(Iterate, Iterate(1, SectionFilter.ANY, 0))
     with pytest.raises(WireError):
         decode(Iterate, data[:8] + b"\6" + data[9:])
     with pytest.raises(WireError, match="items"):
@@ -67,7 +67,7 @@ def test_record_when_a_value_is_impossible_then_refused() -> None:
 
 
 def test_operation_when_encoded_then_is_the_same_again() -> None:
-    operation = Operation(Input.REQUEST, ConnectionId(3, 1 << 40, 5), 7, 2, 1, b"body")
+    operation = Operation(OperationType.REQUEST, ConnectionId(3, 1 << 40, 5), 7, 2, 1, b"body")
     data = encode_operation(operation)
     assert decode_operation(data) == operation
     for broken in (data[:40], b"\2" + data[1:]):

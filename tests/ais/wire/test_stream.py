@@ -9,8 +9,8 @@ from unisono._base.errors import CsError, WireError
 from unisono.ais._limits import AIS_RUN_BYTES_MAX
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import DONE_ANSWER, encode_message
-from unisono.ais._wire.objects import Answer, Closed, Opened
+from unisono.ais._wire.messages import DONE_RESPONSE, encode_message
+from unisono.ais._wire.objects import Closed, Opened, Response
 from unisono.ais._wire.series import split_run
 from unisono.ais._wire.stream import (
     HEADER,
@@ -31,7 +31,7 @@ FRAMES = (
     (FrameKind.HELLO, Hello(), 0),
     (FrameKind.WELCOME, Welcome(1, ConnectionId(7, 8, 9), 7), 0),
     (FrameKind.REQUEST, Opened(5), 1),
-    (FrameKind.RESULT, Answer(CsError.OK, body=b"x"), 1),
+    (FrameKind.RESULT, Response(CsError.OK, body=b"x"), 1),
     (FrameKind.NOTICE, Closed(1, b"because"), 0),
     (FrameKind.CONFIRMED, None, 1 << 40),
     (FrameKind.GOODBYE, Goodbye(CsError.ACCESS, b"because"), 0),
@@ -88,8 +88,8 @@ def test_run_ends_where_a_sequence_is_missing_and_before_it_becomes_too_large() 
 
 
 def test_result_when_it_says_only_that_it_is_done_then_is_a_frame_like_any_other() -> None:
-    for answer in (DONE_ANSWER, Answer(CsError.OK, b"because"), Answer(CsError.ACCESS)):
-        assert encode_results(7, (answer,)) == encode_frame(FrameKind.RESULT, answer, 7)
+    for response in (DONE_RESPONSE, Response(CsError.OK, b"because"), Response(CsError.ACCESS)):
+        assert encode_results(7, (response,)) == encode_frame(FrameKind.RESULT, response, 7)
 
 
 def test_event_when_delivered_then_is_a_notice_like_any_other() -> None:

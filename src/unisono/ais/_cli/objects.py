@@ -9,7 +9,7 @@ from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono.ais import Refusal, blocking
 from unisono.ais._services.entry_text import write_entry
 from unisono.ais._wire.identity import ANY, Principal, Right
-from unisono.ais._wire.objects import AskObjects, Kind, MayAsk, ObjectInfo, Objects
+from unisono.ais._wire.objects import CheckAccess, Kind, ListObjects, ObjectInfo, Objects
 
 OPERATIONS: Final = {
     "read": ((Kind.CHECKPOINT,), Right.OPEN | Right.READ),
@@ -37,7 +37,7 @@ def list_objects(
             "uid": each.owner.uid,
             "realm": each.owner.realm,
             "node": each.owner.node,
-            "open": each.openings,
+            "open": each.handles,
             "policy": [write_entry(entry) for entry in each.policy],
         }
         for kind in Kind
@@ -49,7 +49,7 @@ def list_objects(
 def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[ObjectInfo]:
     last = 0
     while True:
-        found: Objects = session.ask(AskObjects(kind, last, as_admin))
+        found: Objects = session.ask(ListObjects(kind, last, as_admin))
         yield from found.objects
         last = found.last
         if not last:
@@ -70,7 +70,7 @@ def may(
     verdicts = []
     for kind in kinds:
         try:
-            verdict = session.ask(MayAsk(kind, os.fsencode(name), who, rights, as_admin))
+            verdict = session.ask(CheckAccess(kind, os.fsencode(name), who, rights, as_admin))
         except Refusal as reason:
             if reason.code is not CsError.NOT_EXIST:
                 raise

@@ -19,7 +19,7 @@ from unisono.ais._wire.ckpt import SectionsChanged
 from unisono.ais._wire.clm import ClusterView
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe
 from unisono.ais._wire.lck import Lock, Locked, LockWanted, Unlock
-from unisono.ais._wire.messages import DONE, DONE_ANSWER, decode_message
+from unisono.ais._wire.messages import DONE, DONE_RESPONSE, decode_message
 from unisono.ais._wire.msg import (
     NO_REPLY,
     Get,
@@ -29,7 +29,7 @@ from unisono.ais._wire.msg import (
     Received,
     Send,
 )
-from unisono.ais._wire.objects import Answer, Cancel, Close, Closed, Opened, QuorumChanged
+from unisono.ais._wire.objects import Cancel, Close, Closed, Opened, QuorumChanged, Response
 from unisono.ais._wire.stream import (
     VERSION,
     Frame,
@@ -271,7 +271,7 @@ class Core:
             self.fail(ClusterError(CsError.VERSION, f"{text} the same version of both"))
         self.welcome = welcome
 
-    def _on_answer(self, number: int, answer: Answer) -> None:
+    def _on_answer(self, number: int, answer: Response) -> None:
         request = self._waiting.pop(number, None)
         if request is None:
             return  # after a change of the membership answers may come again
@@ -353,9 +353,9 @@ def may_wait(request: Any) -> bool:
     return type(request) in WAITING and request.timeout > 0 and wants_reply
 
 
-def read_answer(answer: Answer) -> Any:
+def read_answer(answer: Response) -> Any:
     """The result, or `Refusal`."""
-    if answer == DONE_ANSWER:
+    if answer == DONE_RESPONSE:
         return DONE
     if answer.code != CsError.OK:
         return Refusal(cs_error(answer.code), _text(answer.reason), answer.part)

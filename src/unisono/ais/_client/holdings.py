@@ -23,8 +23,8 @@ LASTING: Final = _OPENING | {
 }  # fmt: skip
 """Requests that begin or end something that the connection has."""
 REPEATABLE: Final = LASTING | {
-    ckpt.AskCheckpoint, ckpt.Iterate, ckpt.NextSection, ckpt.Read, ckpt.Synchronize, clm.AskNode,
-    msg.AskQueue, objects.AskLimits, objects.AskObjects, objects.AskOutcome, objects.MayAsk,
+    ckpt.GetCheckpointStatus, ckpt.Iterate, ckpt.NextSection, ckpt.Read, ckpt.Synchronize, clm.GetNode,
+    msg.GetQueueStatus, objects.GetLimits, objects.ListObjects, objects.GetOutcome, objects.CheckAccess,
 }  # fmt: skip
 """Requests that do nothing more if they come again on another connection."""
 _NUMBERS: Final = ("handle", "lock")

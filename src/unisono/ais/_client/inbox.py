@@ -9,7 +9,7 @@ from collections import deque
 from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._limits import AIS_NOTICES_UNREAD_MAX, AIS_RETAINED_EVENTS_MAX
+from unisono.ais._limits import AIS_NOTIFICATIONS_UNREAD_MAX, AIS_RETAINED_EVENTS_MAX
 from unisono.ais._services.delivery_queue import DeliveryQueue
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.msg import MessageArrived
@@ -47,10 +47,10 @@ class Inbox:
                 self._events.put(value)
         elif isinstance(value, MessageArrived) and value in self._values:
             pass  # once is enough
-        elif len(self._values) < AIS_NOTICES_UNREAD_MAX:
+        elif len(self._values) < AIS_NOTIFICATIONS_UNREAD_MAX:
             self._values.append(value)
         else:
-            text = f"{AIS_NOTICES_UNREAD_MAX} notices were not read: begin again, and read sooner"
+            text = f"{AIS_NOTIFICATIONS_UNREAD_MAX} notices were not read: begin again, and read sooner"
             self.ended = ClusterError(CsError.NO_SPACE, text)
 
     def _has_had(self, new: EventDelivered) -> bool:

@@ -19,9 +19,9 @@ from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import pass_credentials
 from unisono._linux.listen_socket import Listener
 from unisono._linux.peer import NOBODY, Peer, describe_peer
-from unisono.ais._limits import AIS_ROOT_SHARE
+from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR
 from unisono.ais._services.policy import admits
-from unisono.ais._wire.identity import Doubt, Entry, Principal
+from unisono.ais._wire.identity import CredentialFlag, Entry, Principal
 from unisono.ais._wire.stream import FrameKind, Goodbye, encode_frame
 
 MODE: Final = 0o666
@@ -36,8 +36,8 @@ class Admission:
         self,
         path: Path,
         node: int,
-        enter: Callable[[socket.socket, Principal], None],
-        refuse: Callable[[Principal, str], None],
+        on_admitted: Callable[[socket.socket, Principal], None],
+        on_rejected: Callable[[Principal, str], None],
     ) -> None:
         """Bind the socket.
 
@@ -51,12 +51,12 @@ class Admission:
         self.connections_max = 0
         """The maximum number of connections per user."""
         self._node = node
-        self._enter = enter
-        self._refuse = refuse
-        self._inside: Counter[int] = Counter()
+        self._on_admitted = on_admitted
+        self._on_rejected = on_rejected
+        self._connections_by_uid: Counter[int] = Counter()
         """The number of open connections, by user ID."""
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._space = min(soft - min(DESCRIPTORS_RESERVED, soft // 2), CLIENT_DESCRIPTORS_MAX)
+        self._capacity = min(soft - min(DESCRIPTORS_RESERVED, soft // 2), CLIENT_DESCRIPTORS_MAX)
         self._acceptor: Acceptor | None = None
         self._listener = self._listen(path)
 
@@ -79,22 +79,26 @@ class Admission:
             self._acceptor.stop()
         self._listener.close()
 
-    def left(self, who: Principal) -> None:
+    def release(self, principal: Principal) -> None:
         """Release the connection slot of a client that has disconnected."""
-        self._inside[who.uid] -= 1
-        if not self._inside[who.uid]:
-            del self._inside[who.uid]
+        self._connections_by_uid[principal.uid] -= 1
+        if not self._connections_by_uid[principal.uid]:
+            del self._connections_by_uid[principal.uid]
 
-    def why_not(self, who: Principal) -> str:
+    def rejection_reason(self, principal: Principal) -> str:
         """Return the reason why a client is not admitted, or an empty string if it is."""
-        here = Principal(self._node, 0, 0)
-        who = who._replace(user=b"", group=b"", group_names=())  # resolved after admission
-        if who.doubts & Doubt.UNMAPPED:
-            return f"uid {who.uid} is the overflow ID for unmapped users and is never admitted"
-        if who.doubts & Doubt.GROUPS_CUT:
+        local_root = Principal(self._node, 0, 0)
+        principal = principal._replace(
+            user=b"", group=b"", group_names=()
+        )  # resolved after admission
+        if principal.flags & CredentialFlag.UNMAPPED:
+            return (
+                f"uid {principal.uid} is the overflow ID for unmapped users and is never admitted"
+            )
+        if principal.flags & CredentialFlag.GROUPS_TRUNCATED:
             return f"cannot verify a user with more than {AIS_GROUPS_MAX} groups"
-        if not admits(self.admitted, who, here):
-            return f"uid {who.uid} is not admitted: add it to ais.admit"
+        if not admits(self.admitted, principal, local_root):
+            return f"uid {principal.uid} is not admitted: add it to ais.admit"
         return ""
 
     def _on_accept(self, stream: socket.socket, _address: object) -> None:
@@ -105,49 +109,51 @@ class Admission:
             return
         self.receive(stream, principal)
 
-    def receive(self, stream: socket.socket, who: Principal) -> None:
+    def receive(self, stream: socket.socket, principal: Principal) -> None:
         """Admit or reject a newly accepted connection."""
-        code, reason = CsError.ACCESS, self.why_not(who)
+        code, reason = CsError.ACCESS, self.rejection_reason(principal)
         if not reason:
-            code, reason = CsError.NO_RESOURCES, self._lack(who.uid)
+            code, reason = CsError.NO_RESOURCES, self._limit_reason(principal.uid)
         if reason:
             goodbye = encode_frame(FrameKind.GOODBYE, Goodbye(code, reason.encode()))
             with stream, suppress(OSError):
                 stream.send(goodbye, socket.MSG_NOSIGNAL)
-            self._refuse(who, reason)
+            self._on_rejected(principal, reason)
             return
-        self._inside[who.uid] += 1
-        self._enter(stream, who)
+        self._connections_by_uid[principal.uid] += 1
+        self._on_admitted(stream, principal)
 
-    def _lack(self, uid: int) -> str:
+    def _limit_reason(self, uid: int) -> str:
         """Return the reason why the user may not open another connection, or an empty string.
 
         An ordinary user may take at most half of the free descriptors.
         """
-        total, own = self._inside.total(), self._inside[uid]
-        most = self.connections_max * (AIS_ROOT_SHARE if uid == 0 else 1)
-        if own >= most:
+        total, own = self._connections_by_uid.total(), self._connections_by_uid[uid]
+        limit = self.connections_max * (AIS_ROOT_QUOTA_FACTOR if uid == 0 else 1)
+        if own >= limit:
             return (
-                f"uid {uid} has reached its limit of {most} connections "
+                f"uid {uid} has reached its limit of {limit} connections "
                 "(quota.connections_per_user)"
             )
-        if uid not in (0, os.geteuid()) and own > self._space - total:
+        if uid not in (0, os.geteuid()) and own > self._capacity - total:
             return (
                 f"uid {uid} already has {own} connections; the remaining ones are reserved "
                 "for other users"
             )
         return (
-            "" if total < self._space else f"too many connections: {total} (maximum {self._space})"
+            ""
+            if total < self._capacity
+            else f"too many connections: {total} (maximum {self._capacity})"
         )
 
     def _describe(self, peer: Peer) -> Principal:
-        doubts = 0
+        flags = 0
         if peer.uid == NOBODY:
-            doubts |= Doubt.UNMAPPED
+            flags |= CredentialFlag.UNMAPPED
         if peer.has_more_groups:
-            doubts |= Doubt.GROUPS_CUT
+            flags |= CredentialFlag.GROUPS_TRUNCATED
         if peer.is_in_other_namespace:
-            doubts |= Doubt.FOREIGN_NAMESPACE
+            flags |= CredentialFlag.FOREIGN_NAMESPACE
         return Principal(
             self._node,
             peer.uid,
@@ -155,6 +161,6 @@ class Admission:
             groups=peer.groups,
             pid=peer.pid,
             process=peer.process,
-            doubts=doubts,
+            flags=flags,
             label=peer.label,
         )

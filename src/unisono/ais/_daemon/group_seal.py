@@ -84,13 +84,13 @@ class GroupSeal:
             WireError: If the sender is unauthenticated or the message is forged or replayed.
         """
         _, salt, counter = _read_head(message, MESSAGE)
-        known = self._senders.get(sender)
-        if known is None or known.salt != salt:
+        state = self._senders.get(sender)
+        if state is None or state.salt != salt:
             raise WireError(f"message from unauthenticated process {sender[1]} on node {sender[0]}")
-        if counter <= known.last:
-            raise WireError(f"replayed message: counter {counter}, expected more than {known.last}")
-        data = _decrypt(known.cipher, message, b"")
-        known.last = counter
+        if counter <= state.last:
+            raise WireError(f"replayed message: counter {counter}, expected more than {state.last}")
+        data = _decrypt(state.cipher, message, b"")
+        state.last = counter
         return data
 
     def admit(self, message: bytes, sender: Process, challenge: bytes) -> bytes:
@@ -100,9 +100,9 @@ class GroupSeal:
             WireError: If the proof does not verify against `challenge` with any key.
         """
         _, salt, _ = _read_head(message, PROOF)
-        known = self._senders.get(sender)
-        if known is not None and known.salt == salt:
-            return _decrypt(known.cipher, message, challenge)
+        state = self._senders.get(sender)
+        if state is not None and state.salt == salt:
+            return _decrypt(state.cipher, message, challenge)
         for root in self._roots:
             cipher = _derive(root, sender, salt)
             with suppress(WireError):
@@ -113,8 +113,8 @@ class GroupSeal:
 
     def retain(self, processes: Collection[Process]) -> None:
         """Discard all other senders, so that a process that reuses a PID must authenticate."""
-        for gone in self._senders.keys() - processes:
-            del self._senders[gone]
+        for departed in self._senders.keys() - processes:
+            del self._senders[departed]
 
 
 def _derive(root: bytes, process: Process, salt: bytes) -> AESGCM:
@@ -128,8 +128,8 @@ def _read_head(message: bytes, kind: int) -> tuple[int, bytes, int]:
             f"invalid sealed message of {len(message)} bytes: expected type {kind} and at "
             f"least {OVERHEAD_BYTES} bytes"
         )
-    found: tuple[int, bytes, int] = _HEAD.unpack_from(message)
-    return found
+    header: tuple[int, bytes, int] = _HEAD.unpack_from(message)
+    return header
 
 
 def _decrypt(cipher: AESGCM, message: bytes, covered: bytes) -> bytes:

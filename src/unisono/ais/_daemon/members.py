@@ -10,19 +10,19 @@ from unisono._base.errors import CsError, UnisonoError, WireError
 from unisono._base.ids import SECOND
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono.ais._services.clm import Membership
-from unisono.ais._services.context import Refused
+from unisono.ais._services.context import RequestError
 from unisono.ais._wire.clm import (
     UNKNOWN_TIME,
-    AskNode,
     ClusterNode,
+    GetNode,
     StopTracking,
     TrackCluster,
 )
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import NUMBERS, decode_message, encode_message
-from unisono.ais._wire.objects import END, Answer, Notice
+from unisono.ais._wire.objects import END, Notification, Response
 
-QUESTIONS: Final = frozenset(NUMBERS[kind] for kind in (AskNode, StopTracking, TrackCluster))
+CLM_REQUESTS: Final = frozenset(NUMBERS[kind] for kind in (GetNode, StopTracking, TrackCluster))
 """The prefixes of CLM requests."""
 
 
@@ -33,7 +33,7 @@ class Members:
         self,
         node: int,
         read_nodes: Callable[[], dict[int, ClusterNode]],
-        deliver: Callable[[Notice], None],
+        deliver: Callable[[Notification], None],
     ) -> None:
         """Initialise the service. `read_nodes` returns the configured nodes and may block."""
         self._loop = asyncio.get_running_loop()
@@ -69,17 +69,17 @@ class Members:
         """Record the boot time that a node has reported."""
         self._booted[node] = booted
         self._membership.learn(node, booted)
-        self._tell()
+        self._flush()
 
-    def ask(self, connection: ConnectionId, body: bytes) -> Answer:
+    def ask(self, connection: ConnectionId, body: bytes) -> Response:
         """Return the response to an encoded CLM request."""
         try:
             result = self._membership.ask(connection, decode_message(body))
         except WireError as reason:
-            return Answer(CsError.INVALID_PARAM, str(reason).encode())
-        except Refused as refused:
-            return Answer(refused.code, refused.reason.encode(), refused.part)
-        return Answer(CsError.OK, body=encode_message(result))
+            return Response(CsError.INVALID_PARAM, str(reason).encode())
+        except RequestError as refused:
+            return Response(refused.code, refused.reason.encode(), refused.part)
+        return Response(CsError.OK, body=encode_message(result))
 
     def leave(self, connection: ConnectionId) -> None:
         """Stop tracking for a client that has disconnected."""
@@ -89,15 +89,15 @@ class Members:
         with suppress(UnisonoError, OSError):  # on failure, keep the previous names
             self._known = await self._calls.run(self._read_nodes)
         unknown = ClusterNode(0, b"", (), False, UNKNOWN_TIME, 0)
-        nodes = [self._known.get(each, unknown)._replace(node=each) for each in members]
+        nodes = [self._known.get(member, unknown)._replace(node=member) for member in members]
         self._membership.change_view(number, nodes, self._now())
         for node, booted in self._booted.items():
             self._membership.learn(node, booted)
-        self._tell()
+        self._flush()
 
-    def _tell(self) -> None:
-        for notice in self._membership.drain():
-            self._deliver(notice)
+    def _flush(self) -> None:
+        for notification in self._membership.drain():
+            self._deliver(notification)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -107,7 +107,7 @@ class Members:
     def _on_due(self) -> None:
         self._timer = None
         self._membership.expire(self._now())
-        self._tell()
+        self._flush()
 
     def _now(self) -> int:
         return int(self._loop.time() * SECOND)

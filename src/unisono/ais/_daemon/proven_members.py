@@ -30,9 +30,11 @@ _MEMBER: Final = Struct("<II")
 PHASE_BYTES: Final = 8
 
 
-def name_phase(members: Iterable[Member]) -> bytes:
+def phase_id(members: Iterable[Member]) -> bytes:
     """Return the ID of the phase that these members start, used to detect stale nonces."""
-    return sha256(b"".join(_MEMBER.pack(*each) for each in sorted(members))).digest()[:PHASE_BYTES]
+    return sha256(b"".join(_MEMBER.pack(*member) for member in sorted(members))).digest()[
+        :PHASE_BYTES
+    ]
 
 
 class ProvenView(NamedTuple):
@@ -51,7 +53,7 @@ class ProvenMembers:
     def __init__(self) -> None:
         self._members: frozenset[Member] = frozenset()
         self._quorate = False
-        self._told = ProvenView(frozenset(), False)
+        self._reported = ProvenView(frozenset(), False)
         self._phase = b""
         self.challenge = b""
         """The value that a proof must cover. Each nonce changes it."""
@@ -75,36 +77,36 @@ class ProvenMembers:
         return self._is_proving or self._nonces.keys() == self._members
 
     @property
-    def everybody(self) -> frozenset[Member]:
+    def all_members(self) -> frozenset[Member]:
         """All members of the group, authenticated or not."""
         return self._members
 
     @property
-    def counting(self) -> frozenset[Member]:
+    def reported_members(self) -> frozenset[Member]:
         """The members of the last reported view. Only their messages reach the replica."""
-        return self._told.members
+        return self._reported.members
 
     @property
-    def strangers(self) -> frozenset[Member]:
+    def unauthenticated(self) -> frozenset[Member]:
         """The members that have not authenticated."""
         return self._members - self._proved
 
     def view(self, members: Iterable[Member], *, quorate: bool) -> ProvenView | None:
         """Handle a change of the group's membership."""
-        former, self._members = self._members, frozenset(members)
+        previous, self._members = self._members, frozenset(members)
         self._quorate = quorate
-        if self._members - former:
+        if self._members - previous:
             self._begin_phase()
-        for member in former - self._members:
+        for member in previous - self._members:
             self._proved.discard(member)
             del self._nonces[member]
         if self._is_closed or self._have_all_proved():
             return self._conclude()
-        left = self._told.members & self._members
-        return self._tell(left, quorate=quorate and self._told.quorate)
+        remaining = self._reported.members & self._members
+        return self._report(remaining, quorate=quorate and self._reported.quorate)
 
     def _begin_phase(self) -> None:
-        self.challenge = self._phase = name_phase(self._members)
+        self.challenge = self._phase = phase_id(self._members)
         self._nonces.clear()
         self._proved.clear()
         self._is_proving = self._is_closed = False
@@ -120,13 +122,13 @@ class ProvenMembers:
         self._is_closed = False
         return True
 
-    def proved(self, member: Member) -> ProvenView | None:
+    def on_proof(self, member: Member) -> ProvenView | None:
         """Record a member's valid proof."""
         self._proved.add(member)
         self._is_proving = True
         return self._conclude() if self._is_closed or self._have_all_proved() else None
 
-    def closed(self) -> ProvenView | None:
+    def on_close(self) -> ProvenView | None:
         """End the phase because an authenticated member has timed out."""
         return None if self._is_closed else self._conclude()
 
@@ -135,11 +137,11 @@ class ProvenMembers:
 
     def _conclude(self) -> ProvenView | None:
         self._is_closed = True
-        return self._tell(frozenset(self._proved), quorate=self._quorate)
+        return self._report(frozenset(self._proved), quorate=self._quorate)
 
-    def _tell(self, members: frozenset[Member], *, quorate: bool) -> ProvenView | None:
+    def _report(self, members: frozenset[Member], *, quorate: bool) -> ProvenView | None:
         view = ProvenView(members, quorate)
-        if view == self._told:
+        if view == self._reported:
             return None
-        self._told = view
+        self._reported = view
         return view

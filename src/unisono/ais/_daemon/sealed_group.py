@@ -20,13 +20,13 @@ from unisono._client.quorum_watch import QuorumWatch
 from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
-from unisono.ais._limits import AIS_STRANGER_SECONDS
+from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
-LOOK: Final = b"l"
+QUORUM_MARKER: Final = b"l"
 """The message with which a member gives its quorum update a position in the total order."""
-VERDICT_SECONDS_MAX: Final = 2.0
+QUORUM_WAIT_SECONDS: Final = 2.0
 
 
 class SealedNode:
@@ -37,10 +37,10 @@ class SealedNode:
         node: unisono.Node,
         secrets: Sequence[bytes],
         booted: int,
-        learn: Callable[[int, int], None],
-        tell: Callable[[str], None],
+        record_boot_time: Callable[[int, int], None],
+        warn: Callable[[str], None],
         instance: str | None = None,
-        found: Callable[[bool], None] = lambda is_there: None,
+        on_ring_status: Callable[[bool], None] = lambda is_there: None,
     ) -> None:
         """Wrap a node.
 
@@ -57,11 +57,11 @@ class SealedNode:
         self.node = node
         self.secrets = secrets
         self.booted = booted
-        self.learn = learn
-        self.tell = tell
+        self.record_boot_time = record_boot_time
+        self.warn = warn
         self.instance = instance
-        self.found = found
-        self.is_certain = False
+        self.on_ring_status = on_ring_status
+        self.is_committed = False
         """Whether all members have received the message that is being delivered."""
 
     async def status(self) -> dict[str, Any]:
@@ -81,13 +81,13 @@ class SealedGroup:
         self._group = group
         self._members: SealedMembers
         self._ring = 0
-        self._quorum = QuorumWatch(owner.instance, self._on_verdict)
-        self._asks_quorum = owner.node.protocol == "qb"
+        self._quorum = QuorumWatch(owner.instance, self._on_quorum_change)
+        self._queries_quorum = owner.node.protocol == "qb"
         """Whether quorum must be queried separately, because views do not include it."""
         self._is_lost = False
         """Whether the quorum watch has lost the ring daemon and the group has not yet noticed."""
-        self._verdict = asyncio.Event()
-        self._must_look = False
+        self._quorum_changed = asyncio.Event()
+        self._needs_quorum_marker = False
         self._changed = asyncio.Event()
         """The event that wakes the task that sends control messages."""
         self._timer: asyncio.TimerHandle | None = None
@@ -100,15 +100,17 @@ class SealedGroup:
     async def __aenter__(self) -> Self:
         await self._group.join()
         self._members = self._begin()
-        works = (self._speak(), self._quorum.run())
-        self._tasks = [asyncio.create_task(each) for each in works]
+        coroutines = (self._send_control_messages(), self._quorum.run())
+        self._tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
         for task in self._tasks:
             task.add_done_callback(_raise_error)
         return self
 
     def _begin(self) -> SealedMembers:
         owner = self._owner
-        return SealedMembers(owner.secrets, self.me, owner.booted, owner.learn, random_bytes)
+        return SealedMembers(
+            owner.secrets, self.me, owner.booted, owner.record_boot_time, random_bytes
+        )
 
     async def __aexit__(
         self,
@@ -136,19 +138,19 @@ class SealedGroup:
 
     async def send_many(self, payloads: Sequence[bytes]) -> None:
         """Seal and multicast messages, with safe delivery if the ring daemon supports it."""
-        sealed = [self._members.seal(each) for each in payloads]
-        await self._group.send_many(sealed, safe=not self._asks_quorum)
+        sealed = [self._members.seal(payload) for payload in payloads]
+        await self._group.send_many(sealed, safe=not self._queries_quorum)
 
     async def commit(self, data: bytes) -> None:
         """Seal a message, multicast it and wait until all members have received it."""
         await self._group.commit(self._members.seal(data))
 
-    async def _speak(self) -> None:
+    async def _send_control_messages(self) -> None:
         while True:
             message = self._members.take()
-            if message is None and self._must_look:
-                self._must_look = False
-                message = LOOK
+            if message is None and self._needs_quorum_marker:
+                self._needs_quorum_marker = False
+                message = QUORUM_MARKER
             if message is None:
                 await self._changed.wait()
                 self._changed.clear()
@@ -163,22 +165,22 @@ class SealedGroup:
         async for event in self._group.batches():
             match event:
                 case Batch():
-                    self._owner.is_certain = not (event.transitional or self._asks_quorum)
+                    self._owner.is_committed = not (event.transitional or self._queries_quorum)
                     for opened in self._open(event):
                         yield opened
                 case View(members=members, quorate=quorate):
-                    is_clear = self._members.is_complete
-                    self._interruptions = 0 if is_clear else self._interruptions + 1
+                    was_complete = self._members.is_complete
+                    self._interruptions = 0 if was_complete else self._interruptions + 1
                     self._members.meet(members)
                     self._changed.set()  # the others are waiting for our nonce
                     is_quorate = await self._find_quorum(quorate)
                     if view := self._members.view(members, quorate=is_quorate):
                         yield self._as_view(view)
-                    self._watch_strangers()
+                    self._arm_auth_timer()
                 case Ring(ring_id=ring_id):
                     self._ring = ring_id.seq
                     yield event
-                    if self._asks_quorum and (view := await self._look_again()):
+                    if self._queries_quorum and (view := await self._refresh_quorum()):
                         yield self._as_view(view)
                 case Gap():
                     self._members = self._begin()
@@ -186,37 +188,37 @@ class SealedGroup:
                     yield event
 
     def _open(self, batch: Batch) -> list[BatchEvent]:
-        found: list[BatchEvent] = []
+        events: list[BatchEvent] = []
         messages: list[bytes] = []
         for payload in batch.payloads:
             try:
-                news = self._receive(bytes(payload), batch.sender)
+                result = self._receive(bytes(payload), batch.sender)
             except WireError:
                 self.refused += 1
                 continue
-            if isinstance(news, bytes):
-                messages.append(news)
+            if isinstance(result, bytes):
+                messages.append(result)
                 continue
             self._changed.set()
             if self._timer is None and not self._members.is_complete:
-                self._watch_strangers()
-            if news is not None:
-                found += [Batch(batch.sender, messages, batch.transitional), self._as_view(news)]
+                self._arm_auth_timer()
+            if result is not None:
+                events += [Batch(batch.sender, messages, batch.transitional), self._as_view(result)]
                 messages = []
-        return [*found, Batch(batch.sender, messages, batch.transitional)] if messages else found
+        return [*events, Batch(batch.sender, messages, batch.transitional)] if messages else events
 
     def _receive(self, payload: bytes, sender: Member) -> bytes | ProvenView | None:
-        if payload != LOOK:
+        if payload != QUORUM_MARKER:
             return self._members.receive(payload, sender)
         if sender != self.me:
             return None
         if self._is_lost:
             self._is_lost = False  # false alarm: the group is still connected
-            self._owner.found(True)
-        if not self._asks_quorum:
+            self._owner.on_ring_status(True)
+        if not self._queries_quorum:
             return None
         quorate = self._quorum.is_quorate(self._ring)
-        return self._members.view(self._members.everybody, quorate=quorate)
+        return self._members.view(self._members.all_members, quorate=quorate)
 
     def _as_view(self, view: ProvenView) -> View:
         if self.me not in view.members:  # we were too slow and will be added later
@@ -226,52 +228,54 @@ class SealedGroup:
 
     # -- Unauthenticated members -------------------------------------------------------------------
 
-    def _watch_strangers(self) -> None:
+    def _arm_auth_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         # Shrink the timeout, or a process that keeps rejoining could stall the others forever.
-        seconds = AIS_STRANGER_SECONDS / 2 ** min(self._interruptions, HALVINGS_MAX)
+        seconds = AIS_AUTH_TIMEOUT_SECONDS / 2 ** min(self._interruptions, HALVINGS_MAX)
         self._timer = asyncio.get_running_loop().call_later(seconds, self._on_time)
 
     def _on_time(self) -> None:
         self._timer = None
         if not self._members.is_complete:
-            self._members.hurry()
+            self._members.on_timeout()
             self._changed.set()
-            self._watch_strangers()
-        elif strangers := self._members.strangers:
-            who = ", ".join(f"process {pid} on node {node}" for node, pid in sorted(strangers))
+            self._arm_auth_timer()
+        elif unauthenticated := self._members.unauthenticated:
+            processes = ", ".join(
+                f"process {pid} on node {node}" for node, pid in sorted(unauthenticated)
+            )
             text = "joined the daemons' group without authenticating and was excluded"
             hint = (
                 "if it is a daemon, check that its ais.key_file and `node` sections match "
                 "the others'"
             )
-            self._owner.tell(f"{who} {text}; {hint}")
+            self._owner.warn(f"{processes} {text}; {hint}")
 
     # -- Quorum over libqb -------------------------------------------------------------------------
 
-    async def _find_quorum(self, told: bool | None) -> bool:
-        if told is not None:
-            return told
+    async def _find_quorum(self, from_view: bool | None) -> bool:
+        if from_view is not None:
+            return from_view
         with suppress(TimeoutError):
-            async with asyncio.timeout(VERDICT_SECONDS_MAX):
+            async with asyncio.timeout(QUORUM_WAIT_SECONDS):
                 while not self._quorum.is_known(self._ring):
-                    self._verdict.clear()
-                    await self._verdict.wait()
+                    self._quorum_changed.clear()
+                    await self._quorum_changed.wait()
         return self._quorum.is_quorate(self._ring)
 
-    async def _look_again(self) -> ProvenView | None:
+    async def _refresh_quorum(self) -> ProvenView | None:
         is_quorate = await self._find_quorum(None)
-        return self._members.view(self._members.everybody, quorate=is_quorate)
+        return self._members.view(self._members.all_members, quorate=is_quorate)
 
-    def _on_verdict(self) -> None:
-        self._verdict.set()
+    def _on_quorum_change(self) -> None:
+        self._quorum_changed.set()
         if not self._quorum.is_there:
             self._is_lost = True
-            self._owner.found(False)
+            self._owner.on_ring_status(False)
             return
-        if self._is_lost or self._asks_quorum:
-            self._must_look = True
+        if self._is_lost or self._queries_quorum:
+            self._needs_quorum_marker = True
             self._changed.set()
 
 

@@ -16,7 +16,7 @@ from unisono.ais._daemon.proven_members import (
     PHASE_BYTES,
     ProvenMembers,
     ProvenView,
-    name_phase,
+    phase_id,
 )
 from unisono.replicated._core.state import Member
 
@@ -24,7 +24,7 @@ PURPOSE: Final = b"unisono-aisd group 2"
 NONCE: Final = b"n"
 """The type byte of an unencrypted message that carries a phase ID and a nonce."""
 NONCE_BYTES: Final = 16
-HERE: Final = b"h"
+PRESENT: Final = b"h"
 """The type byte of a proof that authenticates its sender and carries its boot time."""
 CLOSED: Final = b"c"
 """The type byte of a proof that ends the phase, excluding unauthenticated members."""
@@ -40,8 +40,8 @@ class SealedMembers:
         secrets: Sequence[bytes],
         me: Member,
         booted: int,
-        learn: Callable[[int, int], None],
-        draw: Callable[[int], bytes],
+        record_boot_time: Callable[[int, int], None],
+        random_bytes: Callable[[int], bytes],
     ) -> None:
         """Initialise the protocol.
 
@@ -52,45 +52,45 @@ class SealedMembers:
             record_boot_time: Called with the ID and boot time of each authenticated node.
             random_bytes: A function that returns the given number of random bytes.
         """
-        self._seal = GroupSeal(secrets, PURPOSE, me, draw(SALT_BYTES))
+        self._seal = GroupSeal(secrets, PURPOSE, me, random_bytes(SALT_BYTES))
         self._me = me
         self._booted = booted
-        self._learn = learn
-        self._draw = draw
+        self._record_boot_time = record_boot_time
+        self._random_bytes = random_bytes
         self._group = ProvenMembers()
         self._phase = self._nonce = b""
         self._is_nonce_sent = True
-        self._is_nonce_heard = False
+        self._is_nonce_delivered = False
         self._covered: bytes | None = None
         """The challenge covered by the last proof that this member sent."""
-        self._is_patient = True
+        self._waits_for_nonces = True
         """Whether to wait for all members' nonces before sending a proof."""
         self._must_close = False
 
     @property
     def is_complete(self) -> bool:
         """Whether the phase has ended and this member is authenticated."""
-        return self._group.is_complete and self._me not in self._group.strangers
+        return self._group.is_complete and self._me not in self._group.unauthenticated
 
     @property
-    def everybody(self) -> frozenset[Member]:
+    def all_members(self) -> frozenset[Member]:
         """All members of the group, authenticated or not."""
-        return self._group.everybody
+        return self._group.all_members
 
     @property
-    def strangers(self) -> frozenset[Member]:
+    def unauthenticated(self) -> frozenset[Member]:
         """The members that have not authenticated."""
-        return self._group.strangers
+        return self._group.unauthenticated
 
     # -- Input -------------------------------------------------------------------------------------
 
     def meet(self, members: Collection[Member]) -> None:
         """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
-        if not self._group.everybody.issuperset(members):
-            self._phase, self._nonce = name_phase(members), self._draw(NONCE_BYTES)
-            self._is_nonce_sent = self._is_nonce_heard = self._must_close = False
+        if not self._group.all_members.issuperset(members):
+            self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
+            self._is_nonce_sent = self._is_nonce_delivered = self._must_close = False
             self._covered = None
-            self._is_patient = True
+            self._waits_for_nonces = True
 
     def view(self, members: Collection[Member], *, quorate: bool) -> ProvenView | None:
         """Handle a membership change, and return the replica's new view if it has changed."""
@@ -107,21 +107,21 @@ class SealedMembers:
         if kind == NONCE:
             phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
             if self._group.nonce(sender, phase, nonce) and sender == self._me:
-                self._is_nonce_heard |= nonce == self._nonce
+                self._is_nonce_delivered |= nonce == self._nonce
             return None
         if kind == _PROOF:
-            return self._hear(self._seal.admit(payload, sender, self._group.challenge), sender)
+            return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
         data = self._seal.open(payload, sender)
-        return data if sender in self._group.counting else None
+        return data if sender in self._group.reported_members else None
 
-    def _hear(self, proof: bytes, sender: Member) -> ProvenView | None:
+    def _on_proof(self, proof: bytes, sender: Member) -> ProvenView | None:
         if proof[:1] == CLOSED:
-            return self._group.closed()
+            return self._group.on_close()
         try:
-            self._learn(sender[0], *_BOOTED.unpack(proof[1:]))
+            self._record_boot_time(sender[0], *_BOOTED.unpack(proof[1:]))
         except error:
             raise WireError(f"invalid proof of {len(proof)} bytes: expected {1 + _BOOTED.size}")
-        return self._group.proved(sender)
+        return self._group.on_proof(sender)
 
     # -- Output ------------------------------------------------------------------------------------
 
@@ -135,21 +135,21 @@ class SealedMembers:
             self._is_nonce_sent = True
             return NONCE + self._phase + self._nonce
         challenge = self._group.challenge
-        is_time = self._group.is_challenged or not self._is_patient
-        if self._is_nonce_heard and is_time and self._covered != challenge:
+        is_time = self._group.is_challenged or not self._waits_for_nonces
+        if self._is_nonce_delivered and is_time and self._covered != challenge:
             self._covered = challenge
-            return self._seal.prove(HERE + _BOOTED.pack(self._booted), challenge)
+            return self._seal.prove(PRESENT + _BOOTED.pack(self._booted), challenge)
         if self._must_close:
             self._must_close = False
             return self._seal.prove(CLOSED, challenge)
         return None
 
-    def hurry(self) -> None:
-        """Stop waiting for other members, and resend this member's last step in case it was lost."""
-        self._is_patient = False
-        if not self._is_nonce_heard:
+    def on_timeout(self) -> None:
+        """Stop waiting for other members, and resend the last step in case it was lost."""
+        self._waits_for_nonces = False
+        if not self._is_nonce_delivered:
             self._is_nonce_sent = False
-        elif self._me in self._group.strangers:
+        elif self._me in self._group.unauthenticated:
             self._covered = None
         else:
             self._must_close = not self._group.is_complete

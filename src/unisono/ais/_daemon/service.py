@@ -23,9 +23,9 @@ from unisono._linux.wall_clock import wall_time
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.admission import Admission
+from unisono.ais._daemon.client_connection import ClientConnection
 from unisono.ais._daemon.host import Host
-from unisono.ais._daemon.members import QUESTIONS, Members
-from unisono.ais._daemon.program import Program
+from unisono.ais._daemon.members import CLM_REQUESTS, Members
 from unisono.ais._daemon.sealed_group import SealedNode
 from unisono.ais._daemon.shared_state import SharedState
 from unisono.ais._daemon.user_names import UserNames
@@ -35,16 +35,16 @@ from unisono.ais._services.delivery_queue import Backlog
 from unisono.ais._services.nodes import find_rule
 from unisono.ais._services.settings import DaemonSettings
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal
-from unisono.ais._wire.objects import Audit, Notice, Output, Quota, Replies, Reply
+from unisono.ais._wire.objects import AuditRecord, Notification, Output, Quota, Replies, Reply
 from unisono.ais._wire.records import encode
 
-Tell = Callable[[Level, str, str], None]
+LogFunction = Callable[[Level, str, str], None]
 """A function that logs a message, given its level, subsystem and text."""
 AUDIT: Final = "AUDIT"
 """The log subsystem of audit records."""
 CONNECT_SECONDS: Final = 1.0
 """The interval between attempts to connect to the ring daemon."""
-RESTART: Final = {
+RESTART_REQUIRED: Final = {
     name: f"ais.{name}"
     for name in ("key_file", "allow_insecure_ring", "instance", "group", "nodes")
 } | {"rules": "a section `node`"}
@@ -59,7 +59,7 @@ class AisService:
         settings: DaemonSettings,
         secrets: Sequence[bytes],
         path: Path,
-        tell: Tell,
+        log: LogFunction,
         host: Host | None = None,
     ) -> None:
         """Create the service.
@@ -74,17 +74,17 @@ class AisService:
         self._settings = settings
         self._secrets = secrets
         self._path = path
-        self._tell = tell
+        self._write_log = log
         self._instance = settings.instance or None
-        self._begun = time.monotonic()
+        self._started = time.monotonic()
         self._host = host or Host()
         self._incarnation = wall_time() // 1_000_000
         self._connections = 0
         self._requests = 0
-        self._programs: dict[ConnectionId, Program] = {}
+        self._clients: dict[ConnectionId, ClientConnection] = {}
         self._backlogs: WeakValueDictionary[int, Backlog] = WeakValueDictionary()
         """The backlog of each user ID, kept while the user has connections."""
-        self._paused: dict[ConnectionId, Program] = {}
+        self._paused: dict[ConnectionId, ClientConnection] = {}
         """The clients from which reading is paused."""
         self._audit = AuditLog(0)
         self._state: SharedState | None = None
@@ -107,15 +107,15 @@ class AisService:
             text = "The user namespace does not map all user IDs; unmapped users will be rejected"
             self._log(Level.WARNING, text)
         try:
-            async with await self._reach_ring() as node:
+            async with await self._wait_for_ring_daemon() as node:
                 await self._check_ring(node)
-                await self._take_part(node)
+                await self._run_replica(node)
         finally:
             self._calls.close()
 
-    async def _reach_ring(self) -> unisono.Node:
+    async def _wait_for_ring_daemon(self) -> unisono.Node:
         """Wait until the ring daemon accepts connections, and return an unopened node."""
-        is_told = False
+        is_logged = False
         while True:
             node = unisono.connect(self._instance, reconnect=True)
             try:
@@ -123,9 +123,9 @@ class AisService:
             except ClusterError as reason:
                 if reason.code in (CsError.ACCESS, CsError.SECURITY):
                     raise
-                if not is_told:
+                if not is_logged:
                     self._log(Level.WARNING, f"Waiting for the ring daemon: {reason}")
-                    is_told = True
+                    is_logged = True
                 await asyncio.sleep(CONNECT_SECONDS)
             else:
                 node.close()
@@ -141,25 +141,25 @@ class AisService:
             self._log(Level.WARNING, f"{text}; set quorum.provider")
         if self._settings.allow_insecure_ring:
             return
-        if danger := await self._calls.run(self._host.find_danger, self._instance, status):
+        if insecurity := await self._calls.run(self._host.find_insecurity, self._instance, status):
             raise ConfigError(
-                f"the ring has no authentication ({danger}), so any host on its network could "
+                f"the ring has no authentication ({insecurity}), so any host on its network could "
                 "impersonate any user: enable authentication, or set ais.allow_insecure_ring to "
                 "yes"
             )
 
-    async def _take_part(self, node: unisono.Node) -> None:
+    async def _run_replica(self, node: unisono.Node) -> None:
         settings, ident = self._settings, node.node_id
         self._audit = AuditLog(ident)
         read_nodes = partial(self._host.read_nodes, self._instance)
         self._members = Members(ident, read_nodes, self._deliver)
         self._state = SharedState(
-            ident, self._incarnation, settings.common, self._deliver, self._log, self._may_answer,
-            self._members.watch, self._read_on, settings.rules,
+            ident, self._incarnation, settings.common, self._deliver, self._log, self._may_respond,
+            self._members.watch, self._resume_reading, settings.rules,
         )  # fmt: skip
         sealed = SealedNode(
             node, self._bind_rules(), self._host.boot_time(), self._members.learn,
-            partial(self._log, Level.WARNING), self._instance, self._state.found,
+            partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
         )  # fmt: skip
         has_names = find_rule(ident, settings.rules).has_names
         enter = self._names.enter if has_names else self._enter
@@ -173,15 +173,15 @@ class AisService:
         finally:
             flushing.cancel()
             self._admission.close()
-            for program in tuple(self._programs.values()):
-                program.end(CsError.LIBRARY, "the AIS daemon is shutting down")
+            for client in tuple(self._clients.values()):
+                client.end(CsError.LIBRARY, "the AIS daemon is shutting down")
             for line in self._audit.flush():
-                self._tell(Level.NOTICE, AUDIT, line)
+                self._write_log(Level.NOTICE, AUDIT, line)
             await self._names.close()
             await self._members.close()
 
     def _bind_rules(self) -> list[bytes]:
-        """Derive keys from the node rules, so that daemons with other rules fail to authenticate."""
+        """Bind the keys to the node rules, so daemons with other rules fail to authenticate."""
         rules = encode(tuple[NodeRule, ...], self._settings.rules)
         return [hmac_sha256(rules, secret) for secret in self._secrets]
 
@@ -190,7 +190,7 @@ class AisService:
         while True:
             await asyncio.sleep(LOG_WINDOW_SECONDS)
             for line in self._audit.flush():
-                self._tell(Level.NOTICE, AUDIT, line)
+                self._write_log(Level.NOTICE, AUDIT, line)
 
     def configure(self, settings: DaemonSettings) -> None:
         """Apply new settings and disconnect clients that are no longer admitted.
@@ -198,23 +198,26 @@ class AisService:
         Raises:
             ConfigError: If the change requires a restart or a higher `ais.version`.
         """
-        former = self._settings
-        for name, what in RESTART.items():
-            if getattr(settings, name) != getattr(former, name):
-                raise ConfigError(f"{what} has changed: restart unisono-aisd")
-        if settings.common != former.common and settings.common.version <= former.common.version:
+        previous = self._settings
+        for name, subject in RESTART_REQUIRED.items():
+            if getattr(settings, name) != getattr(previous, name):
+                raise ConfigError(f"{subject} has changed: restart unisono-aisd")
+        if (
+            settings.common != previous.common
+            and settings.common.version <= previous.common.version
+        ):
             raise ConfigError(
                 "cluster-wide settings (namespaces, quotas or modes) have changed: raise "
-                f"ais.version above {former.common.version}"
+                f"ais.version above {previous.common.version}"
             )
         self._settings = settings
         if self._state is None or self._admission is None:
             return
         self._state.configure(settings.common)
         self._admit(settings)
-        for program in tuple(self._programs.values()):
-            if reason := self._admission.why_not(program.who):
-                program.end(CsError.ACCESS, reason)
+        for client in tuple(self._clients.values()):
+            if reason := self._admission.rejection_reason(client.principal):
+                client.end(CsError.ACCESS, reason)
 
     def status(self) -> dict[str, Any]:
         """Return the daemon's status. It contains no user or object names."""
@@ -222,14 +225,14 @@ class AisService:
         replica = state.replica if state else None
         ais = {
             "serves": bool(state and state.has_quorum),
-            "programs": len(self._programs),
+            "programs": len(self._clients),
             "requests": self._requests,
             "operations": replica.count if replica else 0,
             "order": replica.order if replica else "",
             "rejected": state.state.rejected if state else 0,
             "differences": state.differences if state else 0,
         }
-        uptime = time.monotonic() - self._begun
+        uptime = time.monotonic() - self._started
         return {"daemon": {"version": VERSION, "uptime_seconds": uptime}, "ais": ais}
 
     def work(self) -> int:
@@ -237,7 +240,7 @@ class AisService:
         return self._requests
 
     def _log(self, level: Level, text: str) -> None:
-        self._tell(level, "AIS", text)
+        self._write_log(level, "AIS", text)
 
     def _admit(self, settings: DaemonSettings) -> None:
         assert self._admission is not None
@@ -246,113 +249,115 @@ class AisService:
 
     # -- Connections -------------------------------------------------------------------------------
 
-    def _enter(self, stream: socket, who: Principal) -> None:
+    def _enter(self, stream: socket, principal: Principal) -> None:
         assert self._state is not None
         assert self._admission is not None
         self._connections += 1
-        ident = ConnectionId(who.node, self._state.incarnation, self._connections)
-        backlog = self._backlogs.setdefault(who.uid, Backlog())
-        program = self._programs[ident] = Program(stream, who, ident, self, backlog)
-        if reason := self._admission.why_not(who):  # reloaded during the name lookup
-            program.end(CsError.ACCESS, reason)
+        ident = ConnectionId(principal.node, self._state.incarnation, self._connections)
+        backlog = self._backlogs.setdefault(principal.uid, Backlog())
+        client = self._clients[ident] = ClientConnection(stream, principal, ident, self, backlog)
+        if reason := self._admission.rejection_reason(principal):  # reloaded during the name lookup
+            client.end(CsError.ACCESS, reason)
 
-    def _refuse(self, who: Principal, reason: str) -> None:
-        self._write_audit(Audit(who, None, b"connect", b"", 0, True, reason.encode()))
+    def _refuse(self, principal: Principal, reason: str) -> None:
+        self._write_audit(AuditRecord(principal, None, b"connect", b"", 0, True, reason.encode()))
 
-    def refused(self, program: Program, reason: str) -> None:
+    def on_violation(self, client: ClientConnection, reason: str) -> None:
         """Record a client's protocol violation in the audit log."""
-        who, connection = program.who, program.ident.number
-        self._write_audit(Audit(who, None, b"protocol", b"", connection, True, reason.encode()))
+        principal, connection = client.principal, client.ident.number
+        self._write_audit(
+            AuditRecord(principal, None, b"protocol", b"", connection, True, reason.encode())
+        )
 
-    def welcome(self, program: Program) -> None:
+    def on_handshake(self, client: ClientConnection) -> None:
         """Announce a client that has completed the handshake to the cluster."""
         assert self._state is not None
-        self._state.connect(program.ident, program.who)
+        self._state.connect(client.ident, client.principal)
 
-    def gone(self, program: Program, reason: str) -> None:
+    def on_closed(self, client: ClientConnection, reason: str) -> None:
         """Release everything that belonged to a closed connection."""
         assert self._state is not None
         assert self._admission is not None
-        del self._programs[program.ident]
-        self._paused.pop(program.ident, None)
-        self._admission.left(program.who)
-        self._members.leave(program.ident)
-        self._state.disconnect(program.ident)
-        who = f"uid {program.who.uid}, process {program.who.pid}"
-        self._log(Level.DEBUG, f"Connection {program.ident.number} ({who}): {reason}")
+        del self._clients[client.ident]
+        self._paused.pop(client.ident, None)
+        self._admission.release(client.principal)
+        self._members.leave(client.ident)
+        self._state.disconnect(client.ident)
+        principal = f"uid {client.principal.uid}, process {client.principal.pid}"
+        self._log(Level.DEBUG, f"Connection {client.ident.number} ({principal}): {reason}")
 
     # -- Requests ----------------------------------------------------------------------------------
 
-    def request(self, program: Program, sequence: int, body: bytes) -> None:
+    def request(self, client: ClientConnection, sequence: int, body: bytes) -> None:
         """Answer a CLM request locally, or pass any other request to the replica."""
         assert self._state is not None
         self._requests += 1
-        if body[:2] in QUESTIONS:
-            program.answer(sequence, self._members.ask(program.ident, body))
+        if body[:2] in CLM_REQUESTS:
+            client.send_response(sequence, self._members.ask(client.ident, body))
         else:
-            self._state.request(program.ident, sequence, body)
+            self._state.request(client.ident, sequence, body)
 
-    def request_run(self, program: Program, sequence: int, count: int, run: bytes) -> None:
+    def request_run(self, client: ClientConnection, sequence: int, count: int, run: bytes) -> None:
         """Pass a run of batchable requests to the replica."""
         assert self._state is not None
         self._requests += count
-        self._state.request_run(program.ident, sequence, run)
+        self._state.request_run(client.ident, sequence, run)
 
-    def confirm(self, program: Program, sequence: int) -> None:
+    def confirm(self, client: ClientConnection, sequence: int) -> None:
         """Record that the client has received all responses up to `sequence`."""
         assert self._state is not None
-        self._state.requests.confirm(program.ident, sequence)
+        self._state.requests.confirm(client.ident, sequence)
 
-    def may_read(self, program: Program) -> bool:
+    def may_read(self, client: ClientConnection) -> bool:
         """Return True if more requests may be read from the client; otherwise mark it as paused."""
         assert self._state is not None
-        state, ident = self._state, program.ident
-        may = not program.is_slow and (
+        state, ident = self._state, client.ident
+        is_allowed = not client.is_slow and (
             ident not in state.requests
             or (
                 state.requests.count(ident) < AIS_REQUESTS_PER_CONNECTION_MAX
-                and state.waiting_bytes(program.who) < AIS_QUEUED_BYTES_PER_USER_MAX
+                and state.waiting_bytes(client.principal) < AIS_QUEUED_BYTES_PER_USER_MAX
             )
         )
-        if may:
+        if is_allowed:
             self._paused.pop(ident, None)
         else:
-            self._paused[ident] = program
-        return may
+            self._paused[ident] = client
+        return is_allowed
 
-    def _read_on(self) -> None:
-        for program in tuple(self._paused.values()):
-            program.read_on()
+    def _resume_reading(self) -> None:
+        for client in tuple(self._paused.values()):
+            client.resume_reading()
 
-    def caught_up(self, program: Program) -> None:
+    def on_output_drained(self, client: ClientConnection) -> None:
         """Resume serving a slow client that has read its output."""
         assert self._state is not None
-        self._state.resume(program.ident)
-        program.read_on()
+        self._state.resume(client.ident)
+        client.resume_reading()
 
-    def _may_answer(self, connection: ConnectionId) -> bool:
-        program = self._programs.get(connection)
-        return program is not None and not program.is_slow
+    def _may_respond(self, connection: ConnectionId) -> bool:
+        client = self._clients.get(connection)
+        return client is not None and not client.is_slow
 
     # -- Output ------------------------------------------------------------------------------------
 
     def _deliver(self, output: Output) -> None:
-        if isinstance(output, Audit):
+        if isinstance(output, AuditRecord):
             self._write_audit(output)
             return
-        program = self._programs.get(output.connection)
-        if program is None:
+        client = self._clients.get(output.connection)
+        if client is None:
             return
         if isinstance(output, Reply):
-            program.answer(output.sequence, output.answer)
-            program.read_on()
+            client.send_response(output.sequence, output.response)
+            client.resume_reading()
         elif isinstance(output, Replies):
-            program.answer_all(output.sequence, output.answers)
-            program.read_on()
-        elif isinstance(output, Notice):
-            program.tell(output.value)
+            client.send_responses(output.sequence, output.responses)
+            client.resume_reading()
+        elif isinstance(output, Notification):
+            client.notify(output.value)
 
-    def _write_audit(self, what: Audit) -> None:
+    def _write_audit(self, subject: AuditRecord) -> None:
         now = self._state.now() if self._state else wall_time()
-        for line in self._audit.write(what, now):
-            self._tell(Level.NOTICE, AUDIT, line)
+        for line in self._audit.write(subject, now):
+            self._write_log(Level.NOTICE, AUDIT, line)

@@ -16,32 +16,32 @@ from unisono._base.ids import SECOND
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.sealed_group import SealedNode
-from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIFFERENCES_MAX
-from unisono.ais._services.clock import AgreedClock
+from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_COMPARE_SECONDS, AIS_DIVERGENCES_MAX
+from unisono.ais._services.clock import ClusterClock
 from unisono.ais._services.comparison import Comparison
+from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.nodes import find_rule
 from unisono.ais._services.operation_queue import Account, OperationQueue, pack, unpack
 from unisono.ais._services.outbox import Outbox
-from unisono.ais._services.requests import Requests, with_agreed_time
+from unisono.ais._services.requests import Requests, with_cluster_time
 from unisono.ais._services.state import State
-from unisono.ais._services.weight import is_costly, weigh
 from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais._wire.messages import (
     Digest,
-    Input,
     Members,
     Operation,
-    Part,
+    OperationType,
+    StatePart,
     encode_operation,
 )
 from unisono.ais._wire.objects import (
     END,
-    Answer,
     Closed,
-    Notice,
+    Notification,
     Output,
     QuorumChanged,
     Reply,
+    Response,
     Settings,
 )
 from unisono.ais._wire.records import encode
@@ -51,12 +51,12 @@ NO_QUORUM: Final = b"this node has no quorum; the request was not executed"
 NO_STATE: Final = b"the replicas are not in sync yet; the request was not executed"
 RING_LOST: Final = b"the local ring daemon was lost; the request was not executed"
 LOST: Final = b"this node was partitioned; the cluster has released the client's resources"
-DIFFERS: Final = b"the replica on this node has diverged and is being replaced"
-DEFECTIVE: Final = (
+DIVERGED: Final = b"the replica on this node has diverged and is being replaced"
+DIVERGED_REPEATEDLY: Final = (
     "the replica on this node has diverged repeatedly: check that all nodes run the same "
     "version, and test this host's memory"
 )
-_LATE_SECONDS: Final = 0.001
+_TIMER_SLACK_SECONDS: Final = 0.001
 """A margin for event loop timers, which can fire slightly early."""
 
 
@@ -69,10 +69,10 @@ class SharedState:
         incarnation: int,
         settings: Settings,
         deliver: Callable[[Output], None],
-        tell: Callable[[Level, str], None],
-        may_answer: Callable[[ConnectionId], bool] = lambda connection: True,
-        heard: Callable[[object], None] = lambda event: None,
-        has_space: Callable[[], None] = lambda: None,
+        log: Callable[[Level, str], None],
+        may_respond: Callable[[ConnectionId], bool] = lambda connection: True,
+        on_group_event: Callable[[object], None] = lambda event: None,
+        on_space_available: Callable[[], None] = lambda: None,
         rules: tuple[NodeRule, ...] = (),
     ) -> None:
         """Create an empty replica.
@@ -93,20 +93,20 @@ class SharedState:
         self.incarnation = incarnation
         self.state = State(node, rules)
         self._may_configure = find_rule(node, rules).trust == Trust.FULL
-        self.clock = AgreedClock(wall_time(), self._monotonic())
+        self.clock = ClusterClock(wall_time(), self._monotonic())
         self.has_quorum = False
         """Whether client requests can be served."""
         self._settings = settings
-        self._theirs = self.state.context.settings
+        self._cluster_settings = self.state.context.settings
         """The settings that were last seen in the replicated state."""
         self._deliver = deliver
-        self._tell = tell
-        self._heard = heard
-        self._has_space = has_space
+        self._log = log
+        self._on_group_event = on_group_event
+        self._on_space_available = on_space_available
         self._outbox = Outbox()
         self._queue = OperationQueue()
         self._weigh = partial(weigh, self.state)
-        self.requests = Requests(self.state, self._write, may_answer, self._loop.time)
+        self.requests = Requests(self.state, self._write, may_respond, self._loop.time)
         self._accounts: dict[ConnectionId, Account] = {}
         """The account of each local connection."""
         self._unknown: set[ConnectionId] = set()
@@ -115,21 +115,21 @@ class SharedState:
         """The TICK operations in flight, with the connections that wait for each."""
         self._in_flight: set[bytes] = set()
         """This daemon's uncommitted messages."""
-        self._numbers = 0
+        self._own_sequence = 0
         """The sequence number of the daemon's own operations, which makes each of them unique."""
         self._comparison = Comparison(self.state)
-        self._own: dict[Input, bytes] = {}
+        self._pending_comparison_ops: dict[OperationType, bytes] = {}
         """The COMPARE and DIGEST operations that are waiting to be sent."""
         self.differences = 0
         """The number of times that this replica has diverged."""
         self._nodes: tuple[int, ...] = ()
-        self._is_in_step = False
-        self._must_tell_members = False
+        self._is_in_sync = False
+        self._must_send_members = False
         self._must_tick = False
         self._timer: asyncio.TimerHandle | None = None
         self._due = END
         """The cluster time for which the timer is set."""
-        self._why_not = NO_STATE
+        self._unavailable_reason = NO_STATE
         self._change = asyncio.Event()
         self.replica: unisono.Replica | None = None
         self._ring: SealedNode | None = None
@@ -139,12 +139,14 @@ class SharedState:
 
     # -- Clients -----------------------------------------------------------------------------------
 
-    def connect(self, connection: ConnectionId, who: Principal) -> None:
+    def connect(self, connection: ConnectionId, principal: Principal) -> None:
         """Announce a new client to the cluster."""
-        self._accounts[connection] = who.account
+        self._accounts[connection] = principal.account
         self._unknown.add(connection)
-        self.requests.begin(connection, who.account)
-        self._write(Operation(Input.CONNECT, connection, 0, body=encode(Principal, who)))
+        self.requests.begin(connection, principal.account)
+        self._write(
+            Operation(OperationType.CONNECT, connection, 0, body=encode(Principal, principal))
+        )
 
     def disconnect(self, connection: ConnectionId) -> None:
         """Announce that a client has disconnected, which releases everything it held."""
@@ -153,16 +155,18 @@ class SharedState:
             # Without quorum the queue does not drain, so short-lived clients must not fill it.
             account = self._accounts[connection]
             if self.has_quorum or not self._queue.withdraw(account, connection):
-                self._write(Operation(Input.DISCONNECT, connection, 0))
+                self._write(Operation(OperationType.DISCONNECT, connection, 0))
             del self._accounts[connection]
             self._unknown.discard(connection)
 
     def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
         """Submit a client's request. The response is passed to `deliver`."""
         if not self.has_quorum:
-            self._deliver(Reply(connection, sequence, Answer(CsError.TRY_AGAIN, self._why_not)))
+            self._deliver(
+                Reply(connection, sequence, Response(CsError.TRY_AGAIN, self._unavailable_reason))
+            )
             return
-        body = with_agreed_time(body, self._convert)
+        body = with_cluster_time(body, self._convert)
         self.requests.add(connection, sequence, body)
         self._change.set()
 
@@ -180,9 +184,9 @@ class SharedState:
             self.requests.resume(connection)
             self._change.set()
 
-    def waiting_bytes(self, who: Principal) -> int:
+    def waiting_bytes(self, principal: Principal) -> int:
         """Return the size of a user's requests that are waiting to be sent or evaluated."""
-        return self._queue.size(who.account) + self.requests.size(who.account)
+        return self._queue.size(principal.account) + self.requests.size(principal.account)
 
     def _convert(self, wall: int) -> int:
         return self.clock.convert(wall, wall_time(), self._monotonic())
@@ -200,13 +204,16 @@ class SharedState:
 
     def _check_settings(self) -> None:
         """Warn if the cluster's new settings differ from the local ones of the same version."""
-        theirs = self._theirs = self.state.context.settings
-        if theirs.version == self._settings.version and theirs != self._settings:
+        cluster_settings = self._cluster_settings = self.state.context.settings
+        if (
+            cluster_settings.version == self._settings.version
+            and cluster_settings != self._settings
+        ):
             text = "The local configuration differs from the cluster's but has the same ais.version"
             hint = "a user or group may have a different ID on this node (see node.users)"
-            self._tell(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
+            self._log(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
 
-    def _has_news(self) -> bool:
+    def _has_newer_settings(self) -> bool:
         """Return True if the local settings are newer and this node is trusted to set them."""
         return self._may_configure and self._settings.version > self.state.context.settings.version
 
@@ -221,13 +228,13 @@ class SharedState:
         ring = cast("unisono.Node", node)  # it has what is needed
         async with unisono.replicate(ring, group, self, nodes=nodes, watch=self._watch) as replica:
             self.replica = replica
-            comparing = asyncio.create_task(self._compare_again())
+            comparing = asyncio.create_task(self._compare_periodically())
             try:
                 while True:
                     await self._change.wait()
                     self._change.clear()
                     while batch := self._take_batch():
-                        self._has_space()
+                        self._on_space_available()
                         messages = list(pack(batch))
                         self._in_flight.update(messages)
                         await replica.commit(*messages)
@@ -241,32 +248,32 @@ class SharedState:
 
     def _take_batch(self) -> list[bytes]:
         """Return the encoded operations to send next, in order."""
-        if not self._is_in_step:
+        if not self._is_in_sync:
             return []
         assert self.replica is not None
         batch: list[bytes] = []
-        if self._must_tell_members:
-            self._must_tell_members = False
+        if self._must_send_members:
+            self._must_send_members = False
             members = Members(self._nodes, self.replica.round_name)
-            batch.append(self._encode_own(Input.MEMBERS, encode(Members, members)))
-        if self._has_news():
-            batch.append(self._encode_own(Input.SETTINGS, encode(Settings, self._settings)))
-        while self._own:
-            batch.append(self._encode_own(*self._own.popitem()))
+            batch.append(self._encode_own(OperationType.MEMBERS, encode(Members, members)))
+        if self._has_newer_settings():
+            batch.append(self._encode_own(OperationType.SETTINGS, encode(Settings, self._settings)))
+        while self._pending_comparison_ops:
+            batch.append(self._encode_own(*self._pending_comparison_ops.popitem()))
         for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
             self.requests.written(operation)
             batch.append(encode_operation(operation._replace(time=self.now())))
         waiting = self.requests.take_waiting()
         if waiting or self._must_tick or (self._outbox.needs_tick and not batch):
             self._must_tick = False
-            batch.append(self._encode_own(Input.TICK))
+            batch.append(self._encode_own(OperationType.TICK))
             self._ticks[batch[-1]] = waiting
         return batch
 
-    def _encode_own(self, kind: Input, body: bytes = b"") -> bytes:
-        self._numbers += 1
+    def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
+        self._own_sequence += 1
         me = ConnectionId(self.node, self.incarnation, 0)
-        return encode_operation(Operation(kind, me, self.now(), self._numbers, body=body))
+        return encode_operation(Operation(kind, me, self.now(), self._own_sequence, body=body))
 
     def now(self) -> int:
         """Return the current cluster time, in nanoseconds."""
@@ -276,7 +283,7 @@ class SharedState:
         """Release the outputs of a committed batch, whose final message is `last`."""
         for tick in batch:
             self.requests.wait_again(self._ticks.pop(tick, ()))
-        for output in self._outbox.certain(last):
+        for output in self._outbox.committed(last):
             self._deliver(output)
         if self._outbox.needs_tick or self.requests.need_tick or self._queue:
             self._change.set()
@@ -296,23 +303,26 @@ class SharedState:
             while self.state.compared:
                 self._compare(*self.state.compared.popleft())
             if waiting := self._ticks.pop(operation, None):
-                outputs += self.requests.examine(waiting)
+                outputs += self.requests.dry_run(waiting)
         self.clock.follow(self.state.context.now, self._monotonic())
         assert self._ring is not None
         released = self._outbox.applied(
-            message, outputs, is_own=message in self._in_flight, is_certain=self._ring.is_certain
+            message,
+            outputs,
+            is_own=message in self._in_flight,
+            is_committed=self._ring.is_committed,
         )
         for output in released:
             self._deliver(output)
         if self._unknown:
             self._unknown.difference_update(self.state.connections)
         while self.state.faults:
-            self._tell(
+            self._log(
                 Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
             )
-        if self.state.context.settings is not self._theirs:
+        if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
-        self._plan_tick()
+        self._schedule_tick()
         self._change.set()
 
     def snapshot(self) -> Iterable[bytes]:
@@ -323,28 +333,30 @@ class SharedState:
         """Replace the state with another daemon's snapshot."""
         self.state.restore(records)
         self.clock.adopt(self.state.context.now, self._monotonic())
-        self._outbox.copied(self.state.catch_up(self.node))
+        self._outbox.restored(self.state.catch_up(self.node))
 
     # -- Divergence detection ----------------------------------------------------------------------
 
-    async def _compare_again(self) -> None:
+    async def _compare_periodically(self) -> None:
         while True:
             await asyncio.sleep(AIS_COMPARE_SECONDS)
-            if self._is_in_step and self._nodes[:1] == (self.node,):
-                self._own[Input.COMPARE] = encode(Part, self._comparison.next)
+            if self._is_in_sync and self._nodes[:1] == (self.node,):
+                self._pending_comparison_ops[OperationType.COMPARE] = encode(
+                    StatePart, self._comparison.next
+                )
                 self._change.set()
 
-    def _compare(self, operation: Operation, what: Part | Digest) -> None:
-        if isinstance(what, Part):
-            digest = self._comparison.measure(operation, what)
-            self._own[Input.DIGEST] = encode(Digest, digest)
+    def _compare(self, operation: Operation, payload: StatePart | Digest) -> None:
+        if isinstance(payload, StatePart):
+            digest = self._comparison.measure(operation, payload)
+            self._pending_comparison_ops[OperationType.DIGEST] = encode(Digest, digest)
             return
-        for node in self._comparison.hear(operation.connection.node, what, self._nodes):
-            self._tell(Level.ERROR, f"Replica on node {node} has diverged (digest mismatch)")
+        for node in self._comparison.record_digest(operation.connection.node, payload, self._nodes):
+            self._log(Level.ERROR, f"Replica on node {node} has diverged (digest mismatch)")
             if node == self.node:
-                self._copy_again()
+                self._recover_from_divergence()
 
-    def _copy_again(self) -> None:
+    def _recover_from_divergence(self) -> None:
         """Request a state transfer and disconnect the clients, which may have read bad data.
 
         Raises:
@@ -352,94 +364,106 @@ class SharedState:
         """
         assert self.replica is not None
         self.differences += 1
-        if self.differences > AIS_DIFFERENCES_MAX:
-            raise ClusterError(CsError.FAILED_OPERATION, DEFECTIVE)
-        self._lose(DIFFERS)
-        self._tell_programs(Closed(0, DIFFERS))
+        if self.differences > AIS_DIVERGENCES_MAX:
+            raise ClusterError(CsError.FAILED_OPERATION, DIVERGED_REPEATEDLY)
+        self._suspend_service(DIVERGED)
+        self._notify_clients(Closed(0, DIVERGED))
         self.replica.verify()
 
     # -- Membership --------------------------------------------------------------------------------
 
     def _watch(self, event: object) -> None:
-        self._heard(event)
+        self._on_group_event(event)
         match event:
             case unisono.View(members=members, quorate=quorate):
                 self._nodes = tuple(sorted({member.node_id for member in members}))
-                self._is_in_step = False
+                self._is_in_sync = False
                 if quorate is False:
-                    self._lose(NO_QUORUM)
+                    self._suspend_service(NO_QUORUM)
             case unisono.Gap():
-                self._is_in_step = False
-                self._lose(RING_LOST)
+                self._is_in_sync = False
+                self._suspend_service(RING_LOST)
             case unisono.Waiting(nodes=nodes):
-                self._lose(NO_STATE)
-                self._tell(
+                self._suspend_service(NO_STATE)
+                self._log(
                     Level.NOTICE,
                     f"Waiting for daemons on {nodes} more nodes before serving requests",
                 )
             case unisono.Synced(copied_to=copied_to):
                 self._synced(len(copied_to))
 
-    def found(self, is_there: bool) -> None:
+    def on_ring_status(self, is_available: bool) -> None:
         """Suspend service as soon as the ring daemon is lost, or resume after a false alarm."""
-        if not is_there:
-            self._is_in_step = False
-            self._lose(RING_LOST)
+        if not is_available:
+            self._is_in_sync = False
+            self._suspend_service(RING_LOST)
         elif self.replica is not None and self.replica.is_synced:
             self._synced(0)
 
-    def _synced(self, copied: int) -> None:
-        self._is_in_step = self._must_tell_members = True
+    def _synced(self, transferred: int) -> None:
+        self._is_in_sync = self._must_send_members = True
         self._check_incarnation()
-        self._end_unknown()
+        self._close_discarded_connections()
         if not self.has_quorum:
             self.has_quorum = True
-            self._tell(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
-            self._tell_programs(QuorumChanged(True))
-        if copied:
-            self._tell(Level.INFO, f"Transferred the state to {copied} daemons")
+            self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
+            self._notify_clients(QuorumChanged(True))
+        if transferred:
+            self._log(Level.INFO, f"Transferred the state to {transferred} daemons")
         self._due = -1  # the clock may have changed
-        self._plan_tick()
+        self._schedule_tick()
         self._change.set()
 
-    def _lose(self, why: bytes) -> None:
+    def _suspend_service(self, reason: bytes) -> None:
         """Stop serving and notify clients immediately, since their locks may soon be reassigned."""
-        self._why_not = why
+        self._unavailable_reason = reason
         if self.has_quorum:
             self.has_quorum = False
-            self._tell(Level.WARNING, f"Rejecting client requests: {why.decode()}")
-            self._tell_programs(QuorumChanged(False))
-        for reply in self.requests.refuse(CsError.TRY_AGAIN, why):
+            self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")
+            self._notify_clients(QuorumChanged(False))
+        for reply in self.requests.refuse(CsError.TRY_AGAIN, reason):
             self._deliver(reply)
-        for each in self._queue.drop_requests():
-            self.requests.written(each)
-            messages = split_run(each.body) if each.input == Input.REQUESTS else (each.body,)
-            for sequence, _ in enumerate(messages, each.sequence):
-                self._deliver(Reply(each.connection, sequence, Answer(CsError.TRY_AGAIN, why)))
-        self._has_space()
+        for operation in self._queue.drop_requests():
+            self.requests.written(operation)
+            messages = (
+                split_run(operation.body)
+                if operation.input == OperationType.REQUESTS
+                else (operation.body,)
+            )
+            for sequence, _ in enumerate(messages, operation.sequence):
+                self._deliver(
+                    Reply(operation.connection, sequence, Response(CsError.TRY_AGAIN, reason))
+                )
+        self._on_space_available()
 
-    def _tell_programs(self, value: object) -> None:
+    def _notify_clients(self, value: object) -> None:
         for connection in tuple(self._accounts):
-            self._deliver(Notice(connection, value))
+            self._deliver(Notification(connection, value))
 
-    def _end_unknown(self) -> None:
+    def _close_discarded_connections(self) -> None:
         """Close the connections that the cluster discarded while this node was partitioned."""
         for connection in tuple(self._accounts):
             if connection not in self._unknown and connection not in self.state.connections:
-                self._deliver(Notice(connection, Closed(0, LOST)))
+                self._deliver(Notification(connection, Closed(0, LOST)))
 
     def _check_incarnation(self) -> None:
         """Ensure that the incarnation exceeds all earlier ones, even if the clock was set back."""
-        before = [each.incarnation for each in self.state.connections if each.node == self.node]
-        if before and max(before) > self.incarnation:
+        incarnations = [
+            connection.incarnation
+            for connection in self.state.connections
+            if connection.node == self.node
+        ]
+        if incarnations and max(incarnations) > self.incarnation:
             for connection in tuple(self._accounts):
-                self._deliver(Notice(connection, Closed(0, b"the clock was set back; reconnect")))
-            self.incarnation = max(before) + 1
+                self._deliver(
+                    Notification(connection, Closed(0, b"the clock was set back; reconnect"))
+                )
+            self.incarnation = max(incarnations) + 1
 
-    def _plan_tick(self) -> None:
+    def _schedule_tick(self) -> None:
         """Schedule a TICK for the next deadline, if this node has the lowest ID."""
-        is_ours = self._is_in_step and self._nodes[:1] == (self.node,)
-        due = self.state.deadline() if is_ours else END
+        is_leader = self._is_in_sync and self._nodes[:1] == (self.node,)
+        due = self.state.deadline() if is_leader else END
         if due == self._due:
             return
         self._due = due
@@ -447,7 +471,7 @@ class SharedState:
             self._timer.cancel()
             self._timer = None
         if due < END:
-            seconds = max(0, due - self.now()) / SECOND + _LATE_SECONDS
+            seconds = max(0, due - self.now()) / SECOND + _TIMER_SLACK_SECONDS
             self._timer = self._loop.call_later(seconds, self._on_due)
 
     def _on_due(self) -> None:

@@ -25,11 +25,11 @@ class Names(NamedTuple):
     user: Callable[[int], str]
     group: Callable[[int], str]
 
-    def describe(self, who: Principal) -> Principal:
+    def describe(self, principal: Principal) -> Principal:
         """Return the principal with its names filled in. This may block."""
-        groups = tuple(fsencode(name) for each in who.groups if (name := self.group(each)))
-        user, group = fsencode(self.user(who.uid)), fsencode(self.group(who.gid))
-        return who._replace(user=user, group=group, group_names=groups)
+        groups = tuple(fsencode(name) for gid in principal.groups if (name := self.group(gid)))
+        user, group = fsencode(self.user(principal.uid)), fsencode(self.group(principal.gid))
+        return principal._replace(user=user, group=group, group_names=groups)
 
 
 HOST_NAMES: Final = Names(name_user, name_group)
@@ -44,21 +44,21 @@ class UserNames:
         self._calls = BlockingCalls("names", LOOKUPS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def enter(self, stream: socket, who: Principal) -> None:
+    def enter(self, stream: socket, principal: Principal) -> None:
         """Start resolving the names of an admitted client."""
-        task = asyncio.create_task(self._look_up(stream, who))
+        task = asyncio.create_task(self._look_up(stream, principal))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _look_up(self, stream: socket, who: Principal) -> None:
+    async def _look_up(self, stream: socket, principal: Principal) -> None:
         try:
-            who = await self._calls.run(self._names.describe, who)
+            principal = await self._calls.run(self._names.describe, principal)
         except UnisonoError:
             pass  # too many lookups; without names, the client is treated as unmapped
         except asyncio.CancelledError:
             stream.close()
             raise
-        self._enter(stream, who)
+        self._enter(stream, principal)
 
     async def close(self) -> None:
         """Cancel the lookups in progress."""

@@ -4,7 +4,7 @@ from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import AIS_PATTERN_BYTES_MAX, AIS_PATTERNS_MAX
 from unisono.ais._services.collection import Object
-from unisono.ais._services.context import Refused
+from unisono.ais._services.context import RequestError
 from unisono.ais._wire.evt import Event, Filter, FilterKind
 from unisono.ais._wire.identity import Entry
 
@@ -40,8 +40,8 @@ class Channel(Object):
 
 def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
     """Return True if every filter matches its pattern. A missing pattern counts as empty."""
-    for at, (kind, data) in enumerate(filters):
-        pattern = patterns[at] if at < len(patterns) else b""
+    for index, (kind, data) in enumerate(filters):
+        pattern = patterns[index] if index < len(patterns) else b""
         match kind:
             case FilterKind.PREFIX:
                 is_passed = pattern.startswith(data)
@@ -59,11 +59,11 @@ def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
 def check_patterns(patterns: tuple[bytes, ...]) -> None:
     """Raise `RequestError` if there are too many patterns or one is too long."""
     longest = 0
-    for each in patterns:
-        longest = max(longest, len(each))
+    for pattern in patterns:
+        longest = max(longest, len(pattern))
     if len(patterns) > AIS_PATTERNS_MAX or longest > AIS_PATTERN_BYTES_MAX:
         limits = f"{AIS_PATTERNS_MAX} patterns of {AIS_PATTERN_BYTES_MAX} bytes"
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"got {len(patterns)} patterns of up to {longest} bytes (maximum {limits})",
         )

@@ -12,14 +12,14 @@ from unisono.ais._limits import (
     AIS_SECTIONS_MAX,
 )
 from unisono.ais._services.collection import Object
-from unisono.ais._services.context import Refused
-from unisono.ais._wire.ckpt import CheckpointAttributes, Chosen, Update
+from unisono.ais._services.context import RequestError
+from unisono.ais._wire.ckpt import CheckpointAttributes, SectionFilter, Update
 from unisono.ais._wire.objects import END
 
 _REPLICAS: Final = int(Update.COLLOCATED | Update.ALL_REPLICAS)
 _POLICIES: Final = (Update.ALL_REPLICAS, Update.ACTIVE_REPLICA, Update.ACTIVE_REPLICA_WEAK)
 
-_SOON_COMPARED: Final = 1_000
+_FAST_SCAN_SECTIONS: Final = 1_000
 """The section count up to which searching for a free name is always fast enough."""
 
 
@@ -36,9 +36,9 @@ class Section:
         data: object = self.data
         if isinstance(data, bytearray):
             return data
-        opened = bytearray(self.data)
-        self.data = opened  # type: ignore[assignment]  # readers treat it like bytes
-        return opened
+        buffer = bytearray(self.data)
+        self.data = buffer  # type: ignore[assignment]  # readers treat it like bytes
+        return buffer
 
 
 @event
@@ -56,7 +56,7 @@ class Checkpoint(Object):
     """The total size of all sections, in bytes."""
     trackers: dict[int, bool]
     """The handles that receive change notifications."""
-    numbered: int
+    last_generated_name: int
     """The last number that was generated as a section name."""
 
     @property
@@ -69,35 +69,35 @@ def check_attributes(attributes: CheckpointAttributes) -> None:
     """Raise `RequestError` if the checkpoint attributes are invalid."""
     update, size, retention, sections, section_bytes, name_bytes = attributes
     if update & ~15 or update & 7 not in _POLICIES:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"invalid update flags {update:#x}: expected exactly one update mode",
         )
     if min(size, retention, section_bytes, name_bytes) < 0 or sections < 1:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             "sizes and retention must not be negative and sections_max must be positive, got "
             f"{attributes}",
         )
     if name_bytes > AIS_NAME_BYTES_MAX:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"section name limit too large: {name_bytes} bytes (maximum {AIS_NAME_BYTES_MAX})",
         )
     if sections * (name_bytes + 4) > AIS_REQUEST_BYTES_MAX:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"{sections} section names of {name_bytes} bytes do not fit in one response of "
             f"{AIS_REQUEST_BYTES_MAX} bytes",
         )
     if size > sections * section_bytes:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"checkpoint size {size} exceeds {sections} sections of {section_bytes} bytes",
         )
     if section_bytes > AIS_SECTION_BYTES_MAX or sections > AIS_SECTIONS_MAX:
         limits = f"{AIS_SECTIONS_MAX} sections of {AIS_SECTION_BYTES_MAX} bytes"
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"checkpoint too large: {sections} sections of {section_bytes} bytes (maximum "
             f"{limits})",
@@ -110,36 +110,39 @@ def bytes_max(attributes: CheckpointAttributes) -> int:
     return attributes.size + attributes.sections_max * per_section
 
 
-def is_chosen(section: Section, chosen: Chosen, time: int) -> bool:
+def matches_filter(section: Section, selection: SectionFilter, time: int) -> bool:
     """Return True if `section` matches an iteration's filter."""
-    match chosen:
-        case Chosen.ANY:
+    match selection:
+        case SectionFilter.ANY:
             return True
-        case Chosen.FOREVER:
+        case SectionFilter.FOREVER:
             return section.expires == END
-        case Chosen.EXPIRING_UNTIL:
+        case SectionFilter.EXPIRING_UNTIL:
             return section.expires <= time and section.expires != END
-        case Chosen.EXPIRING_FROM:
+        case SectionFilter.EXPIRING_FROM:
             return time <= section.expires != END
-        case Chosen.CORRUPTED:
+        case SectionFilter.CORRUPTED:
             return False
         case _:
-            assert_never(chosen)
+            assert_never(selection)
 
 
-def free_name(found: Checkpoint) -> int:
+def generate_name_number(checkpoint: Checkpoint) -> int:
     """Return an unused number to serve as a section name.
 
     The search resumes after the last generated number, so that taken names are not scanned
     repeatedly. It wraps around at the longest permitted name or at twice the maximum section count.
     """
-    last: int = min(10**found.attributes.section_name_bytes_max - 1, 2 * AIS_SECTIONS_MAX)
-    if len(found.sections) <= max(last // 2, _SOON_COMPARED):  # or the scan may be slow
-        for number in range(found.numbered, found.numbered + min(last, len(found.sections) + 1)):
-            if b"%d" % (number % last + 1) not in found.sections:
+    last: int = min(10**checkpoint.attributes.section_name_bytes_max - 1, 2 * AIS_SECTIONS_MAX)
+    if len(checkpoint.sections) <= max(last // 2, _FAST_SCAN_SECTIONS):  # or the scan may be slow
+        for number in range(
+            checkpoint.last_generated_name,
+            checkpoint.last_generated_name + min(last, len(checkpoint.sections) + 1),
+        ):
+            if b"%d" % (number % last + 1) not in checkpoint.sections:
                 return number % last + 1
-    raise Refused(
+    raise RequestError(
         CsError.INVALID_PARAM,
-        f"cannot generate a section name of at most {found.attributes.section_name_bytes_max} "
+        f"cannot generate a section name of at most {checkpoint.attributes.section_name_bytes_max} "
         "bytes: supply a name",
     )

@@ -5,25 +5,25 @@ advances with the monotonic clock, so setting a system clock never expires anyth
 """
 
 
-class AgreedClock:
+class ClusterClock:
     """A local estimate of the replicated state's current time."""
 
-    __slots__ = ("_ahead",)
+    __slots__ = ("_offset",)
 
     def __init__(self, wall: int, monotonic: int) -> None:
-        self._ahead = wall - monotonic
+        self._offset = wall - monotonic
 
     def read(self, monotonic: int) -> int:
         """Return the cluster time that corresponds to a monotonic time."""
-        return monotonic + self._ahead
+        return monotonic + self._offset
 
-    def follow(self, agreed: int, monotonic: int) -> None:
+    def follow(self, cluster_time: int, monotonic: int) -> None:
         """Advance the clock if the state's time is ahead of it."""
-        self._ahead = max(self._ahead, agreed - monotonic)
+        self._offset = max(self._offset, cluster_time - monotonic)
 
-    def adopt(self, agreed: int, monotonic: int) -> None:
+    def adopt(self, cluster_time: int, monotonic: int) -> None:
         """Set the clock to the time of a state received from another node."""
-        self._ahead = agreed - monotonic
+        self._offset = cluster_time - monotonic
 
     def convert(self, time: int, wall: int, monotonic: int) -> int:
         """Convert a local wall-clock time to cluster time."""

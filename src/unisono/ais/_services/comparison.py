@@ -13,7 +13,7 @@ from hashlib import sha256
 from unisono.ais._limits import AIS_COMPARED_BYTES
 from unisono.ais._services.state import State
 from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import Digest, Operation, Part
+from unisono.ais._wire.messages import Digest, Operation, StatePart
 from unisono.ais._wire.records import encode
 
 
@@ -22,50 +22,50 @@ class Comparison:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self.next = Part()
-        self._place: tuple[ConnectionId, int] | None = None
+        self.next = StatePart()
+        self._current: tuple[ConnectionId, int] | None = None
         """The connection and sequence number of the most recent COMPARE operation."""
         self._digests: dict[int, bytes] = {}
         """The digests received so far, by node ID."""
 
-    def measure(self, operation: Operation, part: Part) -> Digest:
+    def measure(self, operation: Operation, part: StatePart) -> Digest:
         """Hash the requested part of the local state."""
         digest, size = sha256(), 0
-        self.next = Part()
-        for here, record in _read(self._state, part):
+        self.next = StatePart()
+        for position, record in _read(self._state, part):
             digest.update(sha256(record).digest())
             size += len(record)
-            if size > AIS_COMPARED_BYTES and here.kind:
-                self.next = here
+            if size > AIS_COMPARED_BYTES and position.kind:
+                self.next = position
                 break
-        self._place = operation.connection, operation.sequence
+        self._current = operation.connection, operation.sequence
         self._digests.clear()
-        return Digest(*self._place, digest.digest())
+        return Digest(*self._current, digest.digest())
 
-    def hear(self, node: int, said: Digest, nodes: Collection[int]) -> list[int]:
+    def record_digest(self, node: int, report: Digest, nodes: Collection[int]) -> list[int]:
         """Record a node's digest and, once all `nodes` have reported, return the divergent ones.
 
         A tie is won by the state of the node with the highest ID, as in `unisono.replicated._core`.
         """
-        if (said.origin, said.number) != self._place:
+        if (report.origin, report.number) != self._current:
             return []
-        self._digests[node] = said.digest
+        self._digests[node] = report.digest
         if self._digests.keys() != set(nodes):
             return []
-        held = Counter(self._digests.values())
-        _, right = max((held[digest], node) for node, digest in self._digests.items())
-        return [each for each in nodes if self._digests[each] != self._digests[right]]
+        votes = Counter(self._digests.values())
+        _, winner = max((votes[digest], node) for node, digest in self._digests.items())
+        return [node for node in nodes if self._digests[node] != self._digests[winner]]
 
 
-def _read(state: State, part: Part) -> Iterator[tuple[Part, bytes]]:
+def _read(state: State, part: StatePart) -> Iterator[tuple[StatePart, bytes]]:
     """Yield the position and encoding of each record, starting at `part`."""
     if not part.kind:
         for record in state.snapshot():
             if record[0] in state.collections:
                 break
-            yield Part(), record
+            yield StatePart(), record
     for kind, collection in sorted(state.collections.items()):
         after = part.after if kind == part.kind else 0
         for ident in sorted(collection.objects) if kind >= part.kind else ():
             if ident > after:
-                yield Part(kind, ident), encode(collection.record, collection.objects[ident])
+                yield StatePart(kind, ident), encode(collection.record, collection.objects[ident])

@@ -9,7 +9,7 @@ from unisono._base.config.key_map import nearest, read_key_map
 from unisono._base.config.logs import logging_settings
 from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
-from unisono.ais._services.entry_text import Accounts, read_entry, read_who
+from unisono.ais._services.entry_text import Accounts, read_conditions, read_entry
 from unisono.ais._services.schema import SECTIONS
 from unisono.ais._services.settings import DaemonSettings
 from unisono.ais._wire.identity import Entry, NodeRule, Trust
@@ -37,7 +37,7 @@ def load(text: str | bytes, file: str, accounts: Accounts) -> tuple[DaemonSettin
 
 def _read_admitted(text: str, accounts: Accounts) -> Entry:
     """Parse an `admit` entry. Only numeric IDs are known when a client connects."""
-    entry = read_who(text, accounts)
+    entry = read_conditions(text, accounts)
     if entry.user or entry.group:
         raise ValueError(
             "admission is decided by local numeric IDs: use uid= and gid= instead of user= "
@@ -53,46 +53,46 @@ class _Block:
         self._rows = SECTIONS[path].keys
         self._path = path
         self._report = report
-        self._given: dict[str, int | str] = {}
-        self._all: dict[str, list[tuple[str, Place]]] = {}
+        self._values: dict[str, int | str] = {}
+        self._occurrences: dict[str, list[tuple[str, Place]]] = {}
 
     def add(self, section: Section) -> None:
         """Merge another occurrence of this section."""
         for entry in section.entries:
-            what = f"{self._path}.{shown(entry.key)}"
+            key_path = f"{self._path}.{shown(entry.key)}"
             row = self._rows.get(entry.key)
             if row is None:
                 hint = nearest(entry.key, self._rows)
-                self._report.error(entry.place, what, f"unknown key{hint}")
+                self._report.error(entry.place, key_path, f"unknown key{hint}")
             elif (value := row.read(entry.value)) is None:
                 reason = f"found {shown(entry.value)}; allowed: {row.allowed}"
-                self._report.error(entry.place, what, reason)
+                self._report.error(entry.place, key_path, reason)
             else:
-                self._given[entry.key] = value
-                self._all.setdefault(entry.key, []).append((entry.value, entry.place))
+                self._values[entry.key] = value
+                self._occurrences.setdefault(entry.key, []).append((entry.value, entry.place))
 
     def text(self, name: str) -> str:
         """Return the key's value or default as a string."""
-        value = self._given.get(name, self._rows[name].default)
+        value = self._values.get(name, self._rows[name].default)
         return "" if value is None else str(value)
 
     def number(self, name: str) -> int:
         """Return the key's value or default as an integer."""
-        return int(self._given.get(name, self._rows[name].default or 0))
+        return int(self._values.get(name, self._rows[name].default or 0))
 
     def entries(self, name: str, read: Callable[[str, Accounts], Entry], accounts: Accounts,
         default: tuple[Entry, ...]) -> tuple[Entry, ...]:  # fmt: skip
         """Parse all values of a repeatable key as policy entries."""
-        found = []
-        for text, place in self._all.get(name, ()):
+        entries_read = []
+        for text, place in self._occurrences.get(name, ()):
             try:
-                found.append(read(text, accounts))
-            except ValueError as fault:
-                self._report.error(place, f"{self._path}.{name}", f"found {shown(text)}: {fault}")
-        if len(found) > AIS_POLICY_ENTRIES_MAX:
-            reason = f"too many entries: {len(found)} (maximum {AIS_POLICY_ENTRIES_MAX})"
-            self._report.error(self._all[name][-1][1], f"{self._path}.{name}", reason)
-        return tuple(found) or default
+                entries_read.append(read(text, accounts))
+            except ValueError as error:
+                self._report.error(place, f"{self._path}.{name}", f"found {shown(text)}: {error}")
+        if len(entries_read) > AIS_POLICY_ENTRIES_MAX:
+            reason = f"too many entries: {len(entries_read)} (maximum {AIS_POLICY_ENTRIES_MAX})"
+            self._report.error(self._occurrences[name][-1][1], f"{self._path}.{name}", reason)
+        return tuple(entries_read) or default
 
 
 class _Reader:
@@ -104,9 +104,9 @@ class _Reader:
         self._namespaces: dict[bytes, Namespace] = {}
         self._rules: dict[int, NodeRule] = {}
         for section in parsed.sections:
-            self._sort(section)
+            self._add_section(section)
 
-    def _sort(self, section: Section) -> None:
+    def _add_section(self, section: Section) -> None:
         if section.path.partition(".")[0] == LOGGING:
             self._logging.sections.append(section)
         elif section.path in self._blocks:
@@ -136,7 +136,7 @@ class _Reader:
             )
         self._namespaces[prefix] = Namespace(
             prefix,
-            block.entries("create", read_who, self._accounts, _EVERYBODY),
+            block.entries("create", read_conditions, self._accounts, _EVERYBODY),
             block.entries("policy", read_entry, self._accounts, ()),
             block.text("hidden") == "yes",
         )
@@ -155,9 +155,9 @@ class _Reader:
         """Return the settings, which are valid only if no errors have been reported."""
         ais, quota = self._blocks["ais"], self._blocks["quota"]
         limits = []
-        for each in Quota:
-            name = each.name.lower()
-            limits.append(Limit(quota.number(f"{name}_per_user"), quota.number(f"{name}_in_all")))
+        for item in Quota:
+            name = item.name.lower()
+            limits.append(Limit(quota.number(f"{name}_per_user"), quota.number(f"{name}_total")))
         common = Settings(
             tuple(self._namespaces.values()),
             tuple(limits),

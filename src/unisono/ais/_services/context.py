@@ -10,26 +10,26 @@ from typing import Any, Final, NamedTuple
 from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import (
-    AIS_ANSWER_BYTES_FREE,
     AIS_MESSAGE_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
-    AIS_ROOT_SHARE,
+    AIS_RESPONSE_BYTES_EXEMPT,
+    AIS_ROOT_QUOTA_FACTOR,
 )
 from unisono.ais._services.deadlines import Deadlines
 from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import DONE, DONE_ANSWER, encode_message
+from unisono.ais._wire.messages import DONE, DONE_RESPONSE, encode_message
 from unisono.ais._wire.objects import (
-    Answer,
-    Audit,
+    AuditRecord,
     Kind,
-    Notice,
+    Notification,
     Output,
     Quota,
     Reply,
+    Response,
     Settings,
 )
 
-_ALL_ANSWERS: Final = (None, int(Quota.ANSWERS), 0)
+_ALL_RESPONSES: Final = (None, int(Quota.RESPONSES), 0)
 
 
 class Pending(NamedTuple):
@@ -40,7 +40,7 @@ class Pending(NamedTuple):
     """The ID of the object that the request waits on, or 0 while its handler is running."""
 
 
-class Refused(Exception):
+class RequestError(Exception):
     """An error response to a request that has not changed the state."""
 
     def __init__(self, code: CsError, reason: str = "", part: int = 0) -> None:
@@ -51,7 +51,7 @@ class Refused(Exception):
         """The index of the offending part in a multi-part request."""
 
 
-class Valid(Exception):
+class DryRunPassed(Exception):
     """Raised in a dry run when a mutating request has passed all checks."""
 
 
@@ -64,14 +64,14 @@ class Connection:
     """The sequence number of the last request."""
     pending: dict[int, Pending]
     """The requests that are waiting for a response, by sequence number."""
-    answers: dict[int, Answer]
+    responses: dict[int, Response]
     """The unacknowledged responses, from which a daemon that missed operations can resend."""
     handles: dict[int, bool]
     """The connection's open handles of all kinds."""
 
 
 @event
-class Former:
+class LostConnection:
     """A connection that was lost together with its daemon."""
 
     connection: Connection
@@ -92,22 +92,22 @@ class Context:
         """
         self.settings = Settings()
         self.connections: dict[ConnectionId, Connection] = {}
-        self.former: dict[ConnectionId, Former] = {}
+        self.lost_connections: dict[ConnectionId, LostConnection] = {}
         """The lost connections, oldest first."""
         self.deadlines = Deadlines()
         self.used: dict[tuple[object, int, int], int] = {}
         """Quota usage by account (None for the total), quota and kind. Derived from the objects."""
         self.collections: dict[int, Any] = {}
         """The collections, by `Kind`."""
-        self.is_trial = False
+        self.is_dry_run = False
         self.outputs: list[Output] = []
 
-    def begin(self) -> None:
+    def begin_mutation(self) -> None:
         """Mark the end of validation. In a dry run, raise `DryRunPassed`."""
-        if self.is_trial:
-            raise Valid
+        if self.is_dry_run:
+            raise DryRunPassed
 
-    def is_here(self, connection: ConnectionId) -> bool:
+    def is_local(self, connection: ConnectionId) -> bool:
         """Return True if this replica produces the outputs for `connection`."""
         return self.node in (0, connection.node)
 
@@ -122,26 +122,26 @@ class Context:
 
     # -- Output to clients -------------------------------------------------------------------------
 
-    def answer(self, to: ConnectionId, sequence: int, result: Any) -> None:
+    def respond(self, recipient: ConnectionId, sequence: int, result: Any) -> None:
         """Complete a pending request with a result or a `RequestError`.
 
         Do nothing if the client has disconnected or the request is no longer pending.
         """
-        connection = self.connections.get(to)
+        connection = self.connections.get(recipient)
         if connection is None or connection.pending.pop(sequence, None) is None:
             return
         if result is DONE:
-            answer = DONE_ANSWER
-        elif isinstance(result, Refused):
-            answer = Answer(result.code, result.reason.encode(), result.part)
+            response = DONE_RESPONSE
+        elif isinstance(result, RequestError):
+            response = Response(result.code, result.reason.encode(), result.part)
         else:
-            answer = Answer(CsError.OK, body=encode_message(result))
-        connection.answers[sequence] = answer
-        self.count_answer(connection, answer)
-        if self.is_here(to):
-            self.outputs.append(Reply(to, sequence, answer))
+            response = Response(CsError.OK, body=encode_message(result))
+        connection.responses[sequence] = response
+        self.charge_response(connection, response)
+        if self.is_local(recipient):
+            self.outputs.append(Reply(recipient, sequence, response))
 
-    def has_space_for_answer(self, connection: Connection, size: int = 0, count: int = 1) -> bool:
+    def has_response_space(self, connection: Connection, size: int = 0, count: int = 1) -> bool:
         """Return True if the connection and its user can store further unacknowledged responses.
 
         Args:
@@ -149,66 +149,66 @@ class Context:
             size: The size of the response, in bytes.
             count: The number of requests that are not already pending.
         """
-        total = len(connection.pending) + len(connection.answers) + count
+        total = len(connection.pending) + len(connection.responses) + count
         if total > AIS_REQUESTS_PER_CONNECTION_MAX:
             return False
-        if not size and _ALL_ANSWERS not in self.used:
+        if not size and _ALL_RESPONSES not in self.used:
             return True
         try:
-            self.check_quota(connection.principal, Quota.ANSWERS, size)
-        except Refused:
+            self.check_quota(connection.principal, Quota.RESPONSES, size)
+        except RequestError:
             return False
         return True
 
-    def forget_answers(self, connection: Connection, confirmed: int) -> None:
+    def discard_responses(self, connection: Connection, confirmed: int) -> None:
         """Discard the responses up to `confirmed`.
 
         A response that was stored late is discarded only together with those stored before it.
         """
-        answers = connection.answers
-        gone = list(takewhile(confirmed.__ge__, answers))
-        if _ALL_ANSWERS in self.used:
-            for sequence in gone:
-                self.count_answer(connection, answers[sequence], -1)
-        for sequence in gone:
-            del answers[sequence]
+        responses = connection.responses
+        acknowledged = list(takewhile(confirmed.__ge__, responses))
+        if _ALL_RESPONSES in self.used:
+            for sequence in acknowledged:
+                self.charge_response(connection, responses[sequence], -1)
+        for sequence in acknowledged:
+            del responses[sequence]
 
-    def is_in_the_way(self, connection: Connection, after: int, confirmed: int) -> bool:
+    def is_holding_scarce_quota(self, connection: Connection, after: int, confirmed: int) -> bool:
         """Return True if a large acknowledged response is using scarce quota.
 
         Only sequence numbers above `after` and up to `confirmed` are considered.
         """
-        who = connection.principal
-        used = self.used.get((who.account, int(Quota.ANSWERS), 0), 0)
+        principal = connection.principal
+        used = self.used.get((principal.account, int(Quota.RESPONSES), 0), 0)
         if not used:
             return False
         try:
-            self.check_quota(who, Quota.ANSWERS, max(used, AIS_MESSAGE_BYTES_MAX))
-        except Refused:
+            self.check_quota(principal, Quota.RESPONSES, max(used, AIS_MESSAGE_BYTES_MAX))
+        except RequestError:
             return any(
-                after < sequence <= confirmed and len(answer.body) > AIS_ANSWER_BYTES_FREE
-                for sequence, answer in connection.answers.items()
+                after < sequence <= confirmed and len(response.body) > AIS_RESPONSE_BYTES_EXEMPT
+                for sequence, response in connection.responses.items()
             )
         return False
 
-    def count_answers(self, connection: Connection) -> None:
+    def charge_responses(self, connection: Connection) -> None:
         """Charge all responses of a restored connection to its user's quota."""
-        for answer in connection.answers.values():
-            self.count_answer(connection, answer)
+        for response in connection.responses.values():
+            self.charge_response(connection, response)
 
-    def count_answer(self, connection: Connection, answer: Answer, sign: int = 1) -> None:
+    def charge_response(self, connection: Connection, response: Response, sign: int = 1) -> None:
         """Charge or refund a large response. Small ones are bounded by the per-connection limit."""
-        if (size := len(answer.body)) > AIS_ANSWER_BYTES_FREE:
-            self.use(connection.principal, Quota.ANSWERS, sign * size)
+        if (size := len(response.body)) > AIS_RESPONSE_BYTES_EXEMPT:
+            self.use(connection.principal, Quota.RESPONSES, sign * size)
 
-    def notify(self, to: ConnectionId, value: Any) -> None:
+    def notify(self, recipient: ConnectionId, value: Any) -> None:
         """Queue a notification for a local client."""
-        if self.is_here(to):
-            self.outputs.append(Notice(to, value))
+        if self.is_local(recipient):
+            self.outputs.append(Notification(recipient, value))
 
     def audit(
         self,
-        who: Principal,
+        principal: Principal,
         kind: Kind,
         operation: str,
         name: bytes,
@@ -219,26 +219,29 @@ class Context:
         own: bool = False,
     ) -> None:
         """Queue a record for the audit log."""
-        words = operation.encode(), name, ident, denied, reason.encode(), own
-        self.outputs.append(Audit(who, kind, *words))
+        fields = operation.encode(), name, ident, denied, reason.encode(), own
+        self.outputs.append(AuditRecord(principal, kind, *fields))
 
     # -- Quotas ------------------------------------------------------------------------------------
 
-    def check_quota(self, who: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
+    def check_quota(
+        self, principal: Principal, quota: Quota, amount: int = 1, kind: int = 0
+    ) -> None:
         """Raise `RequestError` if `amount` more would exceed the per-user or total quota."""
         limit = self.settings.limits[quota]
-        is_root = not who.uid and not who.realm
-        per_user = limit.per_user * (AIS_ROOT_SHARE if is_root else 1)
-        for account, most in ((who.account, per_user), (None, limit.in_all)):
-            if self.used.get((account, quota, kind), 0) + amount > most:
-                whose = "cluster-wide" if account is None else "per-user"
-                raise Refused(
-                    CsError.NO_RESOURCES, f"{whose} quota for {quota.name} exceeded (limit {most})"
+        is_root = not principal.uid and not principal.realm
+        per_user = limit.per_user * (AIS_ROOT_QUOTA_FACTOR if is_root else 1)
+        for account, maximum in ((principal.account, per_user), (None, limit.total)):
+            if self.used.get((account, quota, kind), 0) + amount > maximum:
+                scope = "cluster-wide" if account is None else "per-user"
+                raise RequestError(
+                    CsError.NO_RESOURCES,
+                    f"{scope} quota for {quota.name} exceeded (limit {maximum})",
                 )
 
-    def use(self, who: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
+    def use(self, principal: Principal, quota: Quota, amount: int = 1, kind: int = 0) -> None:
         """Add `amount`, which may be negative, to the user's and the total usage."""
-        for account in (who.account, None):
+        for account in (principal.account, None):
             key = account, int(quota), int(kind)
             total = self.used.get(key, 0) + amount
             if total:

@@ -46,26 +46,26 @@ class DeliveryQueue:
     def __len__(self) -> int:
         return self._size
 
-    def put(self, new: EventDelivered) -> None:
+    def put(self, delivery: EventDelivered) -> None:
         """Enqueue an event, dropping it or lower-priority events if the queue is full."""
-        priority, size = new.event.priority, _size(new)
+        priority, size = delivery.event.priority, _size(delivery)
         lost: list[EventDelivered] = []
         while (
             self._size >= self._max + len(self._lost)
             or self._backlog.event_bytes + size > AIS_EVENT_BYTES_WAITING_MAX
         ):
-            least = max((at for at, queue in enumerate(self._queues) if queue), default=0)
-            if least <= priority:
-                lost.append(new)
+            lowest = max((index for index, queue in enumerate(self._queues) if queue), default=0)
+            if lowest <= priority:
+                lost.append(delivery)
                 break
-            lost.append(self._queues[least].pop())
+            lost.append(self._queues[lowest].pop())
             self._count(lost[-1], -1)
         else:
-            self._queues[priority].append(new)
+            self._queues[priority].append(delivery)
             self._size += 1
             self._backlog.event_bytes += size
-        for each in lost:
-            self._tell_loss(each)
+        for dropped in lost:
+            self._report_loss(dropped)
 
     def _count(self, event: EventDelivered, sign: int) -> None:
         self._size += sign
@@ -85,23 +85,23 @@ class DeliveryQueue:
     def forget(self, handle: int, subscription: int | None = None) -> None:
         """Discard the events of a closed handle or of one of its subscriptions."""
         self._lost = {
-            each for each in self._lost if each[0] != handle or subscription not in (None, each[1])
+            key for key in self._lost if key[0] != handle or subscription not in (None, key[1])
         }
-        for at, queue in enumerate(self._queues):
+        for index, queue in enumerate(self._queues):
             kept: deque[EventDelivered] = deque()
-            for each in queue:
-                if each.handle != handle or subscription not in (None, each.subscription):
-                    kept.append(each)
+            for queued in queue:
+                if queued.handle != handle or subscription not in (None, queued.subscription):
+                    kept.append(queued)
                 else:
-                    self._count(each, -1)
-            self._queues[at] = kept
+                    self._count(queued, -1)
+            self._queues[index] = kept
 
     def clear(self) -> None:
         """Discard all events and release their share of the backlog."""
         while self.take() is not None:
             pass
 
-    def _tell_loss(self, lost: EventDelivered) -> None:
+    def _report_loss(self, lost: EventDelivered) -> None:
         key = lost.handle, lost.subscription
         if key not in self._lost:
             self._lost.add(key)

@@ -11,7 +11,7 @@ from unisono.ais._wire.identity import ALL_RIGHTS, ANY, Entry, Right
 _NUMBERS: Final = ("uid", "gid", "realm", "node")
 _TEXTS: Final = ("user", "group", "label")
 _FLAGS: Final = {"owner": "is_owner", "same": "is_same", "everybody": "everybody"}
-WHO: Final = (
+CONDITIONS: Final = (
     "uid=USER, gid=GROUP, user=NAME, group=NAME, node=ID, realm=N, label=TEXT (all given "
     "conditions must hold), owner, same or everybody, optionally preceded by `not`"
 )
@@ -29,7 +29,7 @@ class Accounts(Protocol):
 
 def read_entry(text: str, accounts: Accounts) -> Entry:
     """Parse an entry that consists of permissions followed by conditions."""
-    rights, _, who = text.strip().partition(" ")
+    rights, _, conditions = text.strip().partition(" ")
     granted = 0
     for name in rights.split(","):
         if name == "all":
@@ -39,10 +39,10 @@ def read_entry(text: str, accounts: Accounts) -> Entry:
         else:
             known = ", ".join(right.name.lower() for right in Right)
             raise ValueError(f"unknown permission {name!r}; allowed: all, {known}")
-    return read_who(who, accounts)._replace(rights=granted)
+    return read_conditions(conditions, accounts)._replace(rights=granted)
 
 
-def read_who(text: str, accounts: Accounts) -> Entry:
+def read_conditions(text: str, accounts: Accounts) -> Entry:
     """Parse the conditions of an entry."""
     words = text.split()
     denies = words[:1] == ["not"]
@@ -56,22 +56,22 @@ def read_who(text: str, accounts: Accounts) -> Entry:
         elif name in _TEXTS and value:
             fields[name] = value.encode(errors="surrogateescape")
         else:
-            raise ValueError(f"invalid condition {word}; allowed: {WHO}")
+            raise ValueError(f"invalid condition {word}; allowed: {CONDITIONS}")
     if not fields:
-        raise ValueError(f"the entry has no condition; allowed: {WHO}")
+        raise ValueError(f"the entry has no condition; allowed: {CONDITIONS}")
     return Entry(0, denies=denies, **fields)
 
 
 def _number(name: str, value: str, accounts: Accounts) -> int:
     if value.isascii() and value.isdecimal() and len(value) <= 10:
         return int(value)
-    found = None
+    resolved = None
     if name in ("uid", "gid"):
-        found = accounts.user(value) if name == "uid" else accounts.group(value)
-    if found is None:
-        what = {"uid": "user", "gid": "group"}.get(name, "number")
-        raise ValueError(f"unknown {what} {value}")
-    return found
+        resolved = accounts.user(value) if name == "uid" else accounts.group(value)
+    if resolved is None:
+        noun = {"uid": "user", "gid": "group"}.get(name, "number")
+        raise ValueError(f"unknown {noun} {value}")
+    return resolved
 
 
 def write_entry(entry: Entry) -> str:

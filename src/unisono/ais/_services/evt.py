@@ -17,18 +17,27 @@ from unisono.ais._limits import (
     AIS_PATTERN_BYTES_MAX,
     AIS_PATTERNS_MAX,
     AIS_RETENTION_NS_MAX,
-    AIS_SUBSCRIPTIONS_PER_OPENING_MAX,
+    AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
 from unisono.ais._services.channel import Channel, Retained, Subscription, check_patterns, passes
-from unisono.ais._services.collection import Collection, Handlers, Opening, SeriesHandlers
-from unisono.ais._services.context import Refused
+from unisono.ais._services.collection import Collection, Handle, Handlers, SeriesHandlers
+from unisono.ais._services.context import RequestError
 from unisono.ais._services.delivery_queue import lost_event
 from unisono.ais._services.policy import admits
 from unisono.ais._wire import evt as wire
 from unisono.ais._wire.evt import ChannelFlag, Event, EventDelivered
 from unisono.ais._wire.identity import ConnectionId, Principal, Right
 from unisono.ais._wire.messages import DONE, encode_published
-from unisono.ais._wire.objects import END, Answer, Done, Kind, Notice, Opened, Quota, later
+from unisono.ais._wire.objects import (
+    END,
+    Done,
+    Kind,
+    Notification,
+    Opened,
+    Quota,
+    Response,
+    add_duration,
+)
 from unisono.ais._wire.records import decode
 from unisono.ais._wire.series import PATTERNS
 
@@ -64,28 +73,28 @@ class Channels(Collection[Channel]):
         """Open or create a channel, provided that the caller has every requested permission."""
         name, flags, policy, expect, timeout = request
         if not flags or flags & ~7:
-            raise Refused(
+            raise RequestError(
                 CsError.BAD_FLAGS,
                 f"invalid open flags {flags:#x}: expected a combination of PUBLISHER, "
                 "SUBSCRIBER and CREATE",
             )
-        found = self.find(name)
+        channel = self.find(name)
         if timeout <= 0:
-            raise Refused(CsError.TIMEOUT)
+            raise RequestError(CsError.TIMEOUT)
         self.check_open(connection)
         rights: int = Right.OPEN
         for flag, right in _RIGHTS.items():
             rights |= right if flags & flag else 0
         creates = bool(flags & ChannelFlag.CREATE)
-        if found is not None:
-            self.check(connection, found, rights, expect, creating=creates)
+        if channel is not None:
+            self.check(connection, channel, rights, expect, creating=creates)
         elif not creates:
-            raise self.no_such(name)
+            raise self.not_found(name)
         else:
-            self.check_new(connection, name, policy)
-        self.context.begin()
-        found = found or self.add(connection, name, policy, {}, {})
-        return self.open(connection, found, flags, rights)
+            self.check_create(connection, name, policy)
+        self.context.begin_mutation()
+        channel = channel or self.add(connection, name, policy, {}, {})
+        return self.open(connection, channel, flags, rights)
 
     # -- Publishing --------------------------------------------------------------------------------
 
@@ -97,12 +106,12 @@ class Channels(Collection[Channel]):
 
     def publish_all(
         self, connection: ConnectionId, first: wire.Publish, strings: list[bytes]
-    ) -> list[Answer]:
+    ) -> list[Response]:
         """Publish a series of events that differ only in patterns and data."""
         patterns = [first.patterns]
         if any(others := strings[::2]):
-            for each in others:
-                patterns.append(decode(PATTERNS, each) if each else patterns[-1])
+            for encoded in others:
+                patterns.append(decode(PATTERNS, encoded) if encoded else patterns[-1])
         else:
             patterns *= 1 + len(others)
         contents = [first.data, *strings[1::2]]
@@ -116,233 +125,255 @@ class Channels(Collection[Channel]):
         contents: list[bytes],
     ) -> range:
         """Publish one event per item of `contents`, atomically, and return their IDs."""
-        found, _ = self._opened(connection, request.handle, ChannelFlag.PUBLISHER)
+        channel, _ = self._resolve(connection, request.handle, ChannelFlag.PUBLISHER)
         _, _, _, priority, retention, claim, audience = request
-        for each in set(patterns):
-            check_patterns(each)
+        for pattern in set(patterns):
+            check_patterns(pattern)
         if not all(patterns) or not 0 <= priority <= wire.LOWEST_PRIORITY or retention < 0:
-            raise Refused(
+            raise RequestError(
                 CsError.INVALID_PARAM,
                 f"an event needs a pattern, a priority from 0 to 3 (got {priority}) and a "
                 f"non-negative retention (got {retention})",
             )
         if max(map(len, contents)) > AIS_EVENT_BYTES_MAX or retention > AIS_RETENTION_NS_MAX:
-            raise Refused(
+            raise RequestError(
                 CsError.TOO_BIG,
                 f"event exceeds the maximum size ({AIS_EVENT_BYTES_MAX} bytes) or retention "
                 f"time ({AIS_RETENTION_NS_MAX} ns)",
             )
         if len(claim) > AIS_PATTERN_BYTES_MAX or len(audience) > AIS_PATTERNS_MAX:
-            raise Refused(
+            raise RequestError(
                 CsError.INVALID_PARAM,
                 f"publisher name of {len(claim)} bytes (maximum {AIS_PATTERN_BYTES_MAX}) or "
                 f"audience of {len(audience)} entries (maximum {AIS_PATTERNS_MAX}) is too long",
             )
-        who, context = self.who(connection), self.context
+        principal, context = self.principal_of(connection), self.context
         if retention:
-            context.check_quota(who, Quota.RETAINED_EVENTS, len(contents))
-            context.check_quota(who, Quota.BYTES, sum(map(len, contents)))
-        context.begin()
+            context.check_quota(principal, Quota.RETAINED_EVENTS, len(contents))
+            context.check_quota(principal, Quota.BYTES, sum(map(len, contents)))
+        context.begin_mutation()
         numbers = context.new_ids(len(contents))
-        if found.subscriptions or retention:
-            like = Event(0, who, context.now, (), priority, retention, claim, b"")
-            kept = Retained(like, audience, later(context.now, retention))
-            self._spread(found, kept, zip(numbers, patterns, contents, strict=True))
+        if channel.subscriptions or retention:
+            template = Event(0, principal, context.now, (), priority, retention, claim, b"")
+            retained = Retained(template, audience, add_duration(context.now, retention))
+            self._distribute(channel, retained, zip(numbers, patterns, contents, strict=True))
         return numbers
 
-    def _spread(
-        self, found: Channel, like: Retained, new: Iterable[tuple[int, tuple[bytes, ...], bytes]]
+    def _distribute(
+        self,
+        channel: Channel,
+        template: Retained,
+        new: Iterable[tuple[int, tuple[bytes, ...], bytes]],
     ) -> None:
         """Deliver and retain events built from `template` and (ID, patterns, data) triples."""
         receivers: _Receivers = {}
         for ident, patterns, data in new:
-            if patterns != like.event.patterns:
-                like.event = like.event._replace(patterns=patterns)
-                receivers = self._find_receivers(found, like)
-            if receivers or like.event.retention:
-                event = like.event._replace(ident=ident, data=data)
+            if patterns != template.event.patterns:
+                template.event = template.event._replace(patterns=patterns)
+                receivers = self._find_receivers(channel, template)
+            if receivers or template.event.retention:
+                event = template.event._replace(ident=ident, data=data)
                 self._deliver(receivers, event)
                 if event.retention:
-                    found.retained[ident] = kept = Retained(event, like.audience, like.until)
-                    self._index_event(found, kept)
+                    channel.retained[ident] = retained = Retained(
+                        event, template.audience, template.until
+                    )
+                    self._index_event(channel, retained)
 
-    def _find_receivers(self, found: Channel, like: Retained) -> _Receivers:
+    def _find_receivers(self, channel: Channel, template: Retained) -> _Receivers:
         """Return the first matching subscription of each local handle."""
         receivers: _Receivers = {}
-        for handle, subscriptions in found.subscriptions.items():
+        for handle, subscriptions in channel.subscriptions.items():
             # remote ones: by their nodes
-            if self.context.is_here(found.openings[handle].connection):
-                for each in subscriptions:
-                    if each.ended == END and self._wants(found, handle, each, like):
-                        self._add_receiver(receivers, found, handle, each, like.event)
+            if self.context.is_local(channel.handles[handle].connection):
+                for subscription in subscriptions:
+                    if subscription.ended == END and self._matches(
+                        channel, handle, subscription, template
+                    ):
+                        self._add_receiver(receivers, channel, handle, subscription, template.event)
                         break
         return receivers
 
     def _add_receiver(
-        self, receivers: _Receivers, found: Channel, handle: int, mine: Subscription, like: Event
+        self,
+        receivers: _Receivers,
+        channel: Channel,
+        handle: int,
+        subscription_record: Subscription,
+        template: Event,
     ) -> None:
-        to = found.openings[handle].connection
-        sender = self.introduce(like.sender, self.who(to), found)
-        receivers.setdefault(sender, []).append((to, handle, mine.ident))
+        recipient = channel.handles[handle].connection
+        sender = self.redact(template.sender, self.principal_of(recipient), channel)
+        receivers.setdefault(sender, []).append((recipient, handle, subscription_record.ident))
 
     def _deliver(self, receivers: _Receivers, new: Event) -> None:
-        for sender, openings in receivers.items():
-            introduced = new._replace(sender=sender)
-            for to, handle, subscription in openings:
-                self.context.notify(to, EventDelivered(handle, subscription, introduced))
+        for sender, handles in receivers.items():
+            redacted = new._replace(sender=sender)
+            for recipient, handle, subscription in handles:
+                self.context.notify(recipient, EventDelivered(handle, subscription, redacted))
 
     def clear(self, connection: ConnectionId, request: wire.ClearRetention) -> Done:
         """Discard a retained event. Users other than its publisher need MANAGE."""
-        found, _ = self.opening(connection, request.handle)
+        channel, _ = self.resolve_handle(connection, request.handle)
         if request.event <= _RESERVED:
-            raise Refused(
+            raise RequestError(
                 CsError.INVALID_PARAM,
                 f"invalid event ID {request.event}: IDs up to {_RESERVED} are reserved",
             )
-        kept = found.retained.get(request.event)
-        if kept is None:
-            raise Refused(
+        retained = channel.retained.get(request.event)
+        if retained is None:
+            raise RequestError(
                 CsError.NOT_EXIST, f"event {request.event} is not retained on this channel"
             )
-        if kept.event.sender.account != self.who(connection).account:
-            self.check(connection, found, Right.MANAGE)
-        self.context.begin()
-        self._drop(found, request.event)
+        if retained.event.sender.account != self.principal_of(connection).account:
+            self.check(connection, channel, Right.MANAGE)
+        self.context.begin_mutation()
+        self._drop(channel, request.event)
         return DONE
 
     # -- Subscriptions -----------------------------------------------------------------------------
 
     def subscribe(self, connection: ConnectionId, request: wire.Subscribe) -> Done:
         """Add a subscription and deliver the retained events that the handle has not received."""
-        found, _ = self._opened(connection, request.handle, ChannelFlag.SUBSCRIBER)
+        channel, _ = self._resolve(connection, request.handle, ChannelFlag.SUBSCRIBER)
         handle, ident, filters, senders = request
-        check_patterns(tuple(each.data for each in filters))
+        check_patterns(tuple(event_filter.data for event_filter in filters))
         if not filters or len(senders) > AIS_PATTERNS_MAX:
-            raise Refused(
+            raise RequestError(
                 CsError.INVALID_PARAM,
                 f"a subscription needs at least one filter (got {len(filters)}) and at most "
                 f"{AIS_PATTERNS_MAX} sender entries (got {len(senders)})",
             )
-        oldest = min(found.retained, default=END)
-        former = [each for each in found.subscriptions.get(handle, []) if each.ended >= oldest]
-        if any(each.ident == ident and each.ended == END for each in former):
-            raise Refused(CsError.EXIST, f"subscription {ident} already exists on this handle")
-        if len(former) >= AIS_SUBSCRIPTIONS_PER_OPENING_MAX:
-            raise Refused(
+        oldest = min(channel.retained, default=END)
+        existing = [
+            subscription
+            for subscription in channel.subscriptions.get(handle, [])
+            if subscription.ended >= oldest
+        ]
+        if any(previous.ident == ident and previous.ended == END for previous in existing):
+            raise RequestError(CsError.EXIST, f"subscription {ident} already exists on this handle")
+        if len(existing) >= AIS_SUBSCRIPTIONS_PER_HANDLE_MAX:
+            raise RequestError(
                 CsError.NO_RESOURCES,
                 "too many subscriptions on this handle (maximum "
-                f"{AIS_SUBSCRIPTIONS_PER_OPENING_MAX}): unsubscribe or reopen the channel",
+                f"{AIS_SUBSCRIPTIONS_PER_HANDLE_MAX}): unsubscribe or reopen the channel",
             )
-        self.context.check_quota(self.who(connection), Quota.OPENINGS)
-        self.context.begin()
+        self.context.check_quota(self.principal_of(connection), Quota.HANDLES)
+        self.context.begin_mutation()
         new = Subscription(ident, filters, senders, END)
-        self._count_subscriptions(found, handle, -1)
-        found.subscriptions[handle] = [*former, new]
-        self._count_subscriptions(found, handle, 1)
-        if not self.context.is_here(connection):  # the client's own node delivers the events
+        self._count_subscriptions(channel, handle, -1)
+        channel.subscriptions[handle] = [*existing, new]
+        self._count_subscriptions(channel, handle, 1)
+        if not self.context.is_local(connection):  # the client's own node delivers the events
             return DONE
-        for number, kept in found.retained.items():
-            if self._wants(found, handle, new, kept) and not any(
-                number <= each.ended and self._wants(found, handle, each, kept) for each in former
+        for number, retained in channel.retained.items():
+            if self._matches(channel, handle, new, retained) and not any(
+                number <= previous.ended and self._matches(channel, handle, previous, retained)
+                for previous in existing
             ):
                 receivers: _Receivers = {}
-                self._add_receiver(receivers, found, handle, new, kept.event)
-                self._deliver(receivers, kept.event)
+                self._add_receiver(receivers, channel, handle, new, retained.event)
+                self._deliver(receivers, retained.event)
         return DONE
 
     def unsubscribe(self, connection: ConnectionId, request: wire.Unsubscribe) -> Done:
         """End a subscription. The daemon must also drop its events from the `DeliveryQueue`."""
-        found, _ = self.opening(connection, request.handle)
-        for each in found.subscriptions.get(request.handle, []):
-            if each.ident == request.subscription and each.ended == END:
-                self.context.begin()
-                each.ended = self.context.last_id
+        channel, _ = self.resolve_handle(connection, request.handle)
+        for subscription in channel.subscriptions.get(request.handle, []):
+            if subscription.ident == request.subscription and subscription.ended == END:
+                self.context.begin_mutation()
+                subscription.ended = self.context.last_id
                 return DONE
-        raise Refused(
+        raise RequestError(
             CsError.NOT_EXIST, f"subscription {request.subscription} does not exist on this handle"
         )
 
-    def _wants(self, found: Channel, handle: int, mine: Subscription, kept: Retained) -> bool:
+    def _matches(
+        self, channel: Channel, handle: int, subscription_record: Subscription, retained: Retained
+    ) -> bool:
         """Return True if the event passes the filter, sender and audience checks."""
-        new = kept.event
-        receiver = self.who(found.openings[handle].connection)
+        new = retained.event
+        receiver = self.principal_of(channel.handles[handle].connection)
         return (
-            passes(mine.filters, new.patterns)
-            and admits(mine.senders, new.sender, receiver)
-            and (not kept.audience or admits(kept.audience, receiver, new.sender))
+            passes(subscription_record.filters, new.patterns)
+            and admits(subscription_record.senders, new.sender, receiver)
+            and (not retained.audience or admits(retained.audience, receiver, new.sender))
         )
 
-    def catch_up(self, node: int) -> Iterator[Notice]:
+    def catch_up(self, node: int) -> Iterator[Notification]:
         """Yield a lost-event marker for each subscribed handle on `node`."""
-        for found in self.objects.values():
-            for handle, subscriptions in found.subscriptions.items():
-                to = found.openings[handle].connection
-                for each in subscriptions:
-                    if to.node == node and each.ended == END:
-                        yield Notice(to, lost_event(handle, each.ident, node, self.context.now))
+        for channel in self.objects.values():
+            for handle, subscriptions in channel.subscriptions.items():
+                recipient = channel.handles[handle].connection
+                for subscription in subscriptions:
+                    if recipient.node == node and subscription.ended == END:
+                        yield Notification(
+                            recipient,
+                            lost_event(handle, subscription.ident, node, self.context.now),
+                        )
                         break
 
     # -- Clean-up ----------------------------------------------------------------------------------
 
-    def on_close(self, found: Channel, handle: int) -> None:
+    def on_close(self, channel: Channel, handle: int) -> None:
         """Remove the handle's subscriptions."""
-        self._count_subscriptions(found, handle, -1)
-        found.subscriptions.pop(handle, None)
+        self._count_subscriptions(channel, handle, -1)
+        channel.subscriptions.pop(handle, None)
 
-    def on_unlink(self, found: Channel) -> None:
+    def on_unlink(self, channel: Channel) -> None:
         """Discard the retained events, since no new client can open the channel."""
-        for number in list(found.retained):
-            self._drop(found, number)
+        for number in list(channel.retained):
+            self._drop(channel, number)
 
-    def remove(self, found: Channel) -> None:
+    def remove(self, channel: Channel) -> None:
         """Delete the channel and any events retained since it was unlinked."""
-        self.on_unlink(found)
-        super().remove(found)
+        self.on_unlink(channel)
+        super().remove(channel)
 
-    def expire(self, found: Channel, what: int, name: bytes) -> None:
+    def expire(self, channel: Channel, event_id: int, name: bytes) -> None:
         """Discard a retained event whose retention time has ended."""
-        self._drop(found, what)
+        self._drop(channel, event_id)
 
-    def _drop(self, found: Channel, number: int) -> None:
-        kept = found.retained.pop(number)
-        self.context.deadlines.cancel((self.kind, found.ident, number, b""))
-        self._count_event(kept, -1)
+    def _drop(self, channel: Channel, number: int) -> None:
+        retained = channel.retained.pop(number)
+        self.context.deadlines.cancel((self.kind, channel.ident, number, b""))
+        self._count_event(retained, -1)
 
-    def _index_event(self, found: Channel, kept: Retained) -> None:
-        key = self.kind, found.ident, kept.event.ident, b""
-        self.context.deadlines.set(key, kept.until)
-        self._count_event(kept, 1)
+    def _index_event(self, channel: Channel, retained: Retained) -> None:
+        key = self.kind, channel.ident, retained.event.ident, b""
+        self.context.deadlines.set(key, retained.until)
+        self._count_event(retained, 1)
 
-    def _count_event(self, kept: Retained, sign: int) -> None:
-        self.context.use(kept.event.sender, Quota.RETAINED_EVENTS, sign)
-        self.context.use(kept.event.sender, Quota.BYTES, sign * len(kept.event.data))
+    def _count_event(self, retained: Retained, sign: int) -> None:
+        self.context.use(retained.event.sender, Quota.RETAINED_EVENTS, sign)
+        self.context.use(retained.event.sender, Quota.BYTES, sign * len(retained.event.data))
 
-    def index(self, found: Channel) -> None:
+    def index(self, channel: Channel) -> None:
         """Register the channel with its retained events and subscriptions."""
-        super().index(found)
-        for kept in found.retained.values():
-            self._index_event(found, kept)
-        for handle in found.subscriptions:
-            self._count_subscriptions(found, handle, 1)
+        super().index(channel)
+        for retained in channel.retained.values():
+            self._index_event(channel, retained)
+        for handle in channel.subscriptions:
+            self._count_subscriptions(channel, handle, 1)
 
-    def _count_subscriptions(self, found: Channel, handle: int, sign: int) -> None:
-        if count := len(found.subscriptions.get(handle, ())):
-            who = self.who(found.openings[handle].connection)
-            self.context.use(who, Quota.OPENINGS, sign * count)
-            total = self.crowds.get(found.ident, 0) + sign * count
-            self.crowds[found.ident] = total
+    def _count_subscriptions(self, channel: Channel, handle: int, sign: int) -> None:
+        if count := len(channel.subscriptions.get(handle, ())):
+            principal = self.principal_of(channel.handles[handle].connection)
+            self.context.use(principal, Quota.HANDLES, sign * count)
+            total = self.listener_counts.get(channel.ident, 0) + sign * count
+            self.listener_counts[channel.ident] = total
             if not total:
-                del self.crowds[found.ident]
+                del self.listener_counts[channel.ident]
 
     def count_retained(self, handle: int) -> int:
         """Return the number of retained events that a new subscription must be matched against."""
-        found = self.by_handle.get(handle)
-        return len(found.retained) if found else 0
+        channel = self.by_handle.get(handle)
+        return len(channel.retained) if channel else 0
 
-    def _opened(self, connection: ConnectionId, handle: int, flag: int) -> tuple[Channel, Opening]:
-        found, opening = self.opening(connection, handle)
-        if not opening.flags & flag:
-            raise Refused(
+    def _resolve(self, connection: ConnectionId, handle: int, flag: int) -> tuple[Channel, Handle]:
+        channel, open_handle = self.resolve_handle(connection, handle)
+        if not open_handle.flags & flag:
+            raise RequestError(
                 CsError.ACCESS, f"channel was not opened with the {ChannelFlag(flag).name} flag"
             )
-        return found, opening
+        return channel, open_handle

@@ -13,13 +13,13 @@ from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais._services.collection import Collection, Handlers, Object
-from unisono.ais._services.context import Context, Pending, Refused
+from unisono.ais._services.context import Context, Pending, RequestError
 from unisono.ais._services.policy import is_same
 from unisono.ais._wire import lck as wire
 from unisono.ais._wire.identity import ConnectionId, Principal, Right
 from unisono.ais._wire.lck import Locked, LockFlag, LockMode, LockStatus
 from unisono.ais._wire.messages import DONE
-from unisono.ais._wire.objects import END, Done, Kind, Opened, Quota, Unlink, later
+from unisono.ais._wire.objects import END, Done, Kind, Opened, Quota, Unlink, add_duration
 
 _TIMEOUT: Final = 0
 _RIGHTS: Final = Right.OPEN | Right.LOCK
@@ -30,7 +30,7 @@ class Lock:
     """A held, orphaned or waiting lock."""
 
     connection: ConnectionId
-    who: Principal
+    principal: Principal
     handle: int
     """The handle through which the lock was requested, or 0 for an orphan."""
     mode: LockMode
@@ -76,246 +76,252 @@ class Resources(Collection[Resource]):
     def open_resource(self, connection: ConnectionId, request: wire.OpenResource) -> Opened:
         """Open or create a resource. Opening requires the LOCK permission as well."""
         name, creates, policy, expect, timeout = request
-        found = self.find(name)
+        resource = self.find(name)
         if timeout <= 0:
-            raise Refused(CsError.TIMEOUT)
+            raise RequestError(CsError.TIMEOUT)
         self.check_open(connection)
-        if found is not None:
-            self.check(connection, found, _RIGHTS, expect, creating=creates)
+        if resource is not None:
+            self.check(connection, resource, _RIGHTS, expect, creating=creates)
         elif not creates:
-            raise self.no_such(name)
+            raise self.not_found(name)
         else:
-            self.check_new(connection, name, policy)
-        self.context.begin()
-        found = found or self.add(connection, name, policy, {}, {})
-        return self.open(connection, found, 0, _RIGHTS)
+            self.check_create(connection, name, policy)
+        self.context.begin_mutation()
+        resource = resource or self.add(connection, name, policy, {}, {})
+        return self.open(connection, resource, 0, _RIGHTS)
 
     def lock(self, connection: ConnectionId, request: wire.Lock) -> object:
         """Grant, refuse or enqueue a lock request."""
-        found, _ = self.opening(connection, request.handle)
+        resource, _ = self.resolve_handle(connection, request.handle)
         handle, mode, flags, signal, timeout = request
         if flags & ~3:
-            raise Refused(
+            raise RequestError(
                 CsError.BAD_FLAGS,
                 f"invalid lock flags {flags:#x}: expected a combination of NO_QUEUE and ORPHAN",
             )
         if timeout <= 0:
-            raise Refused(CsError.TIMEOUT)
-        who, context = self.who(connection), self.context
-        deadline = later(context.now, timeout)
+            raise RequestError(CsError.TIMEOUT)
+        principal, context = self.principal_of(connection), self.context
+        deadline = add_duration(context.now, timeout)
         sequence = context.connections[connection].last
-        lock = Lock(connection, who, handle, mode, flags, signal, sequence, deadline)
-        held_by = found.held.items() if context.former else ()
-        if unheard := [ident for ident, held in held_by if self._is_unheard(held, who)]:
-            context.begin()
-            for ident in unheard:
-                self._drop(found, ident)
-            self._grant(found)
-        is_blocked = self._is_blocked(found, lock)
-        if refusal := self._refusal(found, lock, is_blocked=is_blocked):
+        lock = Lock(connection, principal, handle, mode, flags, signal, sequence, deadline)
+        held_by = resource.held.items() if context.lost_connections else ()
+        if unacknowledged := [
+            ident for ident, held in held_by if self._is_unacknowledged_orphan(held, principal)
+        ]:
+            context.begin_mutation()
+            for ident in unacknowledged:
+                self._drop(resource, ident)
+            self._grant(resource)
+        is_blocked = self._is_blocked(resource, lock)
+        if refusal := self._refusal(resource, lock, is_blocked=is_blocked):
             return Locked(0, refusal)
-        context.begin()
+        context.begin_mutation()
         ident = context.new_id()
         if not is_blocked:
-            found.held[ident] = lock
-            self._index_lock(found, ident, lock)
+            resource.held[ident] = lock
+            self._index_lock(resource, ident, lock)
             return Locked(ident, LockStatus.GRANTED)
-        found.waiting[ident] = lock
-        self._index_lock(found, ident, lock)
-        for number, held in found.held.items() if _obstacles(found, lock) else ():
-            if held.handle and context.is_here(held.connection):
-                introduced = self.introduce(who, held.who, found)
-                notice = wire.LockWanted(number, held.mode, mode, signal, introduced)
+        resource.waiting[ident] = lock
+        self._index_lock(resource, ident, lock)
+        for number, held in resource.held.items() if _conflicts(resource, lock) else ():
+            if held.handle and context.is_local(held.connection):
+                redacted = self.redact(principal, held.principal, resource)
+                notice = wire.LockWanted(number, held.mode, mode, signal, redacted)
                 context.notify(held.connection, notice)
-        return Pending(self.kind, found.ident)
+        return Pending(self.kind, resource.ident)
 
     def unlock(self, connection: ConnectionId, request: wire.Unlock) -> Done:
         """Release a lock and grant it to the next waiters."""
-        found = self._by_lock.get(request.lock)
-        lock = found and found.held.get(request.lock)
-        if not found or not lock or not lock.handle or lock.connection != connection:
-            raise Refused(CsError.BAD_HANDLE, "lock is not held by this connection")
+        resource = self._by_lock.get(request.lock)
+        lock = resource and resource.held.get(request.lock)
+        if not resource or not lock or not lock.handle or lock.connection != connection:
+            raise RequestError(CsError.BAD_HANDLE, "lock is not held by this connection")
         if request.timeout <= 0:
-            raise Refused(CsError.TIMEOUT)
-        self.context.begin()
-        self._drop(found, request.lock)
-        self._grant(found)
+            raise RequestError(CsError.TIMEOUT)
+        self.context.begin_mutation()
+        self._drop(resource, request.lock)
+        self._grant(resource)
         return DONE
 
     def purge(self, connection: ConnectionId, request: wire.Purge) -> Done:
         """Remove all orphan locks. MANAGE is needed if any has another user or group."""
-        found, _ = self.opening(connection, request.handle)
-        who = self.who(connection)
-        orphans = {ident: lock for ident, lock in found.held.items() if not lock.handle}
-        own = [ident for ident, lock in orphans.items() if is_same(who, lock.who)]
+        resource, _ = self.resolve_handle(connection, request.handle)
+        principal = self.principal_of(connection)
+        orphans = {ident: lock for ident, lock in resource.held.items() if not lock.handle}
+        own = [ident for ident, lock in orphans.items() if is_same(principal, lock.principal)]
         if len(own) < len(orphans):
-            self.check(connection, found, Right.MANAGE, as_admin=request.as_admin)
-        self.context.begin()
+            self.check(connection, resource, Right.MANAGE, as_admin=request.as_admin)
+        self.context.begin_mutation()
         for ident in orphans:
-            self._drop(found, ident)
-        self.context.audit(who, self.kind, "purge", found.name, found.ident)
-        self._grant(found)
+            self._drop(resource, ident)
+        self.context.audit(principal, self.kind, "purge", resource.name, resource.ident)
+        self._grant(resource)
         return Done(len(orphans))
 
     # -- Implicit release and cancellation ---------------------------------------------------------
 
-    def on_close(self, found: Resource, handle: int) -> None:
+    def on_close(self, resource: Resource, handle: int) -> None:
         """Abort the handle's waiting requests and release or orphan its locks."""
-        for ident, lock in list(found.waiting.items()):
+        for ident, lock in list(resource.waiting.items()):
             if lock.handle == handle:
-                self.cancel(found, ident, CsError.BAD_HANDLE)
-        for ident, lock in list(found.held.items()):
+                self.cancel(resource, ident, CsError.BAD_HANDLE)
+        for ident, lock in list(resource.held.items()):
             if lock.handle == handle:
                 if lock.flags & LockFlag.ORPHAN:
                     lock.handle = 0
                 else:
-                    self._drop(found, ident)
-        self._grant(found)
+                    self._drop(resource, ident)
+        self._grant(resource)
 
     def unlink(self, connection: ConnectionId, request: Unlink) -> Done:
         """Reject the request, because a resource exists only while it is in use."""
-        raise Refused(
+        raise RequestError(
             CsError.NOT_SUPPORTED,
             "a lock resource cannot be unlinked: it is deleted when no longer open or locked",
         )
 
-    def settle(self, found: Resource) -> None:
+    def settle(self, resource: Resource) -> None:
         """Delete the resource once it has no handles and no held locks."""
-        if not found.openings and not found.held and found.ident in self.objects:
-            self.remove(found)
+        if not resource.handles and not resource.held and resource.ident in self.objects:
+            self.remove(resource)
 
-    def expire(self, found: Resource, what: int, name: bytes) -> None:
+    def expire(self, resource: Resource, deadline_type: int, name: bytes) -> None:
         """Fail a waiting request whose timeout has expired."""
-        self.cancel(found, int(name), CsError.TIMEOUT)
-        self._grant(found)
+        self.cancel(resource, int(name), CsError.TIMEOUT)
+        self._grant(resource)
 
-    def cancel_request(self, found: Resource, connection: ConnectionId, sequence: int) -> None:
+    def cancel_request(self, resource: Resource, connection: ConnectionId, sequence: int) -> None:
         """Fail a waiting request with INTERRUPT."""
-        for ident, where in list(self._waits.get(connection, {}).items()):
-            if where is found and found.waiting[ident].sequence == sequence:
-                self.cancel(found, ident, CsError.INTERRUPT)
-        self._grant(found)
+        for ident, waited_on in list(self._waits.get(connection, {}).items()):
+            if waited_on is resource and resource.waiting[ident].sequence == sequence:
+                self.cancel(resource, ident, CsError.INTERRUPT)
+        self._grant(resource)
 
-    def cancel(self, found: Resource, ident: int, code: CsError) -> None:
+    def cancel(self, resource: Resource, ident: int, code: CsError) -> None:
         """Remove a waiting lock and fail its request with `code`."""
-        lock = found.waiting[ident]
-        self._drop(found, ident)
-        self.context.answer(lock.connection, lock.sequence, Refused(code))
+        lock = resource.waiting[ident]
+        self._drop(resource, ident)
+        self.context.respond(lock.connection, lock.sequence, RequestError(code))
 
     # -- Granting ----------------------------------------------------------------------------------
 
-    def _is_blocked(self, found: Resource, lock: Lock) -> bool:
-        if _obstacles(found, lock):
+    def _is_blocked(self, resource: Resource, lock: Lock) -> bool:
+        if _conflicts(resource, lock):
             return True
         # A current holder must not queue behind requests that are waiting for it.
-        return bool(found.waiting) and all(
-            held.connection != lock.connection for held in found.held.values()
+        return bool(resource.waiting) and all(
+            held.connection != lock.connection for held in resource.held.values()
         )
 
-    def _is_unheard(self, held: Lock, who: Principal) -> bool:
+    def _is_unacknowledged_orphan(self, held: Lock, principal: Principal) -> bool:
         """Return True if `held` is this process's orphan and the grant was never acknowledged.
 
         This happens when a client retries because its daemon was lost before it received the
         response.
         """
-        former = None if held.handle else self.context.former.get(held.connection)
-        if former is None or not who.process or former.connection.principal != who:
+        lost = None if held.handle else self.context.lost_connections.get(held.connection)
+        if lost is None or not principal.process or lost.connection.principal != principal:
             return False
-        return held.sequence in former.connection.answers
+        return held.sequence in lost.connection.responses
 
-    def _refusal(self, found: Resource, lock: Lock, *, is_blocked: bool) -> LockStatus | None:
-        conflicts = _obstacles(found, lock)
+    def _refusal(self, resource: Resource, lock: Lock, *, is_blocked: bool) -> LockStatus | None:
+        conflicts = _conflicts(resource, lock)
         own = [held for held in conflicts if held.handle and held.connection == lock.connection]
         if own:
-            both = lock.mode == own[0].mode
-            return LockStatus.DUPLICATE_EXCLUSIVE if both else LockStatus.DEADLOCK
+            is_same_mode = lock.mode == own[0].mode
+            return LockStatus.DUPLICATE_EXCLUSIVE if is_same_mode else LockStatus.DEADLOCK
         if lock.flags & LockFlag.ORPHAN and any(not held.handle for held in conflicts):
             return LockStatus.ORPHANED
         if is_blocked and lock.flags & LockFlag.NO_QUEUE:
             return LockStatus.NOT_QUEUED
-        if is_blocked and self.context.settings.finds_deadlocks and self._is_circle(found, lock):
+        if (
+            is_blocked
+            and self.context.settings.finds_deadlocks
+            and self._has_deadlock(resource, lock)
+        ):
             return LockStatus.DEADLOCK
         try:
-            self.context.check_quota(lock.who, Quota.LOCKS)
-        except Refused:
+            self.context.check_quota(lock.principal, Quota.LOCKS)
+        except RequestError:
             return LockStatus.NO_MORE
         return None
 
-    def _is_circle(self, found: Resource, lock: Lock) -> bool:
+    def _has_deadlock(self, resource: Resource, lock: Lock) -> bool:
         """Return True if queueing `lock` would create a cycle in the wait-for graph."""
         steps = 0
-        reached = {lock.connection}  # its other waits belong to other tasks
-        ahead = [(found, lock)]
-        while ahead:
-            where, waiter = ahead.pop()
-            holders = {held.connection for held in _obstacles(where, waiter) if held.handle}
+        visited = {lock.connection}  # its other waits belong to other tasks
+        stack = [(resource, lock)]
+        while stack:
+            waited_on, waiter = stack.pop()
+            holders = {held.connection for held in _conflicts(waited_on, waiter) if held.handle}
             if lock.connection in holders:
                 return True
-            for other in sorted((holders | _earlier(where, waiter)) - reached):
+            for other in sorted((holders | _waiters_ahead(waited_on, waiter)) - visited):
                 waits = self._waits.get(other, {})
-                ahead += [(waits[ident], waits[ident].waiting[ident]) for ident in sorted(waits)]
-                reached.add(other)
-            steps += len(where.held) + len(where.waiting)
+                stack += [(waits[ident], waits[ident].waiting[ident]) for ident in sorted(waits)]
+                visited.add(other)
+            steps += len(waited_on.held) + len(waited_on.waiting)
             if steps > AIS_DEADLOCK_STEPS_MAX:
                 return False
         return False
 
-    def _grant(self, found: Resource) -> None:
+    def _grant(self, resource: Resource) -> None:
         """Grant waiting locks in order until one conflicts with the holders."""
-        for ident, lock in list(found.waiting.items()):
-            if _obstacles(found, lock):
+        for ident, lock in list(resource.waiting.items()):
+            if _conflicts(resource, lock):
                 return
-            self._drop(found, ident)
+            self._drop(resource, ident)
             if lock.sequence not in self.context.connections[lock.connection].pending:
                 continue  # the client has disconnected, and must not leave an orphan behind
             lock.deadline = END
-            found.held[ident] = lock
-            self._index_lock(found, ident, lock)
-            self.context.answer(lock.connection, lock.sequence, Locked(ident, LockStatus.GRANTED))
+            resource.held[ident] = lock
+            self._index_lock(resource, ident, lock)
+            self.context.respond(lock.connection, lock.sequence, Locked(ident, LockStatus.GRANTED))
 
-    def count_others(self, handle: int) -> int:
+    def count_contenders(self, handle: int) -> int:
         """Return the number of waiters or holders that a new request may be compared with."""
-        found = self.by_handle.get(handle)
-        return max(sum(map(len, self._waits.values())), len(found.held) if found else 0)
+        resource = self.by_handle.get(handle)
+        return max(sum(map(len, self._waits.values())), len(resource.held) if resource else 0)
 
     # -- Derived indexes ---------------------------------------------------------------------------
 
-    def _index_lock(self, found: Resource, ident: int, lock: Lock) -> None:
-        self._by_lock[ident] = found
-        self.context.use(lock.who, Quota.LOCKS)
-        if ident in found.waiting:
-            self._waits.setdefault(lock.connection, {})[ident] = found
-            key = self.kind, found.ident, _TIMEOUT, b"%d" % ident
+    def _index_lock(self, resource: Resource, ident: int, lock: Lock) -> None:
+        self._by_lock[ident] = resource
+        self.context.use(lock.principal, Quota.LOCKS)
+        if ident in resource.waiting:
+            self._waits.setdefault(lock.connection, {})[ident] = resource
+            key = self.kind, resource.ident, _TIMEOUT, b"%d" % ident
             self.context.deadlines.set(key, lock.deadline)
 
-    def _drop(self, found: Resource, ident: int) -> None:
+    def _drop(self, resource: Resource, ident: int) -> None:
         """Remove a held or waiting lock and release its quota."""
-        self.context.deadlines.cancel((self.kind, found.ident, _TIMEOUT, b"%d" % ident))
-        lock = found.held.pop(ident, None) or found.waiting.pop(ident)
+        self.context.deadlines.cancel((self.kind, resource.ident, _TIMEOUT, b"%d" % ident))
+        lock = resource.held.pop(ident, None) or resource.waiting.pop(ident)
         del self._by_lock[ident]
-        self.context.use(lock.who, Quota.LOCKS, -1)
+        self.context.use(lock.principal, Quota.LOCKS, -1)
         waits = self._waits.get(lock.connection, {})
         waits.pop(ident, None)
         if not waits:
             self._waits.pop(lock.connection, None)
 
-    def index(self, found: Resource) -> None:
+    def index(self, resource: Resource) -> None:
         """Register the resource and its locks."""
-        super().index(found)
-        for locks in (found.held, found.waiting):
+        super().index(resource)
+        for locks in (resource.held, resource.waiting):
             for ident, lock in locks.items():
-                self._index_lock(found, ident, lock)
+                self._index_lock(resource, ident, lock)
 
 
-def _earlier(where: Resource, waiter: Lock) -> set[ConnectionId]:
+def _waiters_ahead(waited_on: Resource, waiter: Lock) -> set[ConnectionId]:
     """Return the connections that are queued ahead of `waiter`."""
-    earlier = takewhile(lambda other: other is not waiter, where.waiting.values())
+    earlier = takewhile(lambda other: other is not waiter, waited_on.waiting.values())
     return {other.connection for other in earlier}
 
 
-def _obstacles(found: Resource, lock: Lock) -> ValuesView[Lock] | tuple[()]:
+def _conflicts(resource: Resource, lock: Lock) -> ValuesView[Lock] | tuple[()]:
     """Return the held locks that conflict with `lock`: all of them, or none if all are shared."""
-    held = found.held.values()
+    held = resource.held.values()
     first = next(iter(held), None)
     if first is None or LockMode.EXCLUSIVE not in (first.mode, lock.mode):
         return ()

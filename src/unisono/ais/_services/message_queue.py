@@ -6,7 +6,7 @@ from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono.ais._limits import AIS_AREA_BYTES_MAX
 from unisono.ais._services.collection import Object
-from unisono.ais._services.context import Refused
+from unisono.ais._services.context import RequestError
 from unisono.ais._wire import msg as wire
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.msg import PRIORITIES, QueueAttributes, Received
@@ -42,7 +42,7 @@ class Call:
     sequence: int
     bytes_max: int
     deadline: int
-    taker: int
+    receiver: int
     """The handle that received the message, or 0 while it is still queued."""
 
 
@@ -71,10 +71,10 @@ class Queue(Object):
         return area.used + len(request.data) <= area.size
 
 
-def too_small(first: Received) -> Refused:
+def buffer_too_small_error(first: Received) -> RequestError:
     """Return the NO_SPACE error, which carries the size of the next message."""
     size = len(first.data)
-    return Refused(
+    return RequestError(
         CsError.NO_SPACE, f"receive buffer too small: the next message has {size} bytes", size
     )
 
@@ -83,13 +83,13 @@ def check_attributes(attributes: QueueAttributes) -> None:
     """Raise `RequestError` if the queue attributes are invalid."""
     sizes, _, retention = attributes
     if len(sizes) != PRIORITIES or min(*sizes, retention) < 0:
-        raise Refused(
+        raise RequestError(
             CsError.INVALID_PARAM,
             f"expected {PRIORITIES} non-negative area sizes and a non-negative retention, "
             f"got {len(sizes)} sizes and retention {retention}",
         )
     if max(sizes) > AIS_AREA_BYTES_MAX:
-        raise Refused(
+        raise RequestError(
             CsError.TOO_BIG,
             f"priority area too large: {max(sizes)} bytes (maximum {AIS_AREA_BYTES_MAX})",
         )

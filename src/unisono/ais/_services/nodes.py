@@ -7,26 +7,32 @@ node.
 
 from collections.abc import Iterable
 
-from unisono.ais._wire.identity import ANY, Doubt, NodeRule, Principal, Trust
+from unisono.ais._wire.identity import ANY, CredentialFlag, NodeRule, Principal, Trust
 
 
 def find_rule(node: int, rules: Iterable[NodeRule]) -> NodeRule:
     """Return the node's own rule, or the default rule if it has none."""
-    found = {rule.node: rule for rule in rules}
-    return found.get(node) or found.get(0) or NodeRule(node)
+    by_node = {rule.node: rule for rule in rules}
+    return by_node.get(node) or by_node.get(0) or NodeRule(node)
 
 
-def somebody_on(node: int, realm: int = 0) -> Principal:
+def anonymous_principal(node: int, realm: int = 0) -> Principal:
     """Return an anonymous principal that is identified only by its node."""
-    return Principal(node, ANY, ANY, realm, b"node:%d" % node, doubts=Doubt.SQUASHED)
+    return Principal(node, ANY, ANY, realm, b"node:%d" % node, flags=CredentialFlag.SQUASHED)
 
 
-def recognise(who: Principal, rule: NodeRule) -> Principal:
+def apply_node_rule(principal: Principal, rule: NodeRule) -> Principal:
     """Apply a node's rule to the principal that its daemon reported."""
     if rule.trust != Trust.FULL:
-        seen = somebody_on(who.node, rule.realm)
-        return seen._replace(pid=who.pid, process=who.process, doubts=seen.doubts | who.doubts)
+        anonymous = anonymous_principal(principal.node, rule.realm)
+        return anonymous._replace(
+            pid=principal.pid, process=principal.process, flags=anonymous.flags | principal.flags
+        )
     if not rule.has_names:
-        return who._replace(realm=rule.realm, user=b"", group=b"", group_names=())
-    doubts = who.doubts if who.user and who.group else who.doubts | Doubt.UNMAPPED
-    return who._replace(realm=rule.realm, doubts=doubts)
+        return principal._replace(realm=rule.realm, user=b"", group=b"", group_names=())
+    flags = (
+        principal.flags
+        if principal.user and principal.group
+        else principal.flags | CredentialFlag.UNMAPPED
+    )
+    return principal._replace(realm=rule.realm, flags=flags)

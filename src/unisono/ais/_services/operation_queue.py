@@ -11,10 +11,10 @@ from typing import Final, TypeAlias
 
 from unisono.ais._limits import AIS_BATCH_BYTES_MAX, AIS_OPERATION_OVERHEAD_BYTES
 from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import Input, Operation
+from unisono.ais._wire.messages import Operation, OperationType
 
 _LENGTH: Final = Struct("<I")
-REQUESTS: Final = (Input.REQUEST, Input.REQUESTS)
+REQUESTS: Final = (OperationType.REQUEST, OperationType.REQUESTS)
 """The operation types that carry client requests."""
 Account: TypeAlias = tuple[int, int, bytes]
 """The type of `Principal.account`."""
@@ -42,8 +42,8 @@ class OperationQueue:
         Return True if it was removed, in which case the cluster never learns of the client.
         """
         waiting = self._waiting.get(account, deque())
-        own = [each for each in waiting if each.connection == connection]
-        if [each.input for each in own] != [Input.CONNECT]:
+        own = [item for item in waiting if item.connection == connection]
+        if [operation.input for operation in own] != [OperationType.CONNECT]:
             return False
         waiting.remove(own[0])
         self._sizes[account] -= len(own[0].body) + AIS_OPERATION_OVERHEAD_BYTES
@@ -56,7 +56,7 @@ class OperationQueue:
         return self._sizes[account]
 
     def take(
-        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda each: len(each.body)
+        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda item: len(item.body)
     ) -> Iterator[Operation]:
         """Dequeue operations until their total weight reaches `bytes_max`.
 
@@ -104,8 +104,8 @@ def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
 
 def unpack(message: bytes) -> Iterator[bytes]:
     """Yield the operations in a batch. A truncated one is yielded too and fails to decode."""
-    at = 0
-    while at < len(message):
-        begin = at + _LENGTH.size
-        at = begin + int.from_bytes(message[at:begin], "little")
-        yield message[begin:at]
+    offset = 0
+    while offset < len(message):
+        begin = offset + _LENGTH.size
+        offset = begin + int.from_bytes(message[offset:begin], "little")
+        yield message[begin:offset]

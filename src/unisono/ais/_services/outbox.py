@@ -24,17 +24,22 @@ class Outbox:
 
     @property
     def needs_tick(self) -> bool:
-        """Whether held outputs need a further operation from this daemon in order to be released."""
+        """Whether held outputs need a further operation from this daemon to be released."""
         return bool(self._waiting) and not self._waiting[-1][0]
 
     def applied(
-        self, operation: bytes, outputs: Sequence[Output], *, is_own: bool, is_certain: bool = False
+        self,
+        operation: bytes,
+        outputs: Sequence[Output],
+        *,
+        is_own: bool,
+        is_committed: bool = False,
     ) -> Sequence[Output]:
         """Record the outputs of an applied operation and return those that can be delivered.
 
         `is_committed` means that all daemons have received the operation.
         """
-        if is_certain:
+        if is_committed:
             released = [*chain.from_iterable(before for _, before in self._waiting), *outputs]
             self._waiting.clear()
             return released
@@ -42,7 +47,7 @@ class Outbox:
             self._waiting.append((operation if is_own else b"", outputs))
         return ()
 
-    def certain(self, operation: bytes) -> Iterable[Output]:
+    def committed(self, operation: bytes) -> Iterable[Output]:
         """Return the outputs released by the commit of one of this daemon's operations."""
         if all(own != operation for own, _ in self._waiting):
             return []  # applied by state transfer; `catch_up` has supplied the response
@@ -53,7 +58,7 @@ class Outbox:
             if own == operation:
                 return released
 
-    def copied(self, caught_up: Sequence[Output]) -> None:
+    def restored(self, caught_up: Sequence[Output]) -> None:
         """Replace the held outputs with those from `State.catch_up` after a state transfer."""
         self._waiting.clear()
         self.applied(b"", caught_up, is_own=False)

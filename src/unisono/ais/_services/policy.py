@@ -8,16 +8,24 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import CsError
 from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
-from unisono.ais._services.context import Refused
-from unisono.ais._wire.identity import ALL_RIGHTS, ANY, Doubt, Entry, Policy, Principal, Right
+from unisono.ais._services.context import RequestError
+from unisono.ais._wire.identity import (
+    ALL_RIGHTS,
+    ANY,
+    CredentialFlag,
+    Entry,
+    Policy,
+    Principal,
+    Right,
+)
 from unisono.ais._wire.messages import MESSAGES
 from unisono.ais._wire.objects import Namespace
 
-_NOTHING: Final = Entry(0)
-_ANYBODY: Final = Namespace(b"", (Entry(0, everybody=True),))
+_EMPTY_ENTRY: Final = Entry(0)
+_DEFAULT_NAMESPACE: Final = Namespace(b"", (Entry(0, everybody=True),))
 
 
-_LISTS: Final = {
+_POLICY_FIELDS: Final = {
     kind: [name for name, annotation in kind.__annotations__.items() if annotation == Policy]
     for kind in MESSAGES.values()
 }
@@ -31,63 +39,72 @@ class Decision(NamedTuple):
     reason: str
 
 
-def names(entry: Entry, who: Principal, owner: Principal) -> bool:
+def entry_matches(entry: Entry, principal: Principal, owner: Principal) -> bool:
     """Return True if an entry in the policy of `owner` applies to `principal`."""
-    if who.doubts & Doubt.UNMAPPED:
+    if principal.flags & CredentialFlag.UNMAPPED:
         return False
     is_personal = entry.uid != ANY or entry.gid != ANY or bool(entry.user or entry.group)
     realm = owner.realm if entry.realm == ANY and is_personal else entry.realm
-    if who.doubts & Doubt.SQUASHED:  # only the node's identity is trusted
-        is_about_him = is_personal or entry.is_owner or entry.is_same or bool(entry.label)
-        return entry.node == who.node and entry.realm in (ANY, who.realm) and not is_about_him
-    if entry[1:-1] == _NOTHING[1:-1]:
+    if principal.flags & CredentialFlag.SQUASHED:  # only the node's identity is trusted
+        needs_identity = is_personal or entry.is_owner or entry.is_same or bool(entry.label)
+        return (
+            entry.node == principal.node
+            and entry.realm in (ANY, principal.realm)
+            and not needs_identity
+        )
+    if entry[1:-1] == _EMPTY_ENTRY[1:-1]:
         return False
     # Deny entries match conservatively: by numeric ID even where names are compared, and for any
     # caller with a group whose name could not be resolved.
     excludes = entry.denies
-    is_unclear = bool(who.group) and len(who.group_names) < len(who.groups)
+    has_unresolved_groups = bool(principal.group) and len(principal.group_names) < len(
+        principal.groups
+    )
     return (
-        realm in (ANY, who.realm)
-        and (entry.uid == ANY or (entry.uid == who.uid and (excludes or not who.user)))
+        realm in (ANY, principal.realm)
+        and (entry.uid == ANY or (entry.uid == principal.uid and (excludes or not principal.user)))
         and (
             entry.gid == ANY
-            or (entry.gid in (who.gid, *who.groups) and (excludes or not who.group))
+            or (
+                entry.gid in (principal.gid, *principal.groups)
+                and (excludes or not principal.group)
+            )
         )
-        and entry.node in (ANY, who.node)
-        and entry.user in (b"", who.user)
+        and entry.node in (ANY, principal.node)
+        and entry.user in (b"", principal.user)
         and (
             not entry.group
-            or entry.group in (who.group, *who.group_names)
-            or (excludes and is_unclear)
+            or entry.group in (principal.group, *principal.group_names)
+            or (excludes and has_unresolved_groups)
         )
-        and entry.label in (b"", who.label)
-        and (not (entry.is_owner or entry.is_same) or who.account == owner.account)
-        and (not entry.is_same or who.primary_group == owner.primary_group)
+        and entry.label in (b"", principal.label)
+        and (not (entry.is_owner or entry.is_same) or principal.account == owner.account)
+        and (not entry.is_same or principal.primary_group == owner.primary_group)
     )
 
 
-def is_same(who: Principal, owner: Principal) -> bool:
+def is_same(principal: Principal, owner: Principal) -> bool:
     """Return True if both principals have the same effective user and group."""
-    return names(Entry(0, is_same=True), who, owner)
+    return entry_matches(Entry(0, is_same=True), principal, owner)
 
 
 def check_entries(request: Any) -> None:
     """Raise `RequestError` if a list of entries is too large to store and evaluate repeatedly."""
-    for name in _LISTS.get(type(request), ()):
+    for name in _POLICY_FIELDS.get(type(request), ()):
         entries: Policy = getattr(request, name)
         if len(entries) > AIS_POLICY_ENTRIES_MAX:
             text = f"too many entries in {name}: {len(entries)} (maximum {AIS_POLICY_ENTRIES_MAX})"
-            raise Refused(CsError.INVALID_PARAM, text)
+            raise RequestError(CsError.INVALID_PARAM, text)
         for _, _, _, _, _, user, group, label, *_ in entries:
             if len(user) + len(group) + len(label) > AIS_ENTRY_NAMES_BYTES_MAX:
-                raise Refused(
+                raise RequestError(
                     CsError.INVALID_PARAM,
                     f"names in an entry of {name} are too long (maximum "
                     f"{AIS_ENTRY_NAMES_BYTES_MAX} bytes in total)",
                 )
 
 
-def decide(who: Principal, rights: int, owner: Principal, policy: Policy) -> Decision:
+def decide(principal: Principal, rights: int, owner: Principal, policy: Policy) -> Decision:
     """Decide whether `policy` grants `principal` all of `rights` on an object of `owner`."""
     if rights & ~ALL_RIGHTS:
         return Decision(False, f"unknown permission bits in {rights:#x}")
@@ -96,7 +113,7 @@ def decide(who: Principal, rights: int, owner: Principal, policy: Policy) -> Dec
         if not rights & right:
             continue
         for number, entry in enumerate(policy, 1):
-            if entry.rights & right and names(entry, who, owner):
+            if entry.rights & right and entry_matches(entry, principal, owner):
                 if entry.denies:
                     return Decision(False, f"entry {number} of the policy denies {right.name}")
                 reasons.append(f"entry {number} grants {right.name}")
@@ -106,43 +123,45 @@ def decide(who: Principal, rights: int, owner: Principal, policy: Policy) -> Dec
     return Decision(True, "; ".join(reasons) or "no permission is required")
 
 
-def admits(entries: Policy, who: Principal, owner: Principal) -> bool:
+def admits(entries: Policy, principal: Principal, owner: Principal) -> bool:
     """Return True if the first entry that matches `principal` allows it, ignoring permissions."""
     for entry in entries:
-        if names(entry, who, owner):
+        if entry_matches(entry, principal, owner):
             return not entry.denies
     return False
 
 
-def satisfies(owner: Principal, expected: Policy, joiner: Principal) -> bool:
+def satisfies(owner: Principal, expected: Policy, caller: Principal) -> bool:
     """Return True if the caller accepts the object's owner. An empty list accepts any owner."""
-    return not expected or admits(expected, owner, joiner)
+    return not expected or admits(expected, owner, caller)
 
 
 def rule_for(name: bytes, namespaces: tuple[Namespace, ...]) -> Namespace:
     """Return the namespace with the longest prefix of `name`."""
-    found = [each for each in namespaces if name.startswith(each.prefix)]
-    return max(found, key=lambda each: len(each.prefix), default=_ANYBODY)
+    matching = [namespace for namespace in namespaces if name.startswith(namespace.prefix)]
+    return max(matching, key=lambda item: len(item.prefix), default=_DEFAULT_NAMESPACE)
 
 
-def may_create(who: Principal, name: bytes, namespaces: tuple[Namespace, ...]) -> Decision:
+def may_create(principal: Principal, name: bytes, namespaces: tuple[Namespace, ...]) -> Decision:
     """Decide whether `principal` may create an object with this name."""
     first, _, rest = name.partition(b"/")
-    if who.doubts & (Doubt.UNMAPPED | Doubt.SQUASHED):
+    if principal.flags & (CredentialFlag.UNMAPPED | CredentialFlag.SQUASHED):
         return Decision(
             False, "cannot create objects: the caller's user is unmapped or its node is not trusted"
         )
-    mine = (who.user or b"%d" % who.uid) + (b"@%d" % who.realm if who.realm else b"")
-    if first == b"system" and rest and (who.uid or who.realm):
+    own_directory = (principal.user or b"%d" % principal.uid) + (
+        b"@%d" % principal.realm if principal.realm else b""
+    )
+    if first == b"system" and rest and (principal.uid or principal.realm):
         return Decision(False, "names under system/ are reserved for root")
-    if first == b"user" and rest and rest.partition(b"/")[0] != mine:
+    if first == b"user" and rest and rest.partition(b"/")[0] != own_directory:
         return Decision(
             False,
-            f"names under user/ are reserved for the respective user: use user/{mine.decode()}/",
+            f"names under user/ are per user: use user/{own_directory.decode()}/",
         )
     rule = rule_for(name, namespaces)
     for entry in rule.creators:
-        if names(entry, who, who):
+        if entry_matches(entry, principal, principal):
             prefix = rule.prefix.decode(errors="backslashreplace")
             return Decision(not entry.denies, f"decided by a create entry of namespace {prefix!r}")
     return Decision(False, "the namespace does not allow the caller to create objects")

@@ -25,8 +25,8 @@ _MEANINGS: Final = {
     Quota.LOCKS: "held or waiting locks",
     Quota.CONNECTIONS: "client connections",
     Quota.MESSAGES: "queued messages, charged to their senders",
-    Quota.ANSWERS: "bytes of responses that clients have not acknowledged",
-    Quota.OPENINGS: "open handles and subscriptions",
+    Quota.RESPONSES: "bytes of responses that clients have not acknowledged",
+    Quota.HANDLES: "open handles and subscriptions",
 }
 
 
@@ -34,61 +34,139 @@ def _quota(quota: Quota) -> tuple[Directive, Directive]:
     name, meaning, limit = quota.name.lower(), _MEANINGS[quota], LIMITS[quota]
     return (
         number(f"{name}_per_user", limit.per_user, f"Per-user limit on {meaning}.", low=1),
-        number(f"{name}_in_all", limit.in_all, f"Cluster-wide limit on {meaning}.", low=1),
+        number(f"{name}_total", limit.total, f"Cluster-wide limit on {meaning}.", low=1),
     )
 
 
-# fmt: off
-SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
-    section(
-        "ais", "Daemon settings. Those marked as cluster-wide are distributed to all nodes by "
+SECTIONS: Final[dict[str, SectionRow]] = {
+    row.path: row
+    for row in (
+        section(
+            "ais",
+            "Daemon settings. Those marked as cluster-wide are distributed to all nodes by "
             "the daemon whose file has the highest `version`.",
-        number("version", 1, "Version of this configuration. Increase it whenever a cluster-wide setting "
-            "changes.", low=1, high=U32_MAX),
-        text("admit", "Clients that may connect, given as `uid=` and `gid=` conditions. May be "
-            "repeated; the first matching entry decides.",
-            derived="uid=0"),
-        text("key_file", "Key shared by the daemons of all nodes. Generate it with `unisono keygen -k "
-            "FILE`.", default="/etc/unisono-aisd.key"),
-        word("allow_insecure_ring", "no", "yes no", "Serve clients even if the ring is unauthenticated. Anyone with access to the "
-            "network can then impersonate any user."),
-        text("instance", "Instance directory of the unisonod to use.", derived="the host's default daemon"),
-        text("group", "Name of the process group that the daemons join.", default="unisono-aisd"),
-        number("nodes", 0, "Number of nodes that run unisono-aisd. All of them must have joined before the "
-            "first request is served. 0 means all configured nodes.", high=NODES_MAX),
-        word("permissive", "no", "yes no", "Cluster-wide. Allow access that policies deny and record it in the audit log. "
-            "Useful for developing a policy."),
-        word("find_deadlocks", "yes", "yes no", "Cluster-wide. Refuse lock requests that would cause a deadlock."),
-    ),
-    section(
-        "namespace", "Cluster-wide. Rules for object names with a given prefix; the longest matching "
+            number(
+                "version",
+                1,
+                "Version of this configuration. Increase it whenever a cluster-wide setting "
+                "changes.",
+                low=1,
+                high=U32_MAX,
+            ),
+            text(
+                "admit",
+                "Clients that may connect, given as `uid=` and `gid=` conditions. May be "
+                "repeated; the first matching entry decides.",
+                derived="uid=0",
+            ),
+            text(
+                "key_file",
+                "Key shared by the daemons of all nodes. Generate it with `unisono keygen -k "
+                "FILE`.",
+                default="/etc/unisono-aisd.key",
+            ),
+            word(
+                "allow_insecure_ring",
+                "no",
+                "yes no",
+                "Serve clients even if the ring is unauthenticated. Anyone with access to the "
+                "network can then impersonate any user.",
+            ),
+            text(
+                "instance",
+                "Instance directory of the unisonod to use.",
+                derived="the host's default daemon",
+            ),
+            text(
+                "group", "Name of the process group that the daemons join.", default="unisono-aisd"
+            ),
+            number(
+                "nodes",
+                0,
+                "Number of nodes that run unisono-aisd. All of them must have joined before the "
+                "first request is served. 0 means all configured nodes.",
+                high=NODES_MAX,
+            ),
+            word(
+                "permissive",
+                "no",
+                "yes no",
+                "Cluster-wide. Allow access that policies deny and record it in the audit log. "
+                "Useful for developing a policy.",
+            ),
+            word(
+                "find_deadlocks",
+                "yes",
+                "yes no",
+                "Cluster-wide. Refuse lock requests that would cause a deadlock.",
+            ),
+        ),
+        section(
+            "namespace",
+            "Cluster-wide. Rules for object names with a given prefix; the longest matching "
             "prefix applies. Names under `user/UID/` are reserved for that user, and names "
             "under `system/` for root.",
-        text("prefix", "The name prefix. Required."),
-        text("create", "Clients that may create objects in the namespace. May be repeated; the first "
-            "matching entry decides.", derived="every admitted client"),
-        text("policy", "Policy entry for objects created without a policy: permissions followed by "
-            "conditions, such as `open,read gid=staff`. May be repeated.",
-            derived="all permissions for the creator's user and group"),
-        word("hidden", "no", "yes no", "Report objects as nonexistent to clients that may not open them."),
-        repeated=True,
-    ),
-    section(
-        "node", "How the cluster interprets the credentials of a node's clients. These sections "
+            text("prefix", "The name prefix. Required."),
+            text(
+                "create",
+                "Clients that may create objects in the namespace. May be repeated; the first "
+                "matching entry decides.",
+                derived="every admitted client",
+            ),
+            text(
+                "policy",
+                "Policy entry for objects created without a policy: permissions followed by "
+                "conditions, such as `open,read gid=staff`. May be repeated.",
+                derived="all permissions for the creator's user and group",
+            ),
+            word(
+                "hidden",
+                "no",
+                "yes no",
+                "Report objects as nonexistent to clients that may not open them.",
+            ),
+            repeated=True,
+        ),
+        section(
+            "node",
+            "How the cluster interprets the credentials of a node's clients. These sections "
             "are read at start-up and must be identical on all nodes: a daemon with "
             "different ones is excluded, as if it lacked the key.",
-        number("nodeid", 0, "The node ID, or 0 for all nodes that have no section of their own.", high=U32_MAX),
-        number("realm", 0, "Nodes in the same realm share their users. Users in different realms never match.", high=65_535),
-        word("users", "numbers", "numbers names", "How the node's users and groups are compared within the realm. Choose names if "
-            "a user's ID differs between nodes, and write `user=NAME` and `group=NAME` in "
-            "policies."),
-        word("trust", "full", "full squash deny", "How far the node's daemon is trusted. With squash, its clients are anonymous, "
-            "own nothing and have only the permissions that `node=ID` entries grant. With "
-            "deny, they are rejected. Neither protects against a modified daemon or ring."),
-        repeated=True,
-    ),
-    section("quota", "Cluster-wide. Resource quotas. The per-user limits are four times as high for root.",
-        *(row for quota in Quota for row in _quota(quota))),
-)}
+            number(
+                "nodeid",
+                0,
+                "The node ID, or 0 for all nodes that have no section of their own.",
+                high=U32_MAX,
+            ),
+            number(
+                "realm",
+                0,
+                "Nodes in the same realm share their users. Users in different realms never match.",
+                high=65_535,
+            ),
+            word(
+                "users",
+                "numbers",
+                "numbers names",
+                "How the node's users and groups are compared within the realm. Choose names if "
+                "a user's ID differs between nodes, and write `user=NAME` and `group=NAME` in "
+                "policies.",
+            ),
+            word(
+                "trust",
+                "full",
+                "full squash deny",
+                "How far the node's daemon is trusted. With squash, its clients are anonymous, "
+                "own nothing and have only the permissions that `node=ID` entries grant. With "
+                "deny, they are rejected. Neither protects against a modified daemon or ring.",
+            ),
+            repeated=True,
+        ),
+        section(
+            "quota",
+            "Cluster-wide. Resource quotas. The per-user limits are four times as high for root.",
+            *(row for quota in Quota for row in _quota(quota)),
+        ),
+    )
+}
 """All configuration sections, by path."""
-# fmt: on

@@ -18,58 +18,65 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais._limits import (
     AIS_FAULTS_MAX,
-    AIS_FORMER_CONNECTIONS_MAX,
-    AIS_FORMER_NS,
+    AIS_LOST_CONNECTION_TTL_NS,
+    AIS_LOST_CONNECTIONS_MAX,
     AIS_REQUEST_BYTES_MAX,
 )
 from unisono.ais._services.ckpt import Checkpoints
 from unisono.ais._services.collection import Collection, Handlers, SeriesHandlers
-from unisono.ais._services.context import Connection, Context, Former, Pending, Refused, Valid
+from unisono.ais._services.context import (
+    Connection,
+    Context,
+    DryRunPassed,
+    LostConnection,
+    Pending,
+    RequestError,
+)
 from unisono.ais._services.evt import Channels
 from unisono.ais._services.groups import Groups
 from unisono.ais._services.lck import Resources
 from unisono.ais._services.msg import Queues
-from unisono.ais._services.nodes import find_rule, recognise, somebody_on
+from unisono.ais._services.nodes import anonymous_principal, apply_node_rule, find_rule
 from unisono.ais._services.policy import check_entries, decide
 from unisono.ais._wire.identity import ANY, ConnectionId, NodeRule, Principal, Right, Trust
 from unisono.ais._wire.messages import (
     DONE,
     VERSION,
     Digest,
-    Input,
     Members,
     Operation,
-    Part,
+    OperationType,
+    StatePart,
     decode_message,
     decode_operation,
     encode_message,
 )
 from unisono.ais._wire.objects import (
     END,
-    Answer,
-    AskLimits,
-    AskObjects,
-    AskOutcome,
-    Audit,
+    AccessDecision,
+    AuditRecord,
     Cancel,
+    CheckAccess,
     Close,
     Closed,
     Done,
-    Fate,
+    GetLimits,
+    GetOutcome,
     Kind,
     Limits,
-    MayAsk,
+    ListObjects,
     Objects,
     Outcome,
     Output,
     Quota,
     Replies,
     Reply,
+    RequestState,
+    Response,
     SetPolicy,
     Settings,
     Unlink,
-    Verdict,
-    later,
+    add_duration,
 )
 from unisono.ais._wire.records import decode, encode
 from unisono.ais._wire.series import Series, decode_run
@@ -78,13 +85,13 @@ COLLECTIONS: Final = (Checkpoints, Channels, Queues, Groups, Resources)
 FAULT: Final = b"internal service error; see the daemon's log"
 _COMMON: Final = 0
 _CONNECTION: Final = 255
-_FORMER: Final = 254
+_LOST_CONNECTION: Final = 254
 _HANDLED: Final = Pending(0, 0)
 _TIME_MAX: Final = END // 2
 """The upper bound on operation times, which leaves room to add durations."""
 
 
-class _Shared(NamedTuple):
+class _SharedRecord(NamedTuple):
     """The first record of a snapshot."""
 
     version: int
@@ -93,18 +100,18 @@ class _Shared(NamedTuple):
     settings: Settings
 
 
-class _Known(NamedTuple):
+class _ConnectionRecord(NamedTuple):
     """The snapshot record of a connection."""
 
     ident: ConnectionId
     connection: Connection
 
 
-class _Gone(NamedTuple):
+class _LostConnectionRecord(NamedTuple):
     """The snapshot record of a lost connection."""
 
     ident: ConnectionId
-    former: Former
+    lost: LostConnection
 
 
 class State:
@@ -119,20 +126,20 @@ class State:
         """
         self._node = node
         self._rules = rules
-        self._begin_anew()
+        self._reset()
         self.rejected = 0
         """The number of operations rejected as malformed or forged."""
         self.faults: deque[str] = deque(maxlen=AIS_FAULTS_MAX)
         """Tracebacks of internal errors, for the log. All replicas hit the same ones and continue.
         """
-        self.compared: deque[tuple[Operation, Part | Digest]] = deque()
+        self.compared: deque[tuple[Operation, StatePart | Digest]] = deque()
         """Operations for the daemon's `Comparison`. Each must be consumed before the next `apply`.
         """
 
-    def _begin_anew(self) -> None:
+    def _reset(self) -> None:
         self.context = Context(self._node)
         self.collections: dict[int, Collection[Any]] = self.context.collections
-        self.collections.update({each.kind: each(self.context) for each in COLLECTIONS})
+        self.collections.update({cls.kind: cls(self.context) for cls in COLLECTIONS})
         self._handlers: Handlers = {
             request: handle
             for collection in self.collections.values()
@@ -148,10 +155,10 @@ class State:
             Cancel: self._cancel,
             Unlink: self._unlink,
             SetPolicy: self._set_policy,
-            MayAsk: self._may,
-            AskObjects: self._list,
-            AskOutcome: self._find_outcome,
-            AskLimits: lambda *_: Limits(self.context.settings.limits),
+            CheckAccess: self._check_access,
+            ListObjects: self._list,
+            GetOutcome: self._find_outcome,
+            GetLimits: lambda *_: Limits(self.context.settings.limits),
         }
 
     # -- Operations --------------------------------------------------------------------------------
@@ -184,13 +191,13 @@ class State:
         except WireError as reason:
             self.rejected += 1  # all replicas reject it alike
             if writer:
-                accused = somebody_on(writer)
-                told = Audit(accused, None, b"write", b"", 0, True, str(reason).encode())
-                self.context.outputs.append(told)
+                sender = anonymous_principal(writer)
+                record = AuditRecord(sender, None, b"write", b"", 0, True, str(reason).encode())
+                self.context.outputs.append(record)
         except Exception:  # noqa: BLE001  # would otherwise crash every daemon at once
             self.faults.append(format_exc())
 
-    def _apply(self, operation: Operation, now_in: bytes, members: tuple[int, ...]) -> None:
+    def _apply(self, operation: Operation, current_view: bytes, members: tuple[int, ...]) -> None:
         if not 0 <= operation.time < _TIME_MAX:
             raise WireError(
                 f"invalid operation time {operation.time}: expected 0 to {_TIME_MAX - 1}"
@@ -198,96 +205,105 @@ class State:
         self._advance(operation.time)
         origin = operation.connection
         match operation.input:
-            case Input.REQUEST | Input.REQUESTS:
+            case OperationType.REQUEST | OperationType.REQUESTS:
                 self._on_requests(operation)
-            case Input.CONNECT:
+            case OperationType.CONNECT:
                 self._on_connect(origin, decode(Principal, operation.body))
-            case Input.DISCONNECT:
-                self._leave(each for each in (origin,) if each in self.context.connections)
-            case Input.MEMBERS:
-                nodes, true_in = decode(Members, operation.body)
-                if true_in == now_in and members not in ((), nodes):
+            case OperationType.DISCONNECT:
+                self._disconnect(item for item in (origin,) if item in self.context.connections)
+            case OperationType.MEMBERS:
+                nodes, reported_view = decode(Members, operation.body)
+                if reported_view == current_view and members not in ((), nodes):
                     raise WireError(
                         f"node {origin.node} reported members {nodes}, expected {members}"
                     )
-                if true_in == now_in:
-                    gone = [
-                        each
-                        for each in self.connections
-                        if each.node not in nodes
-                        or (each.node == origin.node and each.incarnation < origin.incarnation)
+                if reported_view == current_view:
+                    departed = [
+                        connection
+                        for connection in self.connections
+                        if connection.node not in nodes
+                        or (
+                            connection.node == origin.node
+                            and connection.incarnation < origin.incarnation
+                        )
                     ]
-                    self._leave(gone, may_return=True)
-            case Input.SETTINGS:
+                    self._disconnect(departed, may_return=True)
+            case OperationType.SETTINGS:
                 if find_rule(origin.node, self._rules).trust != Trust.FULL:
                     raise WireError(f"node {origin.node} is not trusted to change the settings")
                 self._configure(check_settings(decode(Settings, operation.body)))
-            case Input.TICK:
+            case OperationType.TICK:
                 pass
-            case Input.COMPARE:
-                self.compared.append((operation, decode(Part, operation.body)))
-            case Input.DIGEST:
+            case OperationType.COMPARE:
+                self.compared.append((operation, decode(StatePart, operation.body)))
+            case OperationType.DIGEST:
                 self.compared.append((operation, decode(Digest, operation.body)))
             case _:
                 raise WireError(f"unknown operation type {operation.input}")
 
     def _configure(self, settings: Settings) -> None:
-        former = self.context.settings
-        if settings.version >= former.version:
+        previous = self.context.settings
+        if settings.version >= previous.version:
             self.context.settings = settings
-            if former.is_permissive and not settings.is_permissive:
+            if previous.is_permissive and not settings.is_permissive:
                 for collection in self.collections.values():
-                    for found in tuple(collection.objects.values()):
-                        collection.end_denied(found)
+                    for obj in tuple(collection.objects.values()):
+                        collection.close_denied_handles(obj)
 
     def _advance(self, time: int) -> None:
         """Advance the cluster time, which never decreases, and process the deadlines now due."""
         context = self.context
-        time, has_ended = max(time, context.now), False
+        time, has_expired = max(time, context.now), False
         while context.deadlines.is_due(time) and (due := context.deadlines.next()) <= time:
             context.now = max(context.now, due)
-            key, has_ended = context.deadlines.take_due(due), True
+            key, has_expired = context.deadlines.take_due(due), True
             assert key is not None
-            kind, ident, what, name = key
+            kind, ident, deadline_type, name = key
             try:
-                if found := self.collections[kind].objects.get(ident):
-                    self.collections[kind].expire(found, what, name)
+                if obj := self.collections[kind].objects.get(ident):
+                    self.collections[kind].expire(obj, deadline_type, name)
             except Exception:  # noqa: BLE001  # see `apply`; the operation continues
                 self.faults.append(format_exc())
-        if has_ended:
-            cast("Checkpoints", self.collections[Kind.CHECKPOINT]).tell_expired()
+        if has_expired:
+            cast("Checkpoints", self.collections[Kind.CHECKPOINT]).notify_expired()
         context.now = time
-        self._forget_former()
+        self._expire_lost_connections()
 
-    def _on_connect(self, ident: ConnectionId, who: Principal) -> None:
-        if who.node != ident.node:
-            raise WireError(f"node {ident.node} reported a client of node {who.node}")
+    def _on_connect(self, ident: ConnectionId, principal: Principal) -> None:
+        if principal.node != ident.node:
+            raise WireError(f"node {ident.node} reported a client of node {principal.node}")
         if ident in self.context.connections:
             return
         rule = find_rule(ident.node, self._rules)
-        who = recognise(who, rule)
+        principal = apply_node_rule(principal, rule)
         if rule.trust == Trust.DENY:
             reason = b"clients of this node are denied by node.trust"
-            self.context.outputs.append(Audit(who, None, b"connect", b"", 0, True, reason))
+            self.context.outputs.append(
+                AuditRecord(principal, None, b"connect", b"", 0, True, reason)
+            )
             self.context.notify(ident, Closed(0, reason))
             return
         try:
-            self.context.check_quota(who, Quota.CONNECTIONS)
-        except Refused as refused:
+            self.context.check_quota(principal, Quota.CONNECTIONS)
+        except RequestError as refused:
             self.context.notify(ident, Closed(0, refused.reason.encode()))
             return
-        self.context.connections[ident] = Connection(who, 0, {}, {}, {})
-        self.context.use(who, Quota.CONNECTIONS)
+        self.context.connections[ident] = Connection(principal, 0, {}, {}, {})
+        self.context.use(principal, Quota.CONNECTIONS)
 
-    def _leave(self, gone: Iterable[ConnectionId], *, may_return: bool = False) -> None:
+    def _disconnect(self, departed: Iterable[ConnectionId], *, may_return: bool = False) -> None:
         """Remove connections and release everything that they held, atomically.
 
         If `may_return` is set, only their daemon was lost, and their responses are kept so that the
         clients can query the outcomes.
         """
         context = self.context
-        leaving = [(ident, context.connections[ident]) for ident in sorted(gone)]
-        waits = [(ident, *each) for ident, who in leaving for each in who.pending.items()]
+        leaving = [(ident, context.connections[ident]) for ident in sorted(departed)]
+        waits = [
+            (ident, *request)
+            for ident, principal in leaving
+            for request in principal.pending.items()
+        ]
         for _, connection in leaving:
             connection.pending.clear()  # so that none of them is granted anything
         for wait in waits:
@@ -298,19 +314,21 @@ class State:
             del context.connections[ident]
             context.use(connection.principal, Quota.CONNECTIONS, -1)
             if may_return:
-                context.former[ident] = Former(connection, later(context.now, AIS_FORMER_NS))
+                context.lost_connections[ident] = LostConnection(
+                    connection, add_duration(context.now, AIS_LOST_CONNECTION_TTL_NS)
+                )
             else:
-                context.forget_answers(connection, connection.last)
+                context.discard_responses(connection, connection.last)
 
-    def _forget_former(self) -> None:
+    def _expire_lost_connections(self) -> None:
         """Discard lost connections that have expired or exceed the limit."""
-        former = self.context.former
-        while former:
-            ident, oldest = next(iter(former.items()))
-            if oldest.until > self.context.now and len(former) <= AIS_FORMER_CONNECTIONS_MAX:
+        lost = self.context.lost_connections
+        while lost:
+            ident, oldest = next(iter(lost.items()))
+            if oldest.until > self.context.now and len(lost) <= AIS_LOST_CONNECTIONS_MAX:
                 break
-            del former[ident]
-            self.context.forget_answers(oldest.connection, oldest.connection.last)
+            del lost[ident]
+            self.context.discard_responses(oldest.connection, oldest.connection.last)
 
     # -- Requests ----------------------------------------------------------------------------------
 
@@ -319,8 +337,8 @@ class State:
         connection = self.context.connections.get(ident)
         if connection is None:
             return  # the client disconnected while this was in flight
-        self.context.forget_answers(connection, operation.confirmed)
-        if operation.input == Input.REQUEST:
+        self.context.discard_responses(connection, operation.confirmed)
+        if operation.input == OperationType.REQUEST:
             self._on_request(ident, connection, operation.sequence, operation.body)
             return
         sequence = operation.sequence
@@ -338,37 +356,37 @@ class State:
         The caller executes the remaining ones individually.
         """
         context = self.context
-        if sequence <= connection.last or not context.has_space_for_answer(
+        if sequence <= connection.last or not context.has_response_space(
             connection, count=series.messages
         ):
             return 0
         try:
             request = self._read(series.first)
-            answers = self._series_handlers[type(request)](ident, request, series.strings)
-        except (Refused, WireError):
+            responses = self._series_handlers[type(request)](ident, request, series.strings)
+        except (RequestError, WireError):
             return 0
         except Exception:  # noqa: BLE001  # see `apply`; some may have been executed
             self.faults.append(format_exc())
-            answers = [Answer(CsError.LIBRARY, FAULT)] * series.messages
-        if answers:
-            connection.last = sequence + len(answers) - 1
-            connection.answers.update(enumerate(answers, sequence))
-            if context.is_here(ident):
-                context.outputs.append(Replies(ident, sequence, answers))
-        return len(answers)
+            responses = [Response(CsError.LIBRARY, FAULT)] * series.messages
+        if responses:
+            connection.last = sequence + len(responses) - 1
+            connection.responses.update(enumerate(responses, sequence))
+            if context.is_local(ident):
+                context.outputs.append(Replies(ident, sequence, responses))
+        return len(responses)
 
     def _on_request(
         self, ident: ConnectionId, connection: Connection, sequence: int, body: bytes
     ) -> None:
         context = self.context
         if sequence <= connection.last:
-            if answer := connection.answers.get(sequence):
-                if context.is_here(ident):
-                    context.outputs.append(Reply(ident, sequence, answer))
+            if response := connection.responses.get(sequence):
+                if context.is_local(ident):
+                    context.outputs.append(Reply(ident, sequence, response))
             return
-        if not context.has_space_for_answer(connection):
-            refusal = Answer(CsError.TRY_AGAIN, b"too many unacknowledged responses")
-            if context.is_here(ident):  # not recorded, so the client may retry
+        if not context.has_response_space(connection):
+            refusal = Response(CsError.TRY_AGAIN, b"too many unacknowledged responses")
+            if context.is_local(ident):  # not recorded, so the client may retry
                 context.outputs.append(Reply(ident, sequence, refusal))
             return
         connection.last = sequence
@@ -376,15 +394,15 @@ class State:
         result: Any
         try:
             result = self._handle(ident, body)
-        except Refused as refused:
+        except RequestError as refused:
             result = refused
         except Exception:  # noqa: BLE001  # see `apply`; the client still needs a response
             self.faults.append(format_exc())
-            result = Refused(CsError.LIBRARY, FAULT.decode())
+            result = RequestError(CsError.LIBRARY, FAULT.decode())
         if isinstance(result, Pending):
             connection.pending[sequence] = result
         else:
-            context.answer(ident, sequence, result)
+            context.respond(ident, sequence, result)
 
     def _handle(self, connection: ConnectionId, data: bytes) -> Any:
         request = self._read(data)
@@ -393,36 +411,38 @@ class State:
     def _read(self, data: bytes) -> Any:
         """Decode and validate a request, or raise `RequestError`."""
         if len(data) > AIS_REQUEST_BYTES_MAX:
-            raise Refused(
+            raise RequestError(
                 CsError.TOO_BIG,
                 f"request too large: {len(data)} bytes (maximum {AIS_REQUEST_BYTES_MAX})",
             )
         try:
             request = decode_message(data)
         except WireError as reason:
-            raise Refused(CsError.INVALID_PARAM, str(reason))
+            raise RequestError(CsError.INVALID_PARAM, str(reason))
         check_entries(request)
         if type(request) not in self._handlers:
-            raise Refused(
+            raise RequestError(
                 CsError.INVALID_PARAM, f"message type {type(request).__name__} is not a request"
             )
         return request
 
     def _collection_of(self, handle: int) -> Collection[Any]:
-        return next(each for each in self.collections.values() if handle in each.by_handle)
+        return next(
+            collection for collection in self.collections.values() if handle in collection.by_handle
+        )
 
     def _close(self, connection: ConnectionId, request: Close) -> Done:
         if request.handle not in self.context.connections[connection].handles:
-            raise Refused(CsError.BAD_HANDLE, "handle is not open on this connection")
-        self.context.begin()
+            raise RequestError(CsError.BAD_HANDLE, "handle is not open on this connection")
+        self.context.begin_mutation()
         self._collection_of(request.handle).close(request.handle)
         return DONE
 
     def _cancel(self, connection: ConnectionId, request: Cancel) -> Done:
         waiting = self.context.connections[connection].pending.get(request.sequence)
         if not waiting or not waiting.ident:
-            raise Refused(CsError.NOT_EXIST, f"request {request.sequence} is not pending")
-        self.context.begin()
+            raise RequestError(CsError.NOT_EXIST, f"request {request.sequence} is not pending")
+        self.context.begin_mutation()
         self._end_wait(connection, request.sequence, waiting)
         return DONE
 
@@ -436,40 +456,40 @@ class State:
     def _set_policy(self, connection: ConnectionId, request: SetPolicy) -> Done:
         return self.collections[request.kind].set_policy(connection, request)
 
-    def _may(self, connection: ConnectionId, request: MayAsk) -> Verdict:
+    def _check_access(self, connection: ConnectionId, request: CheckAccess) -> AccessDecision:
         collection = self.collections[request.kind]
-        found = collection.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
-        who = request.who
-        if len(who.groups) + len(who.group_names) > 2 * AIS_GROUPS_MAX:
-            raise Refused(
+        obj = collection.get(connection, request.name, Right.STATUS, as_admin=request.as_admin)
+        principal = request.principal
+        if len(principal.groups) + len(principal.group_names) > 2 * AIS_GROUPS_MAX:
+            raise RequestError(
                 CsError.INVALID_PARAM,
-                f"too many groups: {len(who.groups) + len(who.group_names)} IDs and names "
+                f"too many groups: {len(principal.groups) + len(principal.group_names)} "
                 f"(maximum {2 * AIS_GROUPS_MAX})",
             )
-        if who.realm == ANY:
-            who = recognise(who, find_rule(who.node, self._rules))
-        decision = decide(who, request.rights, found.owner, found.policy)
-        return Verdict(decision.is_allowed, decision.reason.encode())
+        if principal.realm == ANY:
+            principal = apply_node_rule(principal, find_rule(principal.node, self._rules))
+        decision = decide(principal, request.rights, obj.owner, obj.policy)
+        return AccessDecision(decision.is_allowed, decision.reason.encode())
 
-    def _find_outcome(self, connection: ConnectionId, request: AskOutcome) -> Outcome:
-        context, who = self.context, self.context.connections[connection].principal
-        former = context.former.get(request.connection)
-        if former is None or former.connection.principal != who:
-            raise Refused(
+    def _find_outcome(self, connection: ConnectionId, request: GetOutcome) -> Outcome:
+        context, principal = self.context, self.context.connections[connection].principal
+        lost = context.lost_connections.get(request.connection)
+        if lost is None or lost.connection.principal != principal:
+            raise RequestError(
                 CsError.NOT_EXIST,
                 "the connection is unknown, has expired or belonged to another process",
             )
-        if answer := former.connection.answers.get(request.sequence):
-            return Outcome(Fate.ANSWERED, answer)
-        is_later = request.sequence > former.connection.last
-        return Outcome(Fate.NOT_DONE if is_later else Fate.ENDED, None)
+        if response := lost.connection.responses.get(request.sequence):
+            return Outcome(RequestState.COMPLETED, response)
+        is_later = request.sequence > lost.connection.last
+        return Outcome(RequestState.NOT_EXECUTED if is_later else RequestState.ABORTED, None)
 
-    def _list(self, connection: ConnectionId, request: AskObjects) -> Objects:
+    def _list(self, connection: ConnectionId, request: ListObjects) -> Objects:
         return self.collections[request.kind].list_objects(connection, request)
 
     # -- Interface for the daemon ------------------------------------------------------------------
 
-    def examine(self, connection: ConnectionId, data: bytes) -> Answer | None:
+    def dry_run(self, connection: ConnectionId, data: bytes) -> Response | None:
         """Evaluate a request without changing the state.
 
         Return the response to a read-only or rejected request, or None if the request must be
@@ -478,21 +498,21 @@ class State:
         """
         context = self.context
         if connection not in context.connections:
-            return Answer(CsError.BAD_HANDLE, b"the connection is unknown to the cluster")
-        context.is_trial = True
-        told = len(context.outputs)
+            return Response(CsError.BAD_HANDLE, b"the connection is unknown to the cluster")
+        context.is_dry_run = True
+        output_count = len(context.outputs)
         try:
-            return Answer(CsError.OK, body=encode_message(self._handle(connection, data)))
-        except Refused as refused:
-            return Answer(refused.code, refused.reason.encode(), refused.part)
-        except Valid:
-            del context.outputs[told:]  # `apply` will produce them again
+            return Response(CsError.OK, body=encode_message(self._handle(connection, data)))
+        except RequestError as refused:
+            return Response(refused.code, refused.reason.encode(), refused.part)
+        except DryRunPassed:
+            del context.outputs[output_count:]  # `apply` will produce them again
             return None
         except Exception:  # noqa: BLE001  # `apply` will hit the error again and report it
-            del context.outputs[told:]
+            del context.outputs[output_count:]
             return None
         finally:
-            context.is_trial = False
+            context.is_dry_run = False
 
     def deadline(self) -> int:
         """Return the cluster time of the next deadline, or `END` if there is none."""
@@ -508,12 +528,16 @@ class State:
     def snapshot(self) -> Iterator[bytes]:
         """Yield one record per connection and object. The first byte gives the record type."""
         context = self.context
-        shared = _Shared(VERSION, context.now, context.last_id, context.settings)
-        yield bytes([_COMMON]) + encode(_Shared, shared)
+        shared = _SharedRecord(VERSION, context.now, context.last_id, context.settings)
+        yield bytes([_COMMON]) + encode(_SharedRecord, shared)
         for ident, connection in context.connections.items():
-            yield bytes([_CONNECTION]) + encode(_Known, _Known(ident, connection))
-        for ident, former in context.former.items():
-            yield bytes([_FORMER]) + encode(_Gone, _Gone(ident, former))
+            yield bytes([_CONNECTION]) + encode(
+                _ConnectionRecord, _ConnectionRecord(ident, connection)
+            )
+        for ident, lost in context.lost_connections.items():
+            yield bytes([_LOST_CONNECTION]) + encode(
+                _LostConnectionRecord, _LostConnectionRecord(ident, lost)
+            )
         for kind, collection in self.collections.items():
             for record in collection.snapshot():
                 yield bytes([kind]) + record
@@ -524,30 +548,30 @@ class State:
         Raises:
             WireError: If the snapshot is invalid. The state is then unchanged.
         """
-        former = self.__dict__.copy()
+        previous = self.__dict__.copy()
         try:
-            self._begin_anew()
+            self._reset()
             for record in records:
                 self._restore(record[0], record[1:])
         except (WireError, LookupError) as reason:
-            self.__dict__ = former
+            self.__dict__ = previous
             raise WireError(f"cannot restore snapshot: {reason}")
 
     def _restore(self, kind: int, record: bytes) -> None:
         context = self.context
         if kind == _COMMON:
-            version, context.now, context.last_id, context.settings = decode(_Shared, record)
+            version, context.now, context.last_id, context.settings = decode(_SharedRecord, record)
             if version != VERSION:
                 raise WireError(f"unsupported snapshot version {version}: expected {VERSION}")
         elif kind == _CONNECTION:
-            ident, connection = decode(_Known, record)
+            ident, connection = decode(_ConnectionRecord, record)
             context.connections[ident] = connection
             context.use(connection.principal, Quota.CONNECTIONS)
-            context.count_answers(connection)
-        elif kind == _FORMER:
-            ident, former = decode(_Gone, record)
-            context.former[ident] = former
-            context.count_answers(former.connection)
+            context.charge_responses(connection)
+        elif kind == _LOST_CONNECTION:
+            ident, lost = decode(_LostConnectionRecord, record)
+            context.lost_connections[ident] = lost
+            context.charge_responses(lost.connection)
         else:
             self.collections[kind].restore(record)
 
@@ -558,10 +582,10 @@ class State:
         `connections`.
         """
         outputs: list[Output] = [
-            Reply(ident, sequence, answer)
+            Reply(ident, sequence, response)
             for ident, connection in self.connections.items()
             if ident.node == node
-            for sequence, answer in connection.answers.items()
+            for sequence, response in connection.responses.items()
         ]
         for collection in self.collections.values():
             outputs += collection.catch_up(node)

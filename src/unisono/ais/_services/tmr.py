@@ -77,16 +77,16 @@ class Timers:
 
     def reschedule(self, timer: int, timing: Timing, now: Clocks) -> None:
         """Change a timer's schedule. It cannot switch between one-shot and periodic."""
-        found = self._find(timer)
+        entry = self._find(timer)
         due = _first_due(timing, now)
-        if bool(timing.period) != bool(found.timing.period):
+        if bool(timing.period) != bool(entry.timing.period):
             raise ClusterError(
                 CsError.INVALID_PARAM,
                 "cannot reschedule a one-shot timer as periodic, or vice versa",
             )
         if due < _clock(timing, now):
             raise ClusterError(CsError.INVALID_PARAM, f"expiration time {due} is in the past")
-        found.timing, found.due, found.skips = timing, due, 0
+        entry.timing, entry.due, entry.skips = timing, due, 0
 
     def cancel(self, timer: int) -> Any:
         """Cancel a timer and return its data."""
@@ -95,13 +95,13 @@ class Timers:
 
     def skip(self, timer: int) -> None:
         """Skip the next expiration of a periodic timer. Repeated calls accumulate."""
-        found = self._find(timer)
-        if not found.timing.period:
+        entry = self._find(timer)
+        if not entry.timing.period:
             raise ClusterError(
                 CsError.NOT_EXIST,
                 "cannot skip an expiration of a one-shot timer: cancel it instead",
             )
-        found.skips += 1
+        entry.skips += 1
 
     def timing(self, timer: int) -> Timing:
         """Return the timer's current schedule."""
@@ -109,44 +109,44 @@ class Timers:
 
     def remaining(self, timer: int, now: Clocks) -> int:
         """Return the time until the next expiration, in nanoseconds."""
-        found = self._find(timer)
-        return max(0, found.due - _clock(found.timing, now))
+        entry = self._find(timer)
+        return max(0, entry.due - _clock(entry.timing, now))
 
     @property
     def follow_wall_clock(self) -> bool:
         """Whether setting the wall clock changes `deadline`."""
-        return any(each.timing.is_absolute for each in self._timers.values())
+        return any(entry.timing.is_absolute for entry in self._timers.values())
 
     def deadline(self, now: Clocks) -> int | None:
         """Return the monotonic time at which to call `expire`, or None if there are no timers."""
-        waits = (each.due - _clock(each.timing, now) for each in self._timers.values())
+        waits = (entry.due - _clock(entry.timing, now) for entry in self._timers.values())
         return min((now.monotonic + max(0, wait) for wait in waits), default=None)
 
     def expire(self, now: Clocks) -> Iterator[Expired]:
         """Yield the timers that are due, earliest first."""
         due = [
-            (found.due - _clock(found.timing, now), timer)
-            for timer, found in self._timers.items()
-            if found.due <= _clock(found.timing, now)
+            (entry.due - _clock(entry.timing, now), timer)
+            for timer, entry in self._timers.items()
+            if entry.due <= _clock(entry.timing, now)
         ]
         for _, timer in sorted(due):
             if timer in self._timers and (expired := self._expire(timer, now)):
                 yield expired
 
     def _expire(self, timer: int, now: Clocks) -> Expired | None:
-        found = self._timers[timer]
-        period = found.timing.period
+        entry = self._timers[timer]
+        period = entry.timing.period
         if not period:
             del self._timers[timer]
-            return Expired(timer, found.data, 1, 0)
-        times = (_clock(found.timing, now) - found.due) // period + 1
-        found.due += times * period
-        found.count += times
-        skipped = min(times, found.skips)
-        found.skips -= skipped
+            return Expired(timer, entry.data, 1, 0)
+        times = (_clock(entry.timing, now) - entry.due) // period + 1
+        entry.due += times * period
+        entry.count += times
+        skipped = min(times, entry.skips)
+        entry.skips -= skipped
         if times == skipped:
             return None
-        return Expired(timer, found.data, found.count, times - skipped - 1)
+        return Expired(timer, entry.data, entry.count, times - skipped - 1)
 
     def _find(self, timer: int) -> _Timer:
         if timer not in self._timers:

@@ -28,7 +28,7 @@ class Update(IntEnum):
     COLLOCATED = 8
 
 
-class Chosen(IntEnum):
+class SectionFilter(IntEnum):
     """A criterion that selects sections by expiration time during iteration."""
 
     FOREVER = 1
@@ -94,7 +94,7 @@ class SetActiveReplica(NamedTuple):
     handle: int
 
 
-class AskCheckpoint(NamedTuple):
+class GetCheckpointStatus(NamedTuple):
     """A request for the status of a checkpoint. The result is `CheckpointStatus`."""
 
     handle: int
@@ -187,7 +187,7 @@ class Iterate(NamedTuple):
     """
 
     handle: int
-    chosen: Chosen = Chosen.ANY
+    selection: SectionFilter = SectionFilter.ANY
     time: int = 0
 
 
@@ -269,7 +269,8 @@ class SectionsChanged(NamedTuple):
 
 
 MESSAGES: Final = (
-    OpenCheckpoint, SetRetention, SetActiveReplica, AskCheckpoint, CreateSection, DeleteSection,
+    OpenCheckpoint, SetRetention, SetActiveReplica, GetCheckpointStatus, CreateSection,
+    DeleteSection,
     SetExpiration, Write, Overwrite, Read, Iterate, NextSection, Synchronize, TrackSections,
     CheckpointStatus, SectionName, ReadData, SectionNames, SectionStatus, SectionsChanged,
 )  # fmt: skip

@@ -57,7 +57,7 @@ class StopTracking(NamedTuple):
     """A request to stop membership notifications."""
 
 
-class AskNode(NamedTuple):
+class GetNode(NamedTuple):
     """A request for the description of one node. The result is `ClusterNode`."""
 
     node: int = LOCAL_NODE
@@ -112,5 +112,5 @@ class ClusterView(NamedTuple):
     """The number of current members, not counting nodes that have left."""
 
 
-MESSAGES: Final = (TrackCluster, StopTracking, AskNode, ClusterNode, ClusterView)
+MESSAGES: Final = (TrackCluster, StopTracking, GetNode, ClusterNode, ClusterView)
 """The message types in numbering order. Append new types at the end."""

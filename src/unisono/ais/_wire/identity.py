@@ -41,13 +41,13 @@ class Right(IntEnum):
 ALL_RIGHTS: Final = sum(Right)
 
 
-class Doubt(IntEnum):
+class CredentialFlag(IntEnum):
     """Flags that mark a client's credentials as incomplete or untrusted."""
 
     UNMAPPED = 1
     """The user is not mapped in the daemon's user namespace and matches no policy entry."""
     FOREIGN_NAMESPACE = 2
-    GROUPS_CUT = 4
+    GROUPS_TRUNCATED = 4
     SQUASHED = 8
     """The client's node is not trusted to identify users, so only entries for that node match."""
 
@@ -106,7 +106,7 @@ class Principal(NamedTuple):
     """The process ID, for information only, or 0 if it is not visible."""
     process: int = 0
     """A value that distinguishes the process from a later one with the same PID."""
-    doubts: int = 0
+    flags: int = 0
     """Flags that mark the credentials as incomplete or untrusted, or 0 if there are none."""
     label: bytes = b""
     """The label assigned by a Linux security module, if any."""

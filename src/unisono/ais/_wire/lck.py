@@ -114,7 +114,7 @@ class LockWanted(NamedTuple):
     held: LockMode
     wanted: LockMode
     signal: int
-    who: Principal
+    waiter: Principal
 
 
 MESSAGES: Final = (OpenResource, Lock, Unlock, Purge, Locked, LockWanted)

@@ -32,7 +32,7 @@ _HEAD: Final = Struct("<BBIQQQQq")
 """The operation header: version, type, connection ID (three fields), sequence, confirmed, time."""
 
 
-class Input(IntEnum):
+class OperationType(IntEnum):
     """The type of a replicated operation."""
 
     REQUEST = 1
@@ -62,7 +62,7 @@ class Members(NamedTuple):
     """The replica's view ID when the list was made. In any other view it is stale and ignored."""
 
 
-class Part(NamedTuple):
+class StatePart(NamedTuple):
     """The starting position of the objects that are hashed in one comparison."""
 
     kind: int = 0
@@ -116,15 +116,15 @@ def decode_message(data: bytes) -> Any:
 
 
 DONE: Final = objects.Done()
-DONE_ANSWER: Final = objects.Answer(CsError.OK, body=encode_message(DONE))
+DONE_RESPONSE: Final = objects.Response(CsError.OK, body=encode_message(DONE))
 """The most common response, encoded once."""
 
 
-def encode_published(events: Iterable[int]) -> list[objects.Answer]:
+def encode_published(events: Iterable[int]) -> list[objects.Response]:
     """Return a `Published` response for each event ID."""
     number = NUMBERS[evt.Published]
     return [
-        objects.Answer(CsError.OK, b"", 0, number + event) for event in map(_EVENT.pack, events)
+        objects.Response(CsError.OK, b"", 0, number + event) for event in map(_EVENT.pack, events)
     ]
 
 

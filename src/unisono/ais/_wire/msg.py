@@ -95,7 +95,7 @@ class OpenQueue(NamedTuple):
     timeout: int = END
 
 
-class AskQueue(NamedTuple):
+class GetQueueStatus(NamedTuple):
     """A request for the status of a queue. The result is `QueueStatus`."""
 
     name: bytes
@@ -172,7 +172,7 @@ class CreateGroup(NamedTuple):
     """A request to create a queue group. `Unlink` deletes the group."""
 
     name: bytes
-    chooses: GroupPolicy = GroupPolicy.ROUND_ROBIN
+    selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
     policy: tuple[Entry, ...] = ()
 
 
@@ -307,7 +307,7 @@ class GroupMembers(NamedTuple):
 
 
 MESSAGES: Final = (
-    OpenQueue, AskQueue, SetQueueRetention, SetThresholds, Get, CancelGets, Send, Reply,
+    OpenQueue, GetQueueStatus, SetQueueRetention, SetThresholds, Get, CancelGets, Send, Reply,
     CreateGroup, InsertQueue, RemoveQueue, TrackGroup, QueueStatus, Received, Replied,
     MessageArrived, QueueCapacity, GroupMembers,
 )  # fmt: skip

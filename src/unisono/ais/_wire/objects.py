@@ -7,20 +7,20 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono.ais._limits import (
-    AIS_ANSWER_BYTES_MAX,
-    AIS_ANSWER_BYTES_PER_USER_MAX,
     AIS_BYTES_MAX,
     AIS_BYTES_PER_USER_MAX,
     AIS_CONNECTIONS_MAX,
     AIS_CONNECTIONS_PER_USER_MAX,
+    AIS_HANDLES_MAX,
+    AIS_HANDLES_PER_USER_MAX,
     AIS_LOCKS_MAX,
     AIS_LOCKS_PER_USER_MAX,
     AIS_MESSAGES_MAX,
     AIS_MESSAGES_PER_USER_MAX,
     AIS_OBJECTS_MAX,
     AIS_OBJECTS_PER_USER_MAX,
-    AIS_OPENINGS_MAX,
-    AIS_OPENINGS_PER_USER_MAX,
+    AIS_RESPONSE_BYTES_MAX,
+    AIS_RESPONSE_BYTES_PER_USER_MAX,
     AIS_RETAINED_EVENTS_MAX,
     AIS_RETAINED_EVENTS_PER_USER_MAX,
 )
@@ -30,7 +30,7 @@ END: Final = (1 << 63) - 1
 """A time later than any other (SA_TIME_END)."""
 
 
-def later(time: int, duration: int) -> int:
+def add_duration(time: int, duration: int) -> int:
     """Return `time + duration`, saturating at `END`."""
     return min(END, time + duration)
 
@@ -66,16 +66,16 @@ class Quota(IntEnum):
     CONNECTIONS = 4
     MESSAGES = 5
     """Queued messages, charged to their senders."""
-    ANSWERS = 6
+    RESPONSES = 6
     """Bytes of responses that clients have not yet acknowledged."""
-    OPENINGS = 7
+    HANDLES = 7
 
 
 class Limit(NamedTuple):
     """The per-user and cluster-wide maximum of one quota."""
 
     per_user: int
-    in_all: int
+    total: int
 
 
 LIMITS: Final = (
@@ -85,8 +85,8 @@ LIMITS: Final = (
     Limit(AIS_LOCKS_PER_USER_MAX, AIS_LOCKS_MAX),
     Limit(AIS_CONNECTIONS_PER_USER_MAX, AIS_CONNECTIONS_MAX),
     Limit(AIS_MESSAGES_PER_USER_MAX, AIS_MESSAGES_MAX),
-    Limit(AIS_ANSWER_BYTES_PER_USER_MAX, AIS_ANSWER_BYTES_MAX),
-    Limit(AIS_OPENINGS_PER_USER_MAX, AIS_OPENINGS_MAX),
+    Limit(AIS_RESPONSE_BYTES_PER_USER_MAX, AIS_RESPONSE_BYTES_MAX),
+    Limit(AIS_HANDLES_PER_USER_MAX, AIS_HANDLES_MAX),
 )
 """The default limits, indexed by `Quota`."""
 
@@ -149,22 +149,22 @@ class SetPolicy(NamedTuple):
     as_admin: bool = False
 
 
-class MayAsk(NamedTuple):
+class CheckAccess(NamedTuple):
     """A request to check a principal's permissions on an object. The caller needs STATUS."""
 
     kind: Kind
     name: bytes
-    who: Principal
+    principal: Principal
     """The principal to check. If its realm is `ANY`, the rule of its node is applied first."""
     rights: int
     as_admin: bool = False
 
 
-class AskLimits(NamedTuple):
+class GetLimits(NamedTuple):
     """A request for the quota limits. The result is `Limits`."""
 
 
-class AskObjects(NamedTuple):
+class ListObjects(NamedTuple):
     """A request to list objects on which the caller has STATUS, oldest first.
 
     The result is one page of `Objects`.
@@ -176,7 +176,7 @@ class AskObjects(NamedTuple):
     as_admin: bool = False
 
 
-class AskOutcome(NamedTuple):
+class GetOutcome(NamedTuple):
     """A request for the outcome of a request whose connection was lost with its daemon.
 
     The result is `Outcome`. The request fails with NOT_EXIST if it comes from another process or
@@ -203,7 +203,7 @@ class Opened(NamedTuple):
     handle: int
 
 
-class Verdict(NamedTuple):
+class AccessDecision(NamedTuple):
     """The result of `CheckAccess`."""
 
     is_allowed: bool
@@ -222,7 +222,7 @@ class ObjectInfo(NamedTuple):
     name: bytes
     owner: Principal
     policy: tuple[Entry, ...]
-    openings: int
+    handles: int
 
 
 class Objects(NamedTuple):
@@ -254,10 +254,10 @@ class QuorumChanged(NamedTuple):
     has_quorum: bool
 
 
-class Audit(NamedTuple):
+class AuditRecord(NamedTuple):
     """A record for the audit log of every node."""
 
-    who: Principal
+    principal: Principal
     kind: Kind | None
     """The kind of object, or None if the record concerns the connection."""
     operation: bytes
@@ -270,7 +270,7 @@ class Audit(NamedTuple):
     """Whether the denied user owns the object."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The response to a request: an error code and, on success, the result."""
 
     code: int
@@ -283,21 +283,21 @@ class Answer(NamedTuple):
     """The result, encoded by `encode_message`. Empty unless the code is OK."""
 
 
-class Fate(IntEnum):
+class RequestState(IntEnum):
     """The state of a request whose connection was lost."""
 
-    ANSWERED = 1
-    NOT_DONE = 2
+    COMPLETED = 1
+    NOT_EXECUTED = 2
     """The request was not executed and never will be."""
-    ENDED = 3
+    ABORTED = 3
     """The request was waiting and was aborted when the connection was lost."""
 
 
 class Outcome(NamedTuple):
     """The outcome of a request on a lost connection."""
 
-    fate: Fate
-    answer: Answer | None
+    state: RequestState
+    response: Response | None
 
 
 class Reply(NamedTuple):
@@ -305,7 +305,7 @@ class Reply(NamedTuple):
 
     connection: ConnectionId
     sequence: int
-    answer: Answer
+    response: Response
 
 
 class Replies(NamedTuple):
@@ -314,34 +314,34 @@ class Replies(NamedTuple):
     connection: ConnectionId
     sequence: int
     """The sequence number of the first request."""
-    answers: list[Answer]
+    responses: list[Response]
 
 
-class Notice(NamedTuple):
+class Notification(NamedTuple):
     """An unsolicited message addressed to a connection."""
 
     connection: ConnectionId
     value: Any
 
 
-Output: TypeAlias = Reply | Replies | Notice | Audit
+Output: TypeAlias = Reply | Replies | Notification | AuditRecord
 """An output of applying an operation."""
 MESSAGES: Final = (
     Close,
     Cancel,
     Unlink,
     SetPolicy,
-    MayAsk,
-    AskLimits,
+    CheckAccess,
+    GetLimits,
     Done,
     Opened,
-    Verdict,
+    AccessDecision,
     Limits,
     Closed,
     QuorumChanged,
-    AskObjects,
+    ListObjects,
     Objects,
-    AskOutcome,
+    GetOutcome,
     Outcome,
 )
 """The message types in numbering order. Append new types at the end."""

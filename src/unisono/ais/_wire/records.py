@@ -45,14 +45,14 @@ def encode(kind: Any, value: object) -> bytes:
         raise UsageError(f"cannot encode {value!r}: {reason}")
 
 
-def decode(kind: type[T], data: bytes, at: int = 0) -> T:
+def decode(kind: type[T], data: bytes, offset: int = 0) -> T:
     """Decode the value that extends from `offset` to the end of `data`.
 
     Raises:
         WireError: If the data is malformed or has trailing bytes.
     """
     try:
-        value, end = _codec(kind).read(data, at)  # type: ignore[arg-type]  # classes are hashable
+        value, end = _codec(kind).read(data, offset)  # type: ignore[arg-type]  # classes are hashable
     except (error, ValueError, KeyError) as reason:
         raise WireError(f"invalid {getattr(kind, '__name__', kind)} record: {reason}")
     if end != len(data):
@@ -70,17 +70,19 @@ def _codec(kind: Any) -> _Codec:
         return _number(kind)
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, UnionType):
-        return _optional(_codec(next(each for each in arguments if each is not NoneType)))
+        return _optional(
+            _codec(next(argument for argument in arguments if argument is not NoneType))
+        )
     if origin is dict:
-        return _table(*map(_codec, arguments))
+        return _dict(*map(_codec, arguments))
     if origin in (tuple, list, deque):
         return _list(_codec(arguments[0]), origin)
     return _record(kind)
 
 
-def _read_bytes(data: bytes, at: int) -> tuple[bytes, int]:
-    begin = at + 4
-    end = begin + COUNT.unpack_from(data, at)[0]
+def _read_bytes(data: bytes, offset: int) -> tuple[bytes, int]:
+    begin = offset + 4
+    end = begin + COUNT.unpack_from(data, offset)[0]
     if end > len(data):
         raise WireError(f"truncated byte string: {end - len(data)} bytes are missing")
     return data[begin:end], end
@@ -93,43 +95,43 @@ def _number(kind: type[int]) -> _Codec:
     elif issubclass(kind, IntEnum):
         convert = {int(member): member for member in kind}.__getitem__
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        return convert(NUMBER.unpack_from(data, at)[0]), at + 8
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        return convert(NUMBER.unpack_from(data, offset)[0]), offset + 8
 
     return _Codec(NUMBER.pack, read, convert)
 
 
-def _read_count(data: bytes, at: int) -> tuple[int, int]:
-    count = COUNT.unpack_from(data, at)[0]
-    if count and count > len(data) - at:  # every item takes at least one byte
-        raise WireError(f"invalid item count {count}: only {len(data) - at} bytes remain")
-    return count, at + 4
+def _read_count(data: bytes, offset: int) -> tuple[int, int]:
+    count = COUNT.unpack_from(data, offset)[0]
+    if count and count > len(data) - offset:  # every item takes at least one byte
+        raise WireError(f"invalid item count {count}: only {len(data) - offset} bytes remain")
+    return count, offset + 4
 
 
 def _optional(item: _Codec) -> _Codec:
     def write(value: Any) -> bytes:
         return COUNT.pack(0) if value is None else COUNT.pack(1) + item.write(value)
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        count, at = _read_count(data, at)
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        count, offset = _read_count(data, offset)
         if count > 1:
             raise WireError(f"invalid count {count} for an optional value: expected 0 or 1")
-        return item.read(data, at) if count else (None, at)
+        return item.read(data, offset) if count else (None, offset)
 
     return _Codec(write, read)
 
 
-def _list(item: _Codec, make: Callable[[list[Any]], Any]) -> _Codec:
+def _list(item: _Codec, container: Callable[[list[Any]], Any]) -> _Codec:
     def write(values: Any) -> bytes:
         return b"".join((COUNT.pack(len(values)), *map(item.write, values))) if values else _NONE
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        count, at = _read_count(data, at)
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        count, offset = _read_count(data, offset)
         values: list[Any] = []
         for _ in range(count):
-            value, at = item.read(data, at)
+            value, offset = item.read(data, offset)
             values.append(value)
-        return make(values), at
+        return container(values), offset
 
     return _Codec(write, read)
 
@@ -138,26 +140,26 @@ def _numbers(kind: Any, fixed: Struct) -> _Codec:
     """Return a fast codec for a record that contains only integers."""
     size = fixed.size
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        return kind(*fixed.unpack_from(data, at)), at + size
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        return kind(*fixed.unpack_from(data, offset)), offset + size
 
     return _Codec(lambda value: fixed.pack(*value), read)
 
 
-def _table(key: _Codec, item: _Codec) -> _Codec:
+def _dict(key: _Codec, item: _Codec) -> _Codec:
     def write(values: Any) -> bytes:
         parts = [COUNT.pack(len(values))]
         for name, value in values.items():
             parts += key.write(name), item.write(value)
         return b"".join(parts)
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        count, at = _read_count(data, at)
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        count, offset = _read_count(data, offset)
         values = {}
         for _ in range(count):
-            name, at = key.read(data, at)
-            values[name], at = item.read(data, at)
-        return values, at
+            name, offset = key.read(data, offset)
+            values[name], offset = item.read(data, offset)
+        return values, offset
 
     return _Codec(write, read)
 
@@ -169,11 +171,15 @@ def _record(kind: Any) -> _Codec:
     """The codec of each field, or None for byte strings, which are handled inline for speed."""
     # "0s" pads fields that have no fixed part, so that struct indices equal field indices.
     fixed = Struct(
-        "<" + "".join("I" if not each else "q" if each.number else "0s" for each in codecs)
+        "<" + "".join("I" if not codec else "q" if codec.number else "0s" for codec in codecs)
     )
-    converted = [(at, each.number) for at, each in enumerate(codecs) if each and each.number]
-    converted = [(at, convert) for at, convert in converted if convert is not int]
-    variable = [(at, each) for at, each in enumerate(codecs) if not each or not each.number]
+    converted = [
+        (offset, codec.number) for offset, codec in enumerate(codecs) if codec and codec.number
+    ]
+    converted = [(offset, convert) for offset, convert in converted if convert is not int]
+    variable = [
+        (offset, codec) for offset, codec in enumerate(codecs) if not codec or not codec.number
+    ]
     if issubclass(kind, tuple) and not variable and not converted:
         return _numbers(kind, fixed)
     fields: Callable[[Any], list[Any]] = list
@@ -182,26 +188,26 @@ def _record(kind: Any) -> _Codec:
 
     def write(value: Any) -> bytes:
         numbers, contents = fields(value), [b""]
-        for at, codec in variable:
-            field = numbers[at]
-            numbers[at] = b"" if codec else len(field)
+        for offset, codec in variable:
+            field = numbers[offset]
+            numbers[offset] = b"" if codec else len(field)
             contents.append(codec.write(field) if codec else field)
         contents[0] = fixed.pack(*numbers)
         return b"".join(contents)
 
-    def read(data: bytes, at: int) -> tuple[Any, int]:
-        values = [*fixed.unpack_from(data, at)]
-        at += fixed.size
-        for position, convert in converted:
-            values[position] = convert(values[position])
-        for position, codec in variable:
+    def read(data: bytes, offset: int) -> tuple[Any, int]:
+        values = [*fixed.unpack_from(data, offset)]
+        offset += fixed.size
+        for index, convert in converted:
+            values[index] = convert(values[index])
+        for index, codec in variable:
             if codec:
-                values[position], at = codec.read(data, at)
+                values[index], offset = codec.read(data, offset)
             else:
-                begin, at = at, at + values[position]
-                values[position] = data[begin:at]
-        if at > len(data):
-            raise WireError(f"truncated record: {at - len(data)} bytes are missing")
-        return kind(*values), at
+                begin, offset = offset, offset + values[index]
+                values[index] = data[begin:offset]
+        if offset > len(data):
+            raise WireError(f"truncated record: {offset - len(data)} bytes are missing")
+        return kind(*values), offset
 
     return _Codec(write, read)

@@ -22,15 +22,15 @@ from unisono.ais._wire.records import decode, encode
 
 _HEAD: Final = Struct("<II")
 _LENGTH: Final = Struct("<I")
-_OPENING: Final = 10
+_PREFIX_BYTES: Final = 10
 """The length of a message's number and its first field, the handle."""
-_NUMBERS: Final = _OPENING + 24
+_NUMBERS: Final = _PREFIX_BYTES + 24
 """The offset of the patterns in a `Publish` message."""
 PATTERNS: Final = tuple[bytes, ...]
 """The type of `Publish.patterns`, for use with `decode`."""
 
 
-class _Events:
+class _PublishTemplate:
     """A template for `Publish` messages that differ only in patterns and data.
 
     The patterns string is empty if the patterns equal those of the previous event.
@@ -41,19 +41,19 @@ class _Events:
     def __init__(self, message: bytes, request: Publish) -> None:
         # The handle is followed by the data length, priority, retention and claim length.
         patterns = encode(PATTERNS, request.patterns)
-        self._opening = message[:_OPENING]
-        self._numbers = message[_OPENING + 4 : _NUMBERS]
+        self._prefix = message[:_PREFIX_BYTES]
+        self._numbers = message[_PREFIX_BYTES + 4 : _NUMBERS]
         self._patterns = patterns
-        self._after = message[_NUMBERS + len(patterns) + len(request.data) :]
+        self._suffix = message[_NUMBERS + len(patterns) + len(request.data) :]
 
     def read(self, message: bytes) -> tuple[bytes, ...] | None:
         """Return the varying strings of `message`, or None if it does not fit the template."""
-        end = len(message) - len(self._after)
-        begin = end - int.from_bytes(message[_OPENING : _OPENING + 4], "little")
+        end = len(message) - len(self._suffix)
+        begin = end - int.from_bytes(message[_PREFIX_BYTES : _PREFIX_BYTES + 4], "little")
         if not (
-            message.startswith(self._opening)
-            and message[_OPENING + 4 : _NUMBERS] == self._numbers
-            and message.endswith(self._after)
+            message.startswith(self._prefix)
+            and message[_PREFIX_BYTES + 4 : _NUMBERS] == self._numbers
+            and message.endswith(self._suffix)
             and begin > _NUMBERS
         ):
             return None
@@ -71,25 +71,25 @@ class _Events:
         """Rebuild a message from its varying strings."""
         self._patterns = patterns or self._patterns
         length = _LENGTH.pack(len(data))
-        parts = self._opening, length, self._numbers, self._patterns, data, self._after
+        parts = self._prefix, length, self._numbers, self._patterns, data, self._suffix
         return b"".join(parts)
 
 
-class _Sections:
+class _OverwriteTemplate:
     """A template for `Overwrite` messages that differ only in section name and data."""
 
     strings = 2
     _lengths = Struct("<II")
 
     def __init__(self, message: bytes, _request: Overwrite) -> None:
-        self._opening = message[:_OPENING]
+        self._prefix = message[:_PREFIX_BYTES]
 
     def read(self, message: bytes) -> tuple[bytes, ...] | None:
         """Return the varying strings of `message`, or None if it does not fit the template."""
-        begin = _OPENING + self._lengths.size
-        if len(message) < begin or not message.startswith(self._opening):
+        begin = _PREFIX_BYTES + self._lengths.size
+        if len(message) < begin or not message.startswith(self._prefix):
             return None
-        name_bytes, data_bytes = self._lengths.unpack_from(message, _OPENING)
+        name_bytes, data_bytes = self._lengths.unpack_from(message, _PREFIX_BYTES)
         middle = begin + name_bytes
         if len(message) != middle + data_bytes:
             return None
@@ -97,23 +97,23 @@ class _Sections:
 
     def write(self, name: bytes, data: bytes) -> bytes:
         """Rebuild a message from its varying strings."""
-        return b"".join((self._opening, self._lengths.pack(len(name), len(data)), name, data))
+        return b"".join((self._prefix, self._lengths.pack(len(name), len(data)), name, data))
 
 
-_Form: TypeAlias = _Events | _Sections
-_FORMS: Final[dict[bytes, type[_Form]]] = {
-    NUMBERS[Publish]: _Events,
-    NUMBERS[Overwrite]: _Sections,
+_Template: TypeAlias = _PublishTemplate | _OverwriteTemplate
+_TEMPLATES: Final[dict[bytes, type[_Template]]] = {
+    NUMBERS[Publish]: _PublishTemplate,
+    NUMBERS[Overwrite]: _OverwriteTemplate,
 }
 
 
-def _find_form(message: bytes) -> _Form | None:
+def _find_template(message: bytes) -> _Template | None:
     """Return a template based on `message`, or None if it cannot start a series."""
-    make = _FORMS.get(message[:2])
-    if make is None:
+    template_type = _TEMPLATES.get(message[:2])
+    if template_type is None:
         return None
     try:
-        return make(message, decode_message(message))
+        return template_type(message, decode_message(message))
     except WireError:
         return None  # the error is reported when the request is executed
 
@@ -135,12 +135,12 @@ class Series(NamedTuple):
         if not begin:
             yield self.first
         if self.messages > max(begin, 1):
-            form = _find_form(self.first)
-            if form is None:
+            template = _find_template(self.first)
+            if template is None:
                 raise WireError("cannot split series: its first message is malformed")
             rest = iter(self.strings)
-            for number, strings in enumerate(zip(*[rest] * form.strings, strict=True), 1):
-                message = form.write(*strings)
+            for number, strings in enumerate(zip(*[rest] * template.strings, strict=True), 1):
+                message = template.write(*strings)
                 if number >= begin:
                     yield message
 
@@ -148,14 +148,14 @@ class Series(NamedTuple):
 def encode_run(messages: Iterable[bytes]) -> bytes:
     """Encode consecutive requests as the body of a REQUESTS operation."""
     parts: list[bytes] = []
-    first, strings, form = b"", list[bytes](), None
+    first, strings, template = b"", list[bytes](), None
     for message in messages:
-        if form is not None and (found := form.read(message)) is not None:
-            strings += found
+        if template is not None and (varying := template.read(message)) is not None:
+            strings += varying
             continue
         if first:
             parts += _encode(first, strings)
-        first, strings, form = message, [], _find_form(message)
+        first, strings, template = message, [], _find_template(message)
     parts += _encode(first, strings)
     return b"".join(parts)
 
@@ -167,23 +167,23 @@ def _encode(first: bytes, strings: list[bytes]) -> tuple[bytes, ...]:
 
 def decode_run(body: bytes) -> Iterator[Series]:
     """Yield each series in the body of a REQUESTS operation."""
-    at = 0
-    while at < len(body):
+    offset = 0
+    while offset < len(body):
         try:
-            size, count = _HEAD.unpack_from(body, at)
-            begin = at + _HEAD.size
-            at = begin + size
+            size, count = _HEAD.unpack_from(body, offset)
+            begin = offset + _HEAD.size
+            offset = begin + size
             if count > len(body):
                 raise WireError(f"invalid series: {count} strings cannot fit in {len(body)} bytes")
-            lengths = Struct(f"<{count}I").unpack_from(body, at)
+            lengths = Struct(f"<{count}I").unpack_from(body, offset)
         except error as reason:
             raise WireError(f"truncated series header: {reason}")
-        ends = list(accumulate(lengths, initial=at + 4 * count))
+        ends = list(accumulate(lengths, initial=offset + 4 * count))
         strings = [body[start:end] for start, end in pairwise(ends)]
         if ends[-1] > len(body):
             raise WireError(f"truncated series: {ends[-1] - len(body)} bytes are missing")
-        yield _make_series(body[begin:at], strings)
-        at = ends[-1]
+        yield _make_series(body[begin:offset], strings)
+        offset = ends[-1]
 
 
 def split_run(body: bytes) -> Iterator[bytes]:
@@ -192,9 +192,9 @@ def split_run(body: bytes) -> Iterator[bytes]:
 
 
 def _make_series(first: bytes, strings: list[bytes]) -> Series:
-    form, count = _FORMS.get(first[:2]), len(strings)
-    if count and (form is None or count % form.strings):
+    template, count = _TEMPLATES.get(first[:2]), len(strings)
+    if count and (template is None or count % template.strings):
         raise WireError(
             f"invalid series: {count} strings do not match the type of its first message"
         )
-    return Series(first, strings, 1 + count // form.strings if form else 1)
+    return Series(first, strings, 1 + count // template.strings if template else 1)

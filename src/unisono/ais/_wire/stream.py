@@ -21,7 +21,7 @@ from unisono.ais._limits import AIS_EVENT_BYTES_SMALL, AIS_EVENTS_ENCODED_MAX, A
 from unisono.ais._wire.evt import Event, EventDelivered
 from unisono.ais._wire.identity import ConnectionId
 from unisono.ais._wire.messages import NUMBERS, decode_message, encode_message
-from unisono.ais._wire.objects import Answer
+from unisono.ais._wire.objects import Response
 from unisono.ais._wire.records import decode, encode
 from unisono.ais._wire.series import encode_run
 
@@ -88,7 +88,7 @@ class Frame(NamedTuple):
 _RECORDS: Final[dict[int, type[Any]]] = {
     FrameKind.HELLO: Hello,
     FrameKind.WELCOME: Welcome,
-    FrameKind.RESULT: Answer,
+    FrameKind.RESULT: Response,
     FrameKind.GOODBYE: Goodbye,
 }
 _KINDS: Final = frozenset(FrameKind)
@@ -126,7 +126,7 @@ def _encode_event(event: Event) -> bytes:
     return encode(Event, event)
 
 
-def encode_results(sequence: int, answers: Iterable[Answer]) -> bytes:
+def encode_results(sequence: int, responses: Iterable[Response]) -> bytes:
     """Encode RESULT frames for consecutive requests, starting at `sequence`."""
     size, kind, pack = _RESULT.size, int(FrameKind.RESULT), _RESULT.pack
     return b"".join(
@@ -135,7 +135,7 @@ def encode_results(sequence: int, answers: Iterable[Answer]) -> bytes:
                 size + len(reason) + len(body), kind, _ZEROS, number,
                 code, len(reason), part, len(body),
             ) + reason + body
-            for number, (code, reason, part, body) in enumerate(answers, sequence)
+            for number, (code, reason, part, body) in enumerate(responses, sequence)
         ]
     )  # fmt: skip
 

@@ -185,10 +185,10 @@ def _tracked(service: Service, number: int) -> Any:
 @function("saCkptSectionIterationInitialize", "iteration")
 def begin_iteration(handle: int, chosen: int, time: int = 0) -> int:
     """The names are those of now."""
-    if chosen not in list(ckpt.Chosen):
+    if chosen not in list(ckpt.SectionFilter):
         raise ClusterError(CsError.INVALID_PARAM)
     checkpoint = find_opening(handle)
-    request = ckpt.Iterate(checkpoint.number, ckpt.Chosen(chosen), time)
+    request = ckpt.Iterate(checkpoint.number, ckpt.SectionFilter(chosen), time)
     names = checkpoint.service.ask(request).sections
     return Opening(checkpoint.service, checkpoint.number, list(names)).handle
 

@@ -4,7 +4,7 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._wire.ckpt import CheckpointFlag, Chosen, Update
+from unisono.ais._wire.ckpt import CheckpointFlag, SectionFilter, Update
 from unisono.ais._wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
 from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
 from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
@@ -50,11 +50,11 @@ CONSTANTS: Final[dict[str, int | bytes]] = {
     "SA_CKPT_CHECKPOINT_READ": CheckpointFlag.READ,
     "SA_CKPT_CHECKPOINT_WRITE": CheckpointFlag.WRITE,
     "SA_CKPT_CHECKPOINT_CREATE": CheckpointFlag.CREATE,
-    "SA_CKPT_SECTIONS_FOREVER": Chosen.FOREVER,
-    "SA_CKPT_SECTIONS_LEQ_EXPIRATION_TIME": Chosen.EXPIRING_UNTIL,
-    "SA_CKPT_SECTIONS_GEQ_EXPIRATION_TIME": Chosen.EXPIRING_FROM,
-    "SA_CKPT_SECTIONS_CORRUPTED": Chosen.CORRUPTED,
-    "SA_CKPT_SECTIONS_ANY": Chosen.ANY,
+    "SA_CKPT_SECTIONS_FOREVER": SectionFilter.FOREVER,
+    "SA_CKPT_SECTIONS_LEQ_EXPIRATION_TIME": SectionFilter.EXPIRING_UNTIL,
+    "SA_CKPT_SECTIONS_GEQ_EXPIRATION_TIME": SectionFilter.EXPIRING_FROM,
+    "SA_CKPT_SECTIONS_CORRUPTED": SectionFilter.CORRUPTED,
+    "SA_CKPT_SECTIONS_ANY": SectionFilter.ANY,
     "SA_EVT_CHANNEL_PUBLISHER": ChannelFlag.PUBLISHER,
     "SA_EVT_CHANNEL_SUBSCRIBER": ChannelFlag.SUBSCRIBER,
     "SA_EVT_CHANNEL_CREATE": ChannelFlag.CREATE,

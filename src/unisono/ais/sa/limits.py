@@ -16,8 +16,8 @@ from unisono.ais._limits import (
     AIS_QUEUES_PER_GROUP_MAX,
     AIS_RETENTION_NS_MAX,
 )
-from unisono.ais._wire.msg import PRIORITIES, AskQueue
-from unisono.ais._wire.objects import AskLimits, Quota
+from unisono.ais._wire.msg import PRIORITIES, GetQueueStatus
+from unisono.ais._wire.objects import GetLimits, Quota
 from unisono.ais.sa.calls import find_event, function
 from unisono.ais.sa.service import Service, find_opening, find_service
 
@@ -56,7 +56,7 @@ def _add_limits(name: str) -> None:
             raise ClusterError(CsError.INVALID_PARAM, f"limits are {min(values)} to {max(values)}")
         value = values[limit]
         if isinstance(value, Quota):
-            return int(service.ask(AskLimits()).limits[value].in_all)
+            return int(service.ask(GetLimits()).limits[value].total)
         return value
 
 
@@ -75,7 +75,7 @@ def get_metadata_size(handle: int) -> int:
 def get_thresholds(handle: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
     """As they were set, for each priority."""
     queue = find_opening(handle)
-    areas = queue.service.ask(AskQueue(queue.queue)).areas
+    areas = queue.service.ask(GetQueueStatus(queue.queue)).areas
     return tuple(each.full for each in areas), tuple(each.free for each in areas)
 
 

@@ -25,7 +25,7 @@ from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
 from unisono.ais._client.sync.link import TIMEOUT_SECONDS
 from unisono.ais._client.sync.session import Session
-from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTICES_UNREAD_MAX
+from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
 from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.lck import Locked, Unlock
 from unisono.ais._wire.msg import OpenQueue
@@ -46,7 +46,9 @@ class _Notices(Inbox):
 
     def put(self, value: Any) -> None:
         """The newest."""
-        if len(self._values) >= AIS_NOTICES_UNREAD_MAX and not isinstance(value, EventDelivered):
+        if len(self._values) >= AIS_NOTIFICATIONS_UNREAD_MAX and not isinstance(
+            value, EventDelivered
+        ):
             self._values.popleft()
         super().put(value)
 
@@ -127,7 +129,7 @@ class Service:
         """By connection and sequence of their requests."""
         self.ready: deque[Callable[[], None]] = deque()
         """Callbacks whose time has come."""
-        self.early: deque[Any] = deque(maxlen=AIS_NOTICES_UNREAD_MAX)
+        self.early: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
         """Notices about what another thread is opening: the program has no number for it yet."""
         self.read_notice: Callable[[Service, Any], None] = lambda service, notice: None
         self.session = Session(instance, TIMEOUT_SECONDS, reconnect=True)

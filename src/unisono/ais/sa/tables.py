@@ -81,7 +81,7 @@ FUNCTIONS: Final[dict[str, Function]] = {
     # -- CLM
     "saClmClusterTrackStop": Function(clm.StopTracking),
     "saClmClusterNodeGet": Function(
-        clm.AskNode, _itself, callback="saClmClusterNodeGetCallback", gives="node", timeout=1
+        clm.GetNode, _itself, callback="saClmClusterNodeGetCallback", gives="node", timeout=1
     ),
     # -- CKPT
     "saCkptCheckpointOpen": Function(
@@ -91,7 +91,7 @@ FUNCTIONS: Final[dict[str, Function]] = {
     "saCkptCheckpointUnlink": _unlink(Kind.CHECKPOINT),
     "saCkptCheckpointRetentionDurationSet": _about(ckpt.SetRetention),
     "saCkptActiveReplicaSet": _about(ckpt.SetActiveReplica),
-    "saCkptCheckpointStatusGet": _about(ckpt.AskCheckpoint, outs=_itself, gives="status"),
+    "saCkptCheckpointStatusGet": _about(ckpt.GetCheckpointStatus, outs=_itself, gives="status"),
     "saCkptSectionCreate": _about(_create_section, outs=tuple, gives="section"),
     "saCkptSectionDelete": _about(ckpt.DeleteSection),
     "saCkptSectionExpirationTimeSet": _about(ckpt.SetExpiration),
@@ -126,7 +126,7 @@ FUNCTIONS: Final[dict[str, Function]] = {
     ),
     "saMsgQueueClose": _close,
     "saMsgQueueStatusGet": Function(
-        lambda name: msg.AskQueue(encoded(name)), _itself, gives="status"
+        lambda name: msg.GetQueueStatus(encoded(name)), _itself, gives="status"
     ),
     "saMsgQueueRetentionTimeSet": _about(msg.SetQueueRetention),
     "saMsgQueueUnlink": _unlink(Kind.QUEUE),

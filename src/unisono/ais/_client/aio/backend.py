@@ -21,7 +21,7 @@ from unisono._client.aio.watch import call
 from unisono._client.discovery import connect_ais
 from unisono._linux import forks
 from unisono.ais._client.core import Core
-from unisono.ais._limits import AIS_REQUESTS_AT_ONCE
+from unisono.ais._limits import AIS_REQUEST_WINDOW
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 
@@ -62,7 +62,7 @@ class Connection:
 
     def __init__(self, stream: Stream) -> None:
         self.core = Core()
-        self.turns = asyncio.Semaphore(AIS_REQUESTS_AT_ONCE)
+        self.turns = asyncio.Semaphore(AIS_REQUEST_WINDOW)
         """For requests that are answered soon: the daemon takes only so many."""
         self._stream = stream
         self._waiters = Waiters()

@@ -11,12 +11,12 @@ from unisono.ais._client.aio.opening import Opening
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.values import Name, encoded, time_after
 from unisono.ais._wire.ckpt import (
-    AskCheckpoint,
     CheckpointAttributes,
     CheckpointFlag,
     CheckpointStatus,
     CreateSection,
     DeleteSection,
+    GetCheckpointStatus,
     Iterate,
     OpenCheckpoint,
     Overwrite,
@@ -131,7 +131,7 @@ class Checkpoint(Opening):
 
     async def status(self) -> CheckpointStatus:
         """Attributes, number of sections, memory."""
-        status: CheckpointStatus = await self._session.ask(AskCheckpoint(self.handle))
+        status: CheckpointStatus = await self._session.ask(GetCheckpointStatus(self.handle))
         return status
 
     def changes(self) -> Notices[SectionsChanged]:

@@ -13,9 +13,9 @@ from unisono.ais._client.core import Refusal
 from unisono.ais._client.values import Name, encoded
 from unisono.ais._wire.identity import Entry, Principal
 from unisono.ais._wire.msg import (
-    AskQueue,
     CreateGroup,
     Get,
+    GetQueueStatus,
     GroupMembers,
     GroupPolicy,
     GroupTrack,
@@ -122,7 +122,7 @@ class Queue(Opening):
 
     async def status(self) -> QueueStatus:
         """How full it is."""
-        status: QueueStatus = await self._session.ask(AskQueue(self.name))
+        status: QueueStatus = await self._session.ask(GetQueueStatus(self.name))
         return status
 
     def __aiter__(self) -> Self:
@@ -153,10 +153,10 @@ class Group:
         self._name = name
 
     async def create(
-        self, chooses: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
+        self, selection: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
     ) -> None:
         """A new group without queues. ClusterError EXIST."""
-        await self._session.ask(CreateGroup(self._name, chooses, tuple(policy)))
+        await self._session.ask(CreateGroup(self._name, selection, tuple(policy)))
 
     async def insert(self, queue: Name) -> None:
         """Add a queue, which one may read or manage."""

@@ -22,9 +22,9 @@ from unisono.ais._client.values import QUEUE, Name, encoded, nanoseconds, table
 from unisono.ais._wire.ckpt import CheckpointAttributes
 from unisono.ais._wire.clm import (
     LOCAL_NODE,
-    AskNode,
     ClusterNode,
     ClusterView,
+    GetNode,
     StopTracking,
     Track,
     TrackCluster,
@@ -248,7 +248,7 @@ class Session(Link):
 
     async def node(self, node_id: int = LOCAL_NODE) -> ClusterNode:
         """A member; by default the local node."""
-        node: ClusterNode = await self.ask(AskNode(node_id))
+        node: ClusterNode = await self.ask(GetNode(node_id))
         return node
 
     async def view(self) -> ClusterView:

@@ -23,7 +23,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.discovery import connect_ais
 from unisono._linux import forks
 from unisono.ais._client.core import Core
-from unisono.ais._limits import AIS_REQUESTS_AT_ONCE
+from unisono.ais._limits import AIS_REQUEST_WINDOW
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 
@@ -39,7 +39,7 @@ class Connection:
 
     def __init__(self, stream: socket.socket) -> None:
         self.core = Core()
-        self.turns = threading.Semaphore(AIS_REQUESTS_AT_ONCE)
+        self.turns = threading.Semaphore(AIS_REQUEST_WINDOW)
         """For requests that are answered soon: the daemon takes only so many."""
         self._stream = stream
         self._turn = threading.Condition()

@@ -19,7 +19,7 @@ from unisono.ais._client.holdings import REPEATABLE
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, Turn, now, open_connection, sleep
 from unisono.ais._wire.msg import Received, Send
-from unisono.ais._wire.objects import AskOutcome, Fate, Outcome
+from unisono.ais._wire.objects import GetOutcome, Outcome, RequestState
 
 TIMEOUT_SECONDS: Final = 15.0
 RETRY_SECONDS: Final = 0.05
@@ -120,7 +120,7 @@ class Link:
             self.reconnect(connection, deadline)
             if number and type(request) not in REPEATABLE:
                 assert connection.core.welcome is not None
-                question = AskOutcome(connection.core.welcome.connection, number)
+                question = GetOutcome(connection.core.welcome.connection, number)
                 if (found := self._find_outcome(question, request, deadline)) is not None:
                     return result_of(found)
 
@@ -138,7 +138,7 @@ class Link:
             else:
                 self.reconnect(connection, deadline)
 
-    def _find_outcome(self, question: AskOutcome, request: Any, deadline: float | None) -> Any:
+    def _find_outcome(self, question: GetOutcome, request: Any, deadline: float | None) -> Any:
         """What came of a request of a lost connection; None: nothing, and nothing will."""
         outcome: Outcome | None = None
         while outcome is None:
@@ -150,9 +150,13 @@ class Link:
                 raise ConnectionLost(f"{text}: {reason}") from reason
             except ConnectionLost:
                 self.reconnect(connection, deadline)
-        if outcome.answer is not None:
-            return read_answer(outcome.answer)
-        if outcome.fate is Fate.ENDED and isinstance(request, Send) and may_wait(request):
+        if outcome.response is not None:
+            return read_answer(outcome.response)
+        if (
+            outcome.state is RequestState.ABORTED
+            and isinstance(request, Send)
+            and may_wait(request)
+        ):
             raise ClusterError(
                 CsError.TIMEOUT, "The message was sent; the daemon was lost before the reply came"
             )
@@ -184,7 +188,7 @@ class Link:
             self._renew(fresh, deadline)
             assert lost.core.welcome is not None
             for number, queue in messages.items():
-                question = AskOutcome(lost.core.welcome.connection, number)
+                question = GetOutcome(lost.core.welcome.connection, number)
                 self._return_message(fresh, question, queue, deadline)
         except BaseException:
             fresh.close()
@@ -208,13 +212,13 @@ class Link:
                 core.end(key, reason)
 
     def _return_message(
-        self, fresh: Connection, question: AskOutcome, queue: int, deadline: float | None
+        self, fresh: Connection, question: GetOutcome, queue: int, deadline: float | None
     ) -> None:
         """A message that was taken for somebody who did not wait for it any more."""
         try:
             outcome: Outcome = self._insist(fresh, question, deadline)
         except Refusal:
             return
-        found = outcome.answer and read_answer(outcome.answer)
+        found = outcome.response and read_answer(outcome.response)
         if isinstance(found, Received):
             fresh.core.give_back(queue, found)

@@ -14,9 +14,9 @@ from unisono.ais._client.sync.opening import Opening
 from unisono.ais._client.values import Name, encoded
 from unisono.ais._wire.identity import Entry, Principal
 from unisono.ais._wire.msg import (
-    AskQueue,
     CreateGroup,
     Get,
+    GetQueueStatus,
     GroupMembers,
     GroupPolicy,
     GroupTrack,
@@ -123,7 +123,7 @@ class Queue(Opening):
 
     def status(self) -> QueueStatus:
         """How full it is."""
-        status: QueueStatus = self._session.ask(AskQueue(self.name))
+        status: QueueStatus = self._session.ask(GetQueueStatus(self.name))
         return status
 
     def __iter__(self) -> Self:
@@ -154,10 +154,10 @@ class Group:
         self._name = name
 
     def create(
-        self, chooses: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
+        self, selection: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
     ) -> None:
         """A new group without queues. ClusterError EXIST."""
-        self._session.ask(CreateGroup(self._name, chooses, tuple(policy)))
+        self._session.ask(CreateGroup(self._name, selection, tuple(policy)))
 
     def insert(self, queue: Name) -> None:
         """Add a queue, which one may read or manage."""

@@ -23,9 +23,9 @@ from unisono.ais._client.values import QUEUE, Name, encoded, nanoseconds, table
 from unisono.ais._wire.ckpt import CheckpointAttributes
 from unisono.ais._wire.clm import (
     LOCAL_NODE,
-    AskNode,
     ClusterNode,
     ClusterView,
+    GetNode,
     StopTracking,
     Track,
     TrackCluster,
@@ -249,7 +249,7 @@ class Session(Link):
 
     def node(self, node_id: int = LOCAL_NODE) -> ClusterNode:
         """A member; by default the local node."""
-        node: ClusterNode = self.ask(AskNode(node_id))
+        node: ClusterNode = self.ask(GetNode(node_id))
         return node
 
     def view(self) -> ClusterView:

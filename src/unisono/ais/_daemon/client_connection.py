@@ -17,18 +17,18 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, STREAM_FRAME_BYTES_MAX
 from unisono._linux.credentials import receive_with_credentials
 from unisono.ais._limits import (
-    AIS_GUESSES_MAX,
+    AIS_INVALID_HANDLES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
     AIS_UNREAD_BYTES_MAX,
     AIS_UNREAD_BYTES_PER_USER_MAX,
     AIS_UNREAD_BYTES_SLOW,
 )
 from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
-from unisono.ais._services.requests import TOGETHER
+from unisono.ais._services.requests import BATCHABLE
 from unisono.ais._wire.evt import EventDelivered, Unsubscribe
 from unisono.ais._wire.identity import ConnectionId, Principal
 from unisono.ais._wire.messages import NUMBERS, decode_message
-from unisono.ais._wire.objects import Answer, Close, Closed
+from unisono.ais._wire.objects import Close, Closed, Response
 from unisono.ais._wire.stream import (
     RUN,
     VERSION,
@@ -46,83 +46,87 @@ from unisono.ais._wire.stream import (
 HELLO_BYTES_MAX: Final = 64
 READ_BYTES: Final = 64 * 1024
 """The maximum number of bytes read from one client before others are served."""
-TURN_SECONDS: Final = 0.02
+TIME_SLICE_SECONDS: Final = 0.02
 """The maximum time spent on one client's frames before others are served."""
 EVENT_BYTES: Final = 64 * 1024
 """The amount of unread output above which events stay in the priority queue."""
-PIECES_MAX: Final = 512
+IOV_MAX: Final = 512
 """The maximum number of buffers in one `sendmsg` call."""
-_ENDING: Final = frozenset(NUMBERS[kind] for kind in (Close, Unsubscribe))
+_CLOSING_REQUESTS: Final = frozenset(NUMBERS[kind] for kind in (Close, Unsubscribe))
 """The prefixes of requests that make queued events obsolete."""
 
 
-class Owner(Protocol):
+class ConnectionHandler(Protocol):
     """The callbacks through which a connection reports to the service."""
 
-    def welcome(self, program: "Program") -> None:
+    def on_handshake(self, client: "ClientConnection") -> None:
         """Register a client that has completed the handshake."""
 
-    def request(self, program: "Program", sequence: int, body: bytes) -> None:
+    def request(self, client: "ClientConnection", sequence: int, body: bytes) -> None:
         """Handle one request."""
 
-    def request_run(self, program: "Program", sequence: int, count: int, run: bytes) -> None:
+    def request_run(
+        self, client: "ClientConnection", sequence: int, count: int, run: bytes
+    ) -> None:
         """Handle a run of `count` small requests."""
 
-    def confirm(self, program: "Program", sequence: int) -> None:
+    def confirm(self, client: "ClientConnection", sequence: int) -> None:
         """Record that the client has received all responses up to `sequence`."""
 
-    def may_read(self, program: "Program") -> bool:
+    def may_read(self, client: "ClientConnection") -> bool:
         """Return True if more requests may be read. If not, call `resume_reading` later."""
 
-    def caught_up(self, program: "Program") -> None:
+    def on_output_drained(self, client: "ClientConnection") -> None:
         """Resume serving a slow client that has read its output."""
 
-    def refused(self, program: "Program", reason: str) -> None:
+    def on_violation(self, client: "ClientConnection", reason: str) -> None:
         """Report behaviour that indicates an attack."""
 
-    def gone(self, program: "Program", reason: str) -> None:
+    def on_closed(self, client: "ClientConnection", reason: str) -> None:
         """Clean up after the connection has closed."""
 
 
-class Program:
+class ClientConnection:
     """A connection to a local client."""
 
     def __init__(
         self,
         stream: socket.socket,
-        who: Principal,
+        principal: Principal,
         ident: ConnectionId,
-        owner: Owner,
+        handler: ConnectionHandler,
         backlog: Backlog,
     ) -> None:
         """Start the handshake. `backlog` is shared by all connections of the same user."""
-        self.who = who
+        self.principal = principal
         self.ident = ident
         self._stream = stream
-        self._owner = owner
+        self._handler = handler
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(HELLO_BYTES_MAX)
         self._frames: Iterator[Frame] = iter(())
         """The frames that have been read but not yet processed."""
-        self._turn: asyncio.Handle | None = None
+        self._continuation: asyncio.Handle | None = None
         """The callback that continues processing frames after other clients have been served."""
         self._output: deque[bytes | memoryview] = deque()
         self.unread_bytes = 0
         self._backlog = backlog
         self._events = DeliveryQueue(backlog=backlog)
-        self._ending: dict[int, Close | Unsubscribe] = {}
+        self._closing_requests: dict[int, Close | Unsubscribe] = {}
         """The pending `Close` and `Unsubscribe` requests, by sequence number."""
-        self._guesses = 0
+        self._invalid_handles = 0
         """The number of requests that used an invalid handle."""
         self._last = 0
         """The sequence number of the last request."""
-        self._is_welcome = False
+        self._is_handshake_done = False
         self._is_reading = False
-        self._will_flush = False
+        self._is_flush_scheduled = False
         self._was_slow = False
         self.is_open = True
-        self._greeting = self._loop.call_later(HANDSHAKE_SECONDS_MAX, self._on_silence)
-        self.read_on()
+        self._handshake_timer = self._loop.call_later(
+            HANDSHAKE_SECONDS_MAX, self._on_handshake_timeout
+        )
+        self.resume_reading()
 
     @property
     def is_slow(self) -> bool:
@@ -131,10 +135,10 @@ class Program:
 
     # -- Input -------------------------------------------------------------------------------------
 
-    def read_on(self) -> None:
+    def resume_reading(self) -> None:
         """Resume reading requests, if the service permits it."""
-        is_idle = self.is_open and not self._is_reading and self._turn is None
-        if is_idle and self._owner.may_read(self):
+        is_idle = self.is_open and not self._is_reading and self._continuation is None
+        if is_idle and self._handler.may_read(self):
             self._is_reading = True
             self._loop.add_reader(self._stream, self._on_readable)
 
@@ -161,27 +165,27 @@ class Program:
         if not data:
             self._close("closed by the client")
         elif writer is None or (writer.pid, writer.uid, writer.gid) != (
-            self.who.pid,
-            self.who.uid,
-            self.who.gid,
+            self.principal.pid,
+            self.principal.uid,
+            self.principal.gid,
         ):
             self._refuse_writer()
         else:
-            self._hear(data)
+            self._on_data(data)
 
     def _refuse_writer(self) -> None:
         """Disconnect a client whose socket was passed to another process, or that is setuid."""
         reason = "the sender's credentials differ from those of the process that connected"
-        self._owner.refused(self, reason)
+        self._handler.on_violation(self, reason)
         self.end(CsError.ACCESS, reason)
 
-    def _hear(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         self._frames = self._reader.feed(data)
-        self._go_on()
+        self._process_frames()
 
-    def _go_on(self) -> None:
+    def _process_frames(self) -> None:
         """Process buffered frames until the time slice ends, then yield to other clients."""
-        end = self._loop.time() + TURN_SECONDS
+        end = self._loop.time() + TIME_SLICE_SECONDS
         try:
             for frame in self._frames:
                 self._on_frame(frame)
@@ -189,33 +193,33 @@ class Program:
                     return
                 if self._loop.time() > end:
                     self._pause()
-                    self._turn = self._loop.call_soon(self._take_turn)
+                    self._continuation = self._loop.call_soon(self._continue_processing)
                     return
         except WireError as reason:
-            self._owner.refused(self, str(reason))
+            self._handler.on_violation(self, str(reason))
             self.end(CsError.MESSAGE_ERROR, str(reason))
             return
-        if not self._owner.may_read(self):
+        if not self._handler.may_read(self):
             self._pause()
 
-    def _take_turn(self) -> None:
-        self._turn = None
+    def _continue_processing(self) -> None:
+        self._continuation = None
         if self.is_open:
-            self._go_on()
-            self.read_on()
+            self._process_frames()
+            self.resume_reading()
 
     def _on_frame(self, frame: Frame) -> None:
-        if not self._is_welcome:
+        if not self._is_handshake_done:
             self._on_hello(frame)
         elif frame.kind == RUN:
             self._check_sequence(frame)
-            self._owner.request_run(self, frame.sequence, frame.requests, frame.body)
+            self._handler.request_run(self, frame.sequence, frame.requests, frame.body)
         elif frame.kind == FrameKind.REQUEST:
             self._check_sequence(frame)
-            if frame.body[:2] in _ENDING:
+            if frame.body[:2] in _CLOSING_REQUESTS:
                 with suppress(WireError):  # reported when the request is executed
-                    self._ending[frame.sequence] = decode_message(frame.body)
-            self._owner.request(self, frame.sequence, frame.body)
+                    self._closing_requests[frame.sequence] = decode_message(frame.body)
+            self._handler.request(self, frame.sequence, frame.body)
         elif frame.kind == FrameKind.CONFIRMED:
             decode_body(frame)
             if frame.sequence > self._last:
@@ -223,7 +227,7 @@ class Program:
                     f"response {frame.sequence} was acknowledged, but the last request is "
                     f"{self._last}"
                 )
-            self._owner.confirm(self, frame.sequence)
+            self._handler.confirm(self, frame.sequence)
         else:
             raise WireError(f"unexpected frame type {frame.kind} from a client")
 
@@ -245,42 +249,42 @@ class Program:
             )
             self.end(CsError.VERSION, text)
             return
-        self._greeting.cancel()
-        self._is_welcome = True
-        self._reader.bytes_max, self._reader.together = STREAM_FRAME_BYTES_MAX, TOGETHER
-        welcome = Welcome(VERSION, self.ident, self.who.node)
+        self._handshake_timer.cancel()
+        self._is_handshake_done = True
+        self._reader.bytes_max, self._reader.together = STREAM_FRAME_BYTES_MAX, BATCHABLE
+        welcome = Welcome(VERSION, self.ident, self.principal.node)
         self._send(encode_frame(FrameKind.WELCOME, welcome))
-        self._owner.welcome(self)
+        self._handler.on_handshake(self)
 
-    def _on_silence(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self.end(
             CsError.TIMEOUT, f"handshake timed out: no HELLO within {HANDSHAKE_SECONDS_MAX} seconds"
         )
 
     # -- Output ------------------------------------------------------------------------------------
 
-    def answer(self, sequence: int, answer: Answer) -> None:
+    def send_response(self, sequence: int, response: Response) -> None:
         """Send the response to a request."""
-        if self._ending:
-            ended = self._ending.pop(sequence, None)
-            if ended is not None and answer.code == CsError.OK:
+        if self._closing_requests:
+            ended = self._closing_requests.pop(sequence, None)
+            if ended is not None and response.code == CsError.OK:
                 self._events.forget(ended.handle, getattr(ended, "subscription", None))
-        self._send(encode_results(sequence, (answer,)))
-        if answer.code == CsError.BAD_HANDLE and answer.reason:  # no reason: an aborted wait
-            self._guesses += 1
-            if self._guesses > AIS_GUESSES_MAX:
+        self._send(encode_results(sequence, (response,)))
+        if response.code == CsError.BAD_HANDLE and response.reason:  # no reason: an aborted wait
+            self._invalid_handles += 1
+            if self._invalid_handles > AIS_INVALID_HANDLES_MAX:
                 reason = (
-                    f"too many requests with invalid handles: {self._guesses} (maximum "
-                    f"{AIS_GUESSES_MAX})"
+                    f"too many requests with invalid handles: {self._invalid_handles} (maximum "
+                    f"{AIS_INVALID_HANDLES_MAX})"
                 )
-                self._owner.refused(self, reason)
+                self._handler.on_violation(self, reason)
                 self.end(CsError.ACCESS, reason)
 
-    def answer_all(self, sequence: int, answers: Iterable[Answer]) -> None:
+    def send_responses(self, sequence: int, responses: Iterable[Response]) -> None:
         """Send the responses to consecutive requests, starting at `sequence`."""
-        self._send(encode_results(sequence, answers))
+        self._send(encode_results(sequence, responses))
 
-    def tell(self, value: Any) -> None:
+    def notify(self, value: Any) -> None:
         """Send a notification. Events pass through the delivery queue."""
         if isinstance(value, EventDelivered):
             self._events.put(value)
@@ -291,7 +295,7 @@ class Program:
                 self.end(CsError.BAD_HANDLE, value.reason.decode())
                 return
             self._events.forget(value.handle)
-            self._guesses -= AIS_REQUESTS_PER_CONNECTION_MAX  # allow for requests in flight
+            self._invalid_handles -= AIS_REQUESTS_PER_CONNECTION_MAX  # allow for requests in flight
         self._send(encode_frame(FrameKind.NOTICE, value))
 
     def _send(self, data: bytes) -> None:
@@ -313,12 +317,12 @@ class Program:
         self._backlog.output_bytes += size
 
     def _flush_soon(self) -> None:
-        if not self._will_flush and self.is_open:
-            self._will_flush = True
+        if not self._is_flush_scheduled and self.is_open:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._will_flush = False
+        self._is_flush_scheduled = False
         if not self.is_open:
             return
         try:
@@ -332,7 +336,7 @@ class Program:
             return
         if self._was_slow:
             self._was_slow = False
-            self._owner.caught_up(self)
+            self._handler.on_output_drained(self)
 
     def _on_writable(self) -> None:
         self._loop.remove_writer(self._stream)
@@ -347,9 +351,7 @@ class Program:
         return bool(self._output)
 
     def _write(self) -> None:
-        count = self._stream.sendmsg(
-            list(islice(self._output, PIECES_MAX)), (), socket.MSG_NOSIGNAL
-        )
+        count = self._stream.sendmsg(list(islice(self._output, IOV_MAX)), (), socket.MSG_NOSIGNAL)
         self._count(-count)
         while self._output and count >= len(self._output[0]):
             count -= len(self._output.popleft())
@@ -372,11 +374,11 @@ class Program:
     def _close(self, reason: str) -> None:
         if self.is_open:
             self.is_open = False
-            self._greeting.cancel()
+            self._handshake_timer.cancel()
             self._pause()
             self._loop.remove_writer(self._stream)
             self._stream.close()
             self._output.clear()
             self._count(-self.unread_bytes)
             self._events.clear()
-            self._owner.gone(self, reason)
+            self._handler.on_closed(self, reason)

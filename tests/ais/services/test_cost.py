@@ -10,13 +10,13 @@ from unisono._base.ids import SECOND
 from unisono._base.limits import MIB
 from unisono.ais._limits import (
     AIS_COMPARISON_BYTES,
-    AIS_CROWD,
-    AIS_FILLED_BYTES,
+    AIS_FANOUT_THRESHOLD,
+    AIS_PADDING_BYTES_PER_COMPARISON,
     AIS_SECTION_BYTES_MAX,
 )
 from unisono.ais._services import collection
+from unisono.ais._services.cost import is_costly, weigh
 from unisono.ais._services.policy import Decision, decide
-from unisono.ais._services.weight import is_costly, weigh
 from unisono.ais._wire.ckpt import (
     CheckpointAttributes,
     DeleteSection,
@@ -29,7 +29,7 @@ from unisono.ais._wire.ckpt import (
 from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
 from unisono.ais._wire.identity import SAME_CREDENTIALS, ConnectionId
 from unisono.ais._wire.lck import Lock, LockMode, OpenResource
-from unisono.ais._wire.messages import Input, Operation, encode_message
+from unisono.ais._wire.messages import Operation, OperationType, encode_message
 from unisono.ais._wire.msg import (
     CreateGroup,
     InsertQueue,
@@ -46,7 +46,9 @@ EVERYTHING = (Filter(FilterKind.PASS_ALL),)
 
 def weight(cluster: Cluster, request: Any) -> int:
     """Beyond that of its bytes."""
-    operation = Operation(Input.REQUEST, ConnectionId(1, 1, 1), 0, body=encode_message(request))
+    operation = Operation(
+        OperationType.REQUEST, ConnectionId(1, 1, 1), 0, body=encode_message(request)
+    )
     return weigh(cluster.states[0], operation) - len(operation.body)
 
 
@@ -58,7 +60,7 @@ def test_event_when_for_many_listeners_then_weighs_more_and_goes_alone(cluster: 
         encode_run([encode_message(Publish(handle, (b"p",), data)) for data in (b"1", b"2")])
         for handle in (alone, crowded)
     ]
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         assert [is_costly(cluster.states[0], run) for run in runs] == [False, False]
         listener = ann.open(OpenChannel(b"crowded", 2))
         ann.ask(Subscribe(listener, next(numbers), EVERYTHING))
@@ -73,7 +75,7 @@ def test_event_when_for_many_listeners_then_weighs_more_and_goes_alone(cluster: 
 def test_subscription_when_many_events_are_kept_then_weighs_more(cluster: Cluster) -> None:
     ann = cluster.connect()
     channel = ann.open(OpenChannel(b"x", 7))
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 0
         ann.ask(Publish(channel, (b"p",), retention=SECOND))
     assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 17 * AIS_COMPARISON_BYTES
@@ -82,7 +84,7 @@ def test_subscription_when_many_events_are_kept_then_weighs_more(cluster: Cluste
 def test_lock_when_many_wait_then_weighs_more(cluster: Cluster) -> None:
     ann = cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
-    for _ in range(AIS_CROWD + 2):
+    for _ in range(AIS_FANOUT_THRESHOLD + 2):
         assert weight(cluster, Lock(resource, LockMode.SHARED)) == 0
         waiting = cluster.connect()
         waiting.send(Lock(waiting.open(OpenResource(b"x")), LockMode.EXCLUSIVE))
@@ -92,7 +94,7 @@ def test_lock_when_many_wait_then_weighs_more(cluster: Cluster) -> None:
 def test_lock_when_many_have_it_then_weighs_more(cluster: Cluster) -> None:
     ann, bob = cluster.connect(), cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         ann.ask(Lock(resource, LockMode.SHARED))
     request = Lock(bob.open(OpenResource(b"x")), LockMode.EXCLUSIVE)
     assert weight(cluster, request) == 17 * AIS_COMPARISON_BYTES
@@ -100,7 +102,7 @@ def test_lock_when_many_have_it_then_weighs_more(cluster: Cluster) -> None:
 
 def test_message_when_for_a_large_group_then_weighs_more(cluster: Cluster) -> None:
     ann = cluster.connect()
-    for group, size in ((b"small", 2), (b"large", AIS_CROWD + 1)):
+    for group, size in ((b"small", 2), (b"large", AIS_FANOUT_THRESHOLD + 1)):
         ann.ask(CreateGroup(group))
         for number in range(size):
             queue = b"%s %d" % (group, number)
@@ -113,7 +115,7 @@ def test_message_when_for_a_large_group_then_weighs_more(cluster: Cluster) -> No
 def test_policy_when_many_have_the_object_open_then_weighs_more(cluster: Cluster) -> None:
     ann = cluster.connect()
     narrower = SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS)
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         assert weight(cluster, narrower) == 0
         ann.open(OpenChannel(b"x", 7))
     assert weight(cluster, narrower) == 17 * AIS_COMPARISON_BYTES
@@ -122,7 +124,7 @@ def test_policy_when_many_have_the_object_open_then_weighs_more(cluster: Cluster
 def test_group_when_many_track_it_then_weighs_more_to_change(cluster: Cluster) -> None:
     ann = cluster.connect()
     ann.ask(CreateGroup(b"g"))
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         assert weight(cluster, InsertQueue(b"g", b"q")) == 0
         ann.ask(TrackGroup(b"g", 2))
     assert weight(cluster, InsertQueue(b"g", b"q")) == 17 * AIS_COMPARISON_BYTES
@@ -136,7 +138,7 @@ def test_section_when_many_track_its_checkpoint_then_weighs_more_and_goes_alone(
     handle = ann.open(request)
     writes = [Overwrite(handle, b"s", b"x"), DeleteSection(handle, b"s")]
     run = encode_run([encode_message(writes[0])])
-    for _ in range(AIS_CROWD + 1):
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
         assert [weight(cluster, each) for each in writes] == [0, 0]
         assert not is_costly(cluster.states[0], run)
         ann.ask(TrackSections(ann.open(request), True))
@@ -155,7 +157,7 @@ def test_write_when_far_behind_the_data_then_weighs_what_is_filled_and_goes_alon
         for offset in (9, AIS_SECTION_BYTES_MAX)
     )
     assert weight(cluster, near) == 0
-    assert weight(cluster, far) > 4 * MIB // AIS_FILLED_BYTES * AIS_COMPARISON_BYTES
+    assert weight(cluster, far) > 4 * MIB // AIS_PADDING_BYTES_PER_COMPARISON * AIS_COMPARISON_BYTES
     messages = [encode_message(near)] * 9
     assert not is_costly(cluster.states[0], encode_run(messages))
     assert is_costly(cluster.states[0], encode_run([*messages, encode_message(far)]))

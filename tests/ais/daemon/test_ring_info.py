@@ -3,7 +3,7 @@
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.ais._daemon.ring_facts import find_danger
+from unisono.ais._daemon.ring_info import find_insecurity
 
 
 @in_one_test(
@@ -20,4 +20,4 @@ from unisono.ais._daemon.ring_facts import find_danger
 def test_ring_when_anybody_could_pose_as_a_node_then_the_danger_is_named(
     transport: dict[str, Any], danger: str
 ) -> None:
-    assert find_danger(None, {"daemon": {"transport": transport}}) == danger
+    assert find_insecurity(None, {"daemon": {"transport": transport}}) == danger

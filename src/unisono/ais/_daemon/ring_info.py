@@ -11,7 +11,7 @@ from unisono._client.key_map import KeyMap
 from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
 
 NODELIST: Final = "nodelist.node."
-OPEN: Final = ("", "none", None)
+NO_HASH: Final = ("", "none", None)
 
 
 def boot_time() -> int:
@@ -21,17 +21,17 @@ def boot_time() -> int:
 
 def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
     """Return the configured nodes, by node ID."""
-    found: dict[str, dict[str, Any]] = {}
+    by_position: dict[str, dict[str, Any]] = {}
     with KeyMap(instance) as keys:
         for key, value in keys.items(NODELIST):
             position, _, name = key.removeprefix(NODELIST).partition(".")
-            found.setdefault(position, {})[name] = value.content
+            by_position.setdefault(position, {})[name] = value.content
     nodes = {}
-    for facts in found.values():
-        ident = int(facts.get("nodeid", 0))
-        addresses = [facts[name] for name in sorted(facts) if name.startswith("ring")]
-        name = str(facts.get("name") or (addresses[0] if addresses else ""))
-        texts = tuple(str(each).encode(errors="surrogateescape") for each in addresses)
+    for attributes in by_position.values():
+        ident = int(attributes.get("nodeid", 0))
+        addresses = [attributes[name] for name in sorted(attributes) if name.startswith("ring")]
+        name = str(attributes.get("name") or (addresses[0] if addresses else ""))
+        texts = tuple(str(address).encode(errors="surrogateescape") for address in addresses)
         nodes[ident] = ClusterNode(
             ident, name.encode(errors="surrogateescape"), texts, False, UNKNOWN_TIME, 0
         )
@@ -44,7 +44,7 @@ def has_quorum_provider(instance: str | None) -> bool:
         return bool(keys.text("quorum.provider"))
 
 
-def find_danger(instance: str | None, status: dict[str, Any] | None) -> str:
+def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
     """Return the reason why a node could be impersonated, or an empty string.
 
     `status` is the status of unisonod, or None if the ring daemon is Corosync.
@@ -59,6 +59,6 @@ def find_danger(instance: str | None, status: dict[str, Any] | None) -> str:
         if (kind := keys.text("totem.transport")) in ("udp", "udpu"):
             return f"transport {kind} is unauthenticated"
         is_on = keys.text("totem.secauth") in ("on", "yes")
-        if is_on or keys.text("totem.crypto_hash") not in OPEN:
+        if is_on or keys.text("totem.crypto_hash") not in NO_HASH:
             return ""
     return "neither totem.crypto_hash nor totem.secauth is set"
