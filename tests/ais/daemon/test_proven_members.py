@@ -17,14 +17,14 @@ def view(*members: Member, quorate: bool = True) -> ProvenView:
 
 def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
     """A nonce, in the phase that began with these members."""
-    return group.nonce(member, phase_id(members or group.everybody), value)
+    return group.nonce(member, phase_id(members or group.all_members), value)
 
 
 def prove(group: ProvenMembers, *members: Member) -> ProvenView | None:
     """All of them, and the last says what comes of it."""
     for member in members:
         give(group, member, b"nonce")
-    return [group.proved(member) for member in members][-1]
+    return [group.on_proof(member) for member in members][-1]
 
 
 def test_members_when_all_have_proved_themselves_then_in_the_view() -> None:
@@ -34,8 +34,8 @@ def test_members_when_all_have_proved_themselves_then_in_the_view() -> None:
     assert not group.is_challenged
     give(group, B, b"b")
     assert group.is_challenged
-    assert group.proved(A) is None
-    assert group.proved(B) == view(A, B)
+    assert group.on_proof(A) is None
+    assert group.on_proof(B) == view(A, B)
     assert group.view([A], quorate=False) == view(A, quorate=False)
     assert group.view([A], quorate=True) == view(A)
 
@@ -57,12 +57,12 @@ def test_stranger_when_he_gives_nonces_then_they_end_the_waiting_for_him() -> No
     group.view([A, X], quorate=True)
     give(group, X, b"x")
     assert prove(group, A) is None
-    assert group.closed() == view(A)
+    assert group.on_close() == view(A)
     challenges = set()
     for number in range(2 * AIS_NONCES_MAX):
         give(group, X, b"%d" % number)
-        group.proved(A)
-        assert group.closed() is None
+        group.on_proof(A)
+        assert group.on_close() is None
         challenges.add(group.challenge)
     assert len(challenges) == AIS_NONCES_MAX - 1
 
@@ -73,8 +73,8 @@ def test_member_when_late_then_added() -> None:
     assert prove(group, A) == view(A)
     give(group, B, b"late")
     assert group.is_challenged
-    assert group.proved(A) is None
-    assert group.proved(B) == view(A, B)
+    assert group.on_proof(A) is None
+    assert group.on_proof(B) == view(A, B)
 
 
 def test_nonce_when_of_an_earlier_phase_then_not_heard() -> None:
@@ -131,9 +131,9 @@ def test_views_when_anything_happens_then_equal_for_newcomers_and_others(seed: i
             for each in present:
                 groups[each].nonce(principal, phase, b"%d" % number)
         elif what == "proved" and principal in present - {X} and groups[principal].is_challenged:
-            views = {each: groups[each].proved(principal) for each in present}
+            views = {each: groups[each].on_proof(principal) for each in present}
         elif what == "closed":
-            views = {each: groups[each].closed() for each in present}
+            views = {each: groups[each].on_close() for each in present}
         told = {groups[each]._told for each in present if groups[each].is_complete}
         assert len(told) <= 1
         assert len({groups[each].challenge for each in present}) <= 1

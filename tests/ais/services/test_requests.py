@@ -149,18 +149,18 @@ def test_program_when_the_cluster_does_not_know_it_yet_then_its_requests_wait() 
 
 
 def test_time_when_in_a_request_then_converted_unless_it_is_none() -> None:
-    def convert(time: int) -> int:
+    def shift(time: int) -> int:
         return time + 5
 
     def convert(expires: int) -> bytes:
-        return with_cluster_time(encode_message(SetExpiration(1, b"s", expires)), convert)
+        return with_cluster_time(encode_message(SetExpiration(1, b"s", expires)), shift)
 
     assert convert(10) == encode_message(SetExpiration(1, b"s", 15))
     for time in (END, 0, -1):
         assert convert(time) == encode_message(SetExpiration(1, b"s", time))
     broken = encode_message(SetExpiration(1, b"s", 10))[:-1]
-    assert with_cluster_time(broken, convert) == broken
-    assert with_cluster_time(ASK, convert) == ASK
+    assert with_cluster_time(broken, shift) == broken
+    assert with_cluster_time(ASK, shift) == ASK
 
 
 def test_answers_when_large_and_confirmed_then_others_of_their_user_soon_have_the_space() -> None:

@@ -55,7 +55,7 @@ def test_record_always_begins_with_numbers_and_lengths() -> None:
 
 
 def test_record_when_a_value_is_impossible_then_refused() -> None:
-    with pytest.raises(UsageError, match="cannot be encoded"):
+    with pytest.raises(UsageError, match="cannot encode"):
         encode(Done, Done(1 << 63))
     with pytest.raises(WireError):
         decode(AccessDecision, b"\2" + bytes(11))

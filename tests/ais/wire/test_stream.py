@@ -122,5 +122,5 @@ def test_frame_when_its_header_is_wrong_then_refused_at_once(
 
 
 def test_confirmed_with_a_body_is_refused() -> None:
-    with pytest.raises(WireError, match="no body"):
+    with pytest.raises(WireError, match="expected none"):
         decode_body(Frame(FrameKind.CONFIRMED, 1, b"x"))
