@@ -1,10 +1,9 @@
-"""The state diagram of the ring, drawn from the live table: docs/explanation/ring-states.svg and
-the table of transitions beside it.
+"""Generate the ring's state diagram and transition table in docs/explanation.
 
 Usage: python -m tools.draw_states [--check]
 
-Only the places are chosen by hand; a state without a place, or an arrow without a route, is an
-error, so the drawing cannot fall behind the table.
+Only the layout is specified by hand. A state without a position or a transition without a route is
+an error, so the diagram cannot get out of date.
 """
 
 import sys
@@ -28,7 +27,7 @@ PLACES: dict[State, tuple[int, int]] = {
     State.OPERATIONAL: (270, 460),
     State.LEFT: (720, 50),
 }
-# Points that the arrow passes, then where its labels stand (x, first line's y, anchor).
+# The arrow's points, followed by its label position (x, y of the first line, anchor).
 Route = tuple[list[tuple[int, int]], tuple[int, int, str]]
 ROUTES: dict[tuple[State, State], Route] = {
     (State.STARTING, State.GATHER): ([(270, 73), (270, 197)], (280, 130, "start")),
@@ -50,7 +49,7 @@ ROUTES: dict[tuple[State, State], Route] = {
 
 
 def arrows() -> dict[tuple[State, State], list[Input]]:
-    """Inputs of the table by the arrow that they belong to."""
+    """Group the transition table's inputs by source and target state."""
     found: dict[tuple[State, State], list[Input]] = defaultdict(list)
     for (state, happening), (after, _) in TABLE.items():
         found[state, after].append(happening)
@@ -120,7 +119,7 @@ def table() -> str:
     head = [
         "<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->",
         "",
-        "| state | what happens | next state | action of the machine |",
+        "| state | input | next state | action |",
         "|---|---|---|---|",
     ]
     return "\n".join([*head, *rows]) + "\n"

@@ -1,4 +1,4 @@
-"""Bugs in the node core: back-pressure, and the order of effects."""
+"""Mutants of the node core: back-pressure and the order of effects."""
 
 from typing import Final
 

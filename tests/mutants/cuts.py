@@ -1,4 +1,4 @@
-"""Mutants of what holds while some nodes do not hear each other (tests/testing/simulator/test_cuts.py)."""
+"""Mutants of partial partition handling, caught by tests/testing/simulator/test_cuts.py."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of transport knet: numbers, pieces, both key slots, daemons that end, the path MTU."""
+"""Mutants of the knet transport: sequence numbers, fragments, key slots, restarts and path MTU."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of gathering: joins, consensus, who forms the ring, commit tokens, leaving."""
+"""Mutants of the membership protocol: joins, consensus and ring formation."""
 
 from typing import Final
 

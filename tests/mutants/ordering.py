@@ -1,4 +1,4 @@
-"""Mutants of the token's visit: aru, requests, flow, safe point, hold, strangers."""
+"""Mutants of message ordering: aru, retransmission, safe delivery, token hold and merging."""
 
 from typing import Final
 

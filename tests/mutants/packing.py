@@ -1,4 +1,4 @@
-"""Mutants of packing, reassembly and delivery: what becomes of messages on their way."""
+"""Mutants of packing, fragmentation and reassembly."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of recovery: the commit token, the exchange of old messages, the two configurations."""
+"""Mutants of recovery: the commit token, message exchange and configuration delivery."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Mutants of the secure transport: nonces, replay windows, sessions, pieces, hints."""
+"""Mutants of the secure transport: nonces, replay windows, sessions, fragments and ICMP hints."""
 
 from typing import Final
 

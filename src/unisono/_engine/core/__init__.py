@@ -1,9 +1,7 @@
-"""Core: one node without I/O: ring, services and back-pressure behind the five verbs of a machine.
+"""The sans-I/O core of a node: the ring, the services and back-pressure between them.
 
-Interface:   `NodeCore`: `receive`, `submit`, `expire`, `deadline`, `drain`; `carry_out` for the
-             drivers of a machine that is no part of it.
-Invariants:  it is the only thing that a driver drives, in the daemon, the simulator and the tests.
-Corosync:    exec/main.c, without its sockets.
+The daemon, the simulator and the tests all drive the same `NodeCore`. It corresponds to Corosync's
+exec/main.c without the sockets.
 """
 
 from unisono._engine.core.effects import carry_out

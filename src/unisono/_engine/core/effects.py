@@ -1,15 +1,13 @@
-"""Effects: the one loop that carries out what a machine wants done.
+"""The loop that executes a state machine's effects.
 
-Interface:   `carry_out`, for drivers and tests of one machine.
-Invariants:  one by one, in the machine's order; what comes of an effect follows after those that
-             were there before it. A machine that never has done is an error of ours.
+Effects run one at a time and in order; those that they cause run after the ones already drained.
 """
 
 from collections.abc import Callable
 from typing import Any, Final
 
 ROUNDS_MAX: Final = 100_000
-"""Of `drain` in one call; more means that a machine and its driver answer each other for ever."""
+"""The most `drain` calls per run; more indicates a livelock between machine and driver."""
 
 
 def carry_out(
@@ -17,11 +15,13 @@ def carry_out(
     handle: Callable[[Any], object],
     is_running: Callable[[], bool] = lambda: True,
 ) -> None:
-    """Give `handle` every effect until there are none, or until the machine is gone."""
+    """Pass each effect to `handle` until none remain or `is_running` returns False."""
     rounds = 0
     while effects := drain():
         rounds += 1
-        assert rounds < ROUNDS_MAX, f"effects without end: {effects[0]}"
+        assert rounds < ROUNDS_MAX, (
+            f"effects still pending after {ROUNDS_MAX} rounds; next is {effects[0]}"
+        )
         for effect in effects:
             handle(effect)
             if not is_running():

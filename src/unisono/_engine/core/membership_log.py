@@ -1,7 +1,4 @@
-"""Membership log: the membership lines that administrators look for in the log.
-
-Corosync:    corosync exec/totemsrp.c, log of memb_state_operational_enter.
-"""
+"""Membership log lines, worded as in Corosync's memb_state_operational_enter (exec/totemsrp.c)."""
 
 from collections.abc import Iterable
 
@@ -9,9 +6,9 @@ from unisono._base.ring_interface import ConfigurationChanged
 
 
 def membership_text(event: ConfigurationChanged, left: Iterable[int]) -> str:
-    """`A new membership (1.c) was formed. Members joined: 2 left: 3` for a regular configuration.
+    """Format a line such as `A new membership (1.c) was formed. Members joined: 2 left: 3`.
 
-    `left` is told by the transitional configuration before it.
+    `event` is a regular configuration, and `left` comes from the transitional one before it.
     """
     joined, gone = _numbers(event.joined), _numbers(left)
     text = f"A new membership ({event.ring}) was formed. Members"
@@ -19,7 +16,7 @@ def membership_text(event: ConfigurationChanged, left: Iterable[int]) -> str:
 
 
 def members_text(event: ConfigurationChanged) -> str:
-    """`Members[3]: 1 2 3`."""
+    """Format a line such as `Members[3]: 1 2 3`."""
     return f"Members[{len(event.members)}]:{_numbers(event.members)}"
 
 

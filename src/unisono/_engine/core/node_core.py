@@ -1,11 +1,9 @@
-"""Node core: ring, services and back-pressure of one node, with one ordered list of effects.
+"""Connects one node's ring and services, and merges their effects into one ordered list.
 
-Interface:   datagrams, requests of local clients and of the daemon, and times in; effects out,
-             which a driver carries out in their order.
-Corosync:    exec/main.c (deliver_fn, corosync_totem_stats), ipc_glue.c's flow control.
-Invariants:  an accepted request is never lost: a multicast that the ring refuses waits in order,
-             and clients are paused as long as one waits. Own deliveries reach own clients before
-             the message leaves the host. A crash between any two effects leaves nothing half said.
+An accepted request is never lost: a multicast that the ring refuses is queued in order, and clients
+are paused while any is queued. Local clients receive this node's messages before they leave the
+host. A crash between any two effects is safe. See deliver_fn and corosync_totem_stats in Corosync's
+exec/main.c, and the flow control in exec/ipc_glue.c.
 """
 
 from collections import deque
@@ -49,13 +47,13 @@ from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX, REFUSED_MULTICASTS_
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
 
 QUEUE_CRITICAL: Final = 0.75
-"""Level of the send queue at which clients are read no more (totempg's q_level critical)."""
+"""The send queue level at which clients are paused (totempg's critical q_level)."""
 QUEUE_RELIEVED: Final = 0.5
-"""Level at which they are read again."""
+"""The send queue level below which clients are resumed."""
 READERS_NS: Final = 5 * MS
-"""How often the clients' unread output is looked at while it holds the ring back."""
+"""How often client output queues are polled while a lagging client is still reading."""
 ASLEEP_NS: Final = 1_000 * MS
-"""The same when the ring does not wait for those that are behind."""
+"""How often client output queues are polled when the ring is not waiting for any client."""
 _ALL_MIB: Final = CLIENTS_OUTPUT_BYTES_MAX // MIB
 _FOR_SERVICES: Final = frozenset(
     (
@@ -73,50 +71,50 @@ _FOR_SERVICES: Final = frozenset(
 
 
 class Ring(Protocol):
-    """What orders messages: `Totem`, or less in tests."""
+    """The ordering layer as `NodeCore` uses it: `Totem`, or a stub in tests."""
 
     @property
     def queue_level(self) -> float:
-        """How full the send queue is, 0 to 1."""
+        """The fill level of the send queue, from 0 to 1."""
 
     def has_room(self, payload_bytes: int) -> bool:
-        """Whether a Multicast of that many bytes would be accepted now."""
+        """Return True if a `Multicast` of this size would be accepted now."""
 
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
-        """One datagram of the network."""
+        """Process one datagram from the network."""
 
     def submit(self, request: Any, now: Nanos) -> Submitted:
-        """A request; only a Multicast can be refused."""
+        """Process a request. Only a `Multicast` can be refused."""
 
     def send_alone(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
-        """`submit` and `drain` of an agreed message for which nothing has to wait; or None."""
+        """Send an agreed message immediately and return its effects, or None if it must be queued."""
 
     def receive_alone(
         self, datagram: Buffer, source: NodeId | None, now: Nanos
     ) -> Delivered | None:
-        """`receive` and `drain` of a datagram that is the next message; or None."""
+        """Deliver the next message directly, or return None if `receive` must be used."""
 
     def expire(self, now: Nanos) -> None:
-        """The deadline has come."""
+        """Handle all timers that are due."""
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called."""
+        """Return when `expire` must be called next, or None."""
 
     def drain(self, now: Nanos | None = None) -> list[Any]:
-        """The effects so far, in order."""
+        """Remove and return the pending effects, in order."""
 
 
 class ShortWay:
-    """The way of a message that is alone, wherever it is open."""
+    """The policy for using the ring's fast paths; this default uses them whenever possible."""
 
     def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
-        """The ring's effects, its delivery first; None: the request has to be submitted."""
+        """Return the ring's effects, local delivery first, or None if `request` must be submitted."""
         return None if request.guarantee else ring.send_alone(request.group, request.payload, now)
 
     def receive(
         self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
     ) -> Delivered | None:
-        """What is delivered at once; None: the ring has to look at the datagram."""
+        """Return the delivered message, or None if the datagram needs the general path."""
         return ring.receive_alone(datagram, source, now)
 
 
@@ -124,42 +122,42 @@ SHORT_WAY: Final = ShortWay()
 
 
 class Services(Protocol):
-    """What stands above the ring: `ServiceManager`, or less in tests."""
+    """The layer above the ring as `NodeCore` uses it: `ServiceManager`, or a stub in tests."""
 
     @property
     def accepting(self) -> bool:
-        """Whether requests of clients are welcome."""
+        """Whether client requests are being accepted."""
 
     @property
     def agreed(self) -> bool:
-        """Whether the services agree on the present configuration."""
+        """Whether sync has completed for the current configuration."""
 
     def describe(self, client: ClientId) -> str:
-        """A client in words."""
+        """Return a description of `client` for the log."""
 
     def receive(self, event: Any, now: Nanos) -> None:
-        """A message or a configuration of the ring."""
+        """Process a message or configuration change from the ring."""
 
     def submit(self, request: Any, now: Nanos) -> Any:
-        """A request of a client or of the daemon."""
+        """Process a request from a client or from the daemon."""
 
     def relay(
         self, client: ClientId, message: memoryview, send_alone: Any, now: Nanos
     ) -> list[Any] | None:
-        """What comes of a message that is alone, with the ring's delivery first; or None."""
+        """Send a client's message on the fast path and return the effects, or return None."""
 
     def expire(self, now: Nanos) -> None:
-        """The deadline has come."""
+        """Handle all timers that are due."""
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called."""
+        """Return when `expire` must be called next, or None."""
 
     def drain(self) -> list[Any]:
-        """The effects so far, in order."""
+        """Remove and return the pending effects, in order."""
 
 
 class NodeCore:
-    """One node. A driver feeds it, then carries out what `drain` returns, in that order."""
+    """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
         "_effects", "_has_ring_work", "_is_answering", "_is_asked", "_is_fed", "_is_unfinished",
@@ -177,10 +175,16 @@ class NodeCore:
         shown: Collection[type] = (),
         short_way: ShortWay = SHORT_WAY,
     ) -> None:
-        """`queues` tells what each local client has not read yet; `short_way`: for the simulator.
+        """Connect `ring` and `services`.
 
-        `shown`: kinds of what ring and services say to each other (Delivered,
-        ConfigurationChanged, Multicast, SyncFinished) that are effects as well, for watchers.
+        Args:
+            ring: The ordering layer.
+            services: The layer that consumes ordered messages.
+            queues: Returns the output queue of each local client.
+            bounds: The limits on unread client output.
+            observed: Types of internal events, such as `Delivered` or `Multicast`, that are also
+                emitted as effects.
+            fast_path: The fast path policy, which the simulator replaces.
         """
         self._ring = ring
         self._services = services
@@ -191,30 +195,30 @@ class NodeCore:
         self._refused: deque[Multicast] = deque()
         self._refused_in_sync: deque[Multicast] = deque()
         self._has_ring_work = False
-        """Whether the ring may have something to say."""
+        """Whether the ring may have pending effects."""
         self._is_fed = False
-        """Whether the services may."""
+        """Whether the services may have pending effects."""
         self._is_asked = False
-        """Whether that is the answer to one request of a client."""
+        """Whether a request was submitted to the services since they were last drained."""
         self._is_unfinished = False
         self._look_at: Nanos | None = None
-        """When to look at the clients' unread output."""
+        """When to poll the clients' output queues next."""
         self._looked_at = -READERS_NS
         self._left: tuple[NodeId, ...] = ()
         self._view: ConfigurationChanged | None = None
         self.paused = True
-        """Whether no client may be read; none before the first configuration is agreed upon."""
+        """Whether reading from clients is paused, as it is until the first sync completes."""
         self.has_agreed = False
-        """Whether one ever was."""
+        """Whether any sync has completed."""
         self._is_answering = False
-        """Whether those who only ask are read while the others are paused."""
+        """Whether queries are still being answered while clients are paused."""
         self.readers = Readers(bounds)
-        """How far local clients are behind."""
+        """Tracks how far local clients lag behind in reading their output."""
 
-    # -- the verbs ---------------------------------------------------------------------------------
+    # -- driver interface --------------------------------------------------------------------------
 
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
-        """Take one datagram, whose memory must not change."""
+        """Process one datagram, which must not be modified afterwards."""
         delivered = self._short_way.receive(self._ring, datagram, source, now)
         if delivered is None:
             self._ring.receive(datagram, source, now)
@@ -223,10 +227,10 @@ class NodeCore:
             self._deliver(delivered, now)
 
     def submit(self, request: Any, now: Nanos) -> bool:
-        """Take a request. False: carry out what `drain` returns before submitting another."""
+        """Process a request, and return False if effects must be drained before the next one."""
         kind = type(request)
         if kind in _FOR_SERVICES:
-            if self._is_asked:  # the first of several: one alone is ordered by `drain`
+            if self._is_asked:  # flush the previous request; only the last is left for `drain`
                 self._take_services(now)
             self._services.submit(request, now)
             self._is_fed = self._is_asked = True
@@ -238,7 +242,7 @@ class NodeCore:
         if kind is Multicast:
             self._order(request, now)
         elif kind is ClientBehind and request.is_slow and not self.readers.knows(request.client):
-            self._look_at_readers(now)  # much may come before the next look is due
+            self._look_at_readers(now)  # much more output may arrive before the next poll
         elif kind is ClientBehind:
             due = Nanos(max(now, self._looked_at + READERS_NS))
             if self._look_at is None or due < self._look_at:
@@ -248,9 +252,10 @@ class NodeCore:
         return True
 
     def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
-        """Take a request of a client that is one message, when nothing has to come before it.
+        """Try to send a client's single message on the fast path.
 
-        It is delivered here at once, and leaves with the next `drain`. False: `submit` it.
+        On success the message is delivered locally at once and sent with the next `drain`.
+        Otherwise return False; the caller must then use `submit`.
         """
         if (
             self.paused
@@ -271,7 +276,7 @@ class NodeCore:
         return True
 
     def expire(self, now: Nanos) -> None:
-        """Act on what is due."""
+        """Handle all timers that are due."""
         for machine in (self._ring, self._services):
             due = machine.deadline()
             if due is not None and due <= now:
@@ -281,7 +286,7 @@ class NodeCore:
             self._look_at_readers(now)
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called next; 0 means at once."""
+        """Return when `expire` must be called next: 0 for immediately, None for never."""
         if self._is_unfinished:
             return Nanos(0)
         due = self._ring.deadline()
@@ -291,7 +296,7 @@ class NodeCore:
         return due
 
     def drain(self, now: Nanos) -> list[Any]:
-        """Let ring and services talk until neither has anything to say; what is to be done."""
+        """Exchange events between the ring and the services, then return the pending effects."""
         if self._is_fed:
             self._take_services(now, is_last=True)
         if self._has_ring_work or self._is_fed:
@@ -315,22 +320,22 @@ class NodeCore:
                 break
         self._balance()
 
-    # -- facts -------------------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------
 
     @property
     def refused(self) -> int:
-        """Multicasts that wait for the ring."""
+        """The number of multicasts that are waiting for space in the send queue."""
         return len(self._refused) + len(self._refused_in_sync)
 
     @property
     def refused_bytes(self) -> int:
-        """Bytes of these."""
+        """The total payload size of the multicasts that are waiting for space in the send queue."""
         return sum(len(each.payload) for each in (*self._refused, *self._refused_in_sync))
 
     # -- from the ring -----------------------------------------------------------------------------
 
     def _tell_ring(self, request: Any, now: Nanos) -> None:
-        """A request that is never refused."""
+        """Submit a request that the ring cannot refuse."""
         self._ring.submit(request, now)
         self._has_ring_work = True
 
@@ -341,7 +346,7 @@ class NodeCore:
             if kind is Delivered:
                 self._deliver(effect, now)
             elif kind is SendAll:
-                if self._is_fed:  # own deliveries first: clients run while we talk to the kernel
+                if self._is_fed:  # deliver locally first, so that clients run while we send
                     self._take_services(now)
                 done.append(effect)
             elif kind is ConfigurationChanged:
@@ -373,7 +378,10 @@ class NodeCore:
     # -- from the services -------------------------------------------------------------------------
 
     def _take_services(self, now: Nanos, *, is_last: bool = False) -> None:
-        """`is_last`: nothing more is submitted now that could travel in the same datagram."""
+        """Dispatch the services' effects.
+
+        `is_last` means that no further message will follow that could share a datagram.
+        """
         self._is_fed = self._is_asked = False
         done = self._effects
         effects = self._services.drain()
@@ -394,7 +402,7 @@ class NodeCore:
                 if self._view is not None:
                     ring, text = effect.ring, members_text(self._view)
                     done.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
-            elif kind is Leave or kind is FormAnew:  # the services have said goodbye
+            elif kind is Leave or kind is FormAnew:  # the services have finished leaving
                 self._tell_ring(effect, now)
             else:
                 done.append(effect)
@@ -406,10 +414,10 @@ class NodeCore:
     # -- back-pressure -----------------------------------------------------------------------------
 
     def _order(self, request: Multicast, now: Nanos) -> None:
-        """Give a message to the ring, now or as soon as it takes it.
+        """Submit a multicast to the ring, or queue it until the ring accepts it.
 
-        What was refused before a configuration change waits until the services agree again; what
-        they say to agree does not wait behind it.
+        Messages refused before a configuration change wait until sync completes. Sync messages use
+        a separate queue, so that they are not blocked by them.
         """
         self._has_ring_work = True
         queue = self._refused if self._services.agreed else self._refused_in_sync
@@ -417,12 +425,12 @@ class NodeCore:
             if self._shown:
                 self._show(request)
             return
-        # Clients are paused as soon as one waits, so this many would mean that we are wrong.
+        # Clients are paused as soon as one message is queued, so reaching this limit is a bug.
         assert len(queue) < REFUSED_MULTICASTS_MAX
         queue.append(request)
 
     def _offer_refused(self, now: Nanos) -> bool:
-        """Whether the ring took any of what it had refused."""
+        """Resubmit refused multicasts, and return True if the ring accepted any."""
         if self._refused_in_sync and self._offer(self._refused_in_sync, now):
             return True
         return bool(self._refused) and self._services.agreed and self._offer(self._refused, now)
@@ -438,7 +446,7 @@ class NodeCore:
         return is_taken
 
     def _balance(self) -> None:
-        """Pause or resume the clients by the levels."""
+        """Pause or resume the clients according to the send queue level and the sync state."""
         level = self._ring.queue_level
         if not self._services.accepting or self._refused or level >= QUEUE_CRITICAL:
             if not self.paused:
@@ -450,7 +458,7 @@ class NodeCore:
         self._let_ask(level)
 
     def _let_ask(self, level: float) -> None:
-        """Answer questions while the members come to agree, unless messages wait for the ring."""
+        """Keep answering queries during sync, unless messages are backed up."""
         is_waiting = self._refused or self._refused_in_sync or level >= QUEUE_RELIEVED
         is_answering = self.paused and self.has_agreed and not is_waiting
         if is_answering != self._is_answering:
@@ -459,7 +467,7 @@ class NodeCore:
                 self._effects.append(AnswerClients() if is_answering else PauseClients())
 
     def _look_at_readers(self, now: Nanos) -> None:
-        """Hold the groups of clients that are behind and read, or slow the ring down for them."""
+        """Poll the client output queues, and hold groups or throttle the ring for lagging clients."""
         self._looked_at = now
         readers, queues = self.readers, self._queues()
         level, awake, asleep = readers.level, readers.awake, readers.asleep
@@ -482,7 +490,7 @@ class NodeCore:
             self._look_at = None
 
     def _tell_asleep(self, before: dict[ClientId, int], present: set[ClientId]) -> None:
-        """Name who has stopped reading, or reads again; end the worst when memory is short."""
+        """Log clients that stopped or resumed reading, and disconnect one if memory is short."""
         asleep, describe = self.readers.asleep, self._services.describe
         for client in asleep.keys() - before.keys():
             event = Log(LogEvent.CLIENT_ASLEEP, client, asleep[client], describe(client))
@@ -491,5 +499,7 @@ class NodeCore:
             self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
         surplus = self.readers.surplus
         if surplus is not None:
-            reason = f"it does not read, and all clients leave more than {_ALL_MIB} MiB unread"
+            reason = (
+                f"client is not reading and unread output of all clients exceeds {_ALL_MIB} MiB"
+            )
             self._effects.append(Disconnect(surplus, reason, LogEvent.CLIENT_TOO_SLOW))

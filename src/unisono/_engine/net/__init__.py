@@ -1,1 +1,1 @@
-"""Transports that carry the ring: protocol state machines and their sockets."""
+"""The transports that carry ring traffic: their protocol state machines and sockets."""

@@ -1,12 +1,13 @@
-"""Totem: the single ring protocol as one machine; datagrams in, order and membership out.
+"""The Totem single ring protocol as a sans-I/O state machine.
 
-Interface:   Totem SRP and totempg as Corosync 3 does, with real SAFE delivery between Unisono
-             members.
-Corosync:    corosync exec/totemsrp.c, totempg.c; Amir et al., "The Totem Single-Ring Ordering and
-             Membership Protocol", ACM TOCS 1995.
-Invariants:  owners carry out each drained list in order, feed what comes of it back in, and drain
-             again until the list is empty, before they give the machine its next datagram.
-Must not:    sockets, clock, randomness, logging, services.
+`Totem` consumes datagrams and produces totally ordered messages and membership changes. It
+implements SRP and totempg as Corosync 3 does (exec/totemsrp.c, totempg.c), and adds real safe
+delivery between Unisono members. See Amir et al., "The Totem Single-Ring Ordering and Membership
+Protocol", ACM TOCS 1995.
+
+The caller must execute drained effects in order, feed their results back, and drain until no
+effects remain before it passes in the next datagram. This package uses no sockets, clocks,
+randomness or logging.
 """
 
 from unisono._engine.totem.machine import Reconfigure, Start, Totem

@@ -1,7 +1,7 @@
-"""What the parts of one node's machine have in common: who it is, and where their output goes.
+"""State shared by all parts of one Totem state machine.
 
-Invariants:  one list of effects, in order. It is emptied and never replaced, as is the row of
-             deadlines, so that each part may keep them.
+The effect list and the deadline list are mutated but never replaced, so the parts may keep direct
+references to them.
 """
 
 from collections import deque
@@ -31,11 +31,11 @@ COUNTERS: Final = (
         for way in ("sent", "received")
     ),
 )
-"""What a node counts. What happens with each message has few of them."""
+"""The names of the node's counters. Few are updated per message, to keep that path cheap."""
 
 
 class Context:
-    """One for each machine."""
+    """The settings, node ID, timers, counters and pending effects of one state machine."""
 
     __slots__ = ("counters", "effects", "me", "settings", "timers", "to_self")
 
@@ -45,5 +45,5 @@ class Context:
         self.timers = Timers()
         self.effects: list[object] = []
         self.to_self: deque[RingMessage] = deque()
-        """A ring of one passes its tokens to itself; they never leave the machine."""
+        """Tokens that a single-node ring passes to itself without using the network."""
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)

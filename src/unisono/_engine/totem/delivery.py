@@ -1,10 +1,9 @@
-"""Delivery: packets in order become messages, configurations take their place between them.
+"""Delivery of ordered packets and configuration changes to the layer above.
 
-Corosync:    corosync exec/totempg.c (totempg_deliver_fn, totempg_waiting_trans_ack_cb); exec/
-             totemsrp.c (messages_deliver_to_app).
-Invariants:  while the services agree after a configuration change, each packet is handed out alone,
-             so that what they answer takes effect before the next one; synchronisation has
-             reassembly buffers of its own, and the others wait untouched until it is over.
+During sync, packets are delivered one at a time, so that the services' response takes effect before
+the next packet. Sync has its own reassembly buffers; the regular ones are left untouched until it
+ends. See totempg_deliver_fn and totempg_waiting_trans_ack_cb in Corosync's exec/totempg.c, and
+messages_deliver_to_app in exec/totemsrp.c.
 """
 
 from collections import deque
@@ -21,7 +20,7 @@ from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES, Mcast
 
 
 class Delivery:
-    """Turns ordered packets and configurations into effects."""
+    """Converts ordered packets and configuration changes into effects."""
 
     __slots__ = ("_effects", "_leavers", "_normal", "_sync", "_untold", "assembler",
                  "is_told", "ring", "syncing", "waiting")  # fmt: skip
@@ -32,24 +31,24 @@ class Delivery:
         self._sync = Assembler()
         self._leavers: tuple[NodeId, ...] = ()
         self._untold = 0
-        """Configurations among the effects that the owner has not taken yet."""
+        """The number of configuration changes in the effect list that have not been drained."""
         self.assembler = self._normal
         self.waiting: deque[Mcast | ConfigurationChanged] = deque()
-        """What is in order, and comes behind a synchronisation that is not over."""
+        """Ordered packets and configuration changes that are queued behind an unfinished sync."""
         self.syncing = False
-        """True from a transitional configuration until the services agree on the regular one."""
+        """True from a transitional configuration until sync completes on the regular one."""
         self.ring: RingId | None = None
-        """The regular configuration that was handed out last."""
+        """The ID of the most recently installed regular configuration."""
         self.is_told = False
-        """`syncing` as the owner knows it: what it answers belongs to that time."""
+        """The value of `syncing` as seen by the caller, which only knows the drained effects."""
 
-    # -- from the ring ----------------------------------------------------------------------------
+    # -- input from the ring -----------------------------------------------------------------------
 
     def deliver(self, store: SortQueue) -> None:
-        """Hand out the messages of `store` up to the first gap, or the first not yet safe.
+        """Deliver the messages in `store` up to the first gap or unconfirmed safe message.
 
-        What is behind a safe message waits with it, as the order is the same for both guarantees.
-        Corosync's members do not wait for safe ones.
+        Agreed messages wait behind a safe one, because both share one total order. Corosync members
+        do not wait for safe messages.
         """
         messages, packet = store.messages, self._packet
         seq = store.delivered
@@ -63,11 +62,11 @@ class Delivery:
         store.delivered = seq
 
     def deliver_rest(self, store: SortQueue, companions: Collection[NodeId]) -> None:
-        """Hand out what is left of a ring that broke, in the transitional configuration.
+        """Deliver the remaining messages of the old ring in the transitional configuration.
 
-        Up to the first gap everything is delivered; beyond it only what members of the transitional
-        configuration sent, because a message in the gap may have caused the others (the paper's
-        recovery protocol, its last step). Safe messages that nobody confirmed are among these.
+        Everything up to the first gap is delivered, including unconfirmed safe messages. After a
+        gap, only messages from `trans_members` are, because the others may causally depend on a
+        missing message. This is the last step of the paper's recovery protocol.
         """
         gap = False
         seq = store.delivered
@@ -91,7 +90,7 @@ class Delivery:
         left: tuple[NodeId, ...] = (),
         joined: tuple[NodeId, ...] = (),
     ) -> None:
-        """Hand out a configuration behind everything that was ordered before it."""
+        """Deliver a configuration change after all messages that were ordered before it."""
         change = ConfigurationChanged(kind, ring, members, left, joined)
         if self.syncing or self.waiting:
             self.waiting.append(change)
@@ -99,22 +98,22 @@ class Delivery:
             self._install(change)
 
     def _packet(self, message: Mcast) -> None:
-        """Hand out one packet, at once when nothing stands in its way."""
+        """Deliver one packet, or queue it if a sync is in progress."""
         if self.syncing or self.waiting:
             self.waiting.append(message)
         else:
             self._open(message)
 
-    # -- to and from the owner --------------------------------------------------------------------
+    # -- interface to the caller -------------------------------------------------------------------
 
     def sync_finished(self, ring: RingId) -> None:
-        """The services agree on `ring`; ignored when a later configuration is out already."""
+        """End the sync for `ring`, unless a later configuration has already been installed."""
         if ring == self.ring:
             self.syncing = self.is_told = False
             self.assembler = self._normal
 
     def take_effects(self) -> list[object]:
-        """What the owner gets now of all effects; empty only when nothing is left."""
+        """Remove and return the next batch of effects, which is empty only if none remain."""
         effects = self._effects
         if not effects and self.waiting:
             self._proceed()
@@ -124,7 +123,7 @@ class Delivery:
         return taken
 
     def _proceed(self) -> None:
-        """Hand out what waits: one packet or configuration while syncing, else all."""
+        """Deliver queued items, stopping after the first one that has effects during sync."""
         waiting = self.waiting
         while waiting:
             item = waiting.popleft()
@@ -136,9 +135,10 @@ class Delivery:
                 return
 
     def _split(self) -> int:
-        """How many of the effects to hand out now: a configuration goes alone.
+        """Return the size of the next batch, in which a configuration change is always alone.
 
-        What the owner answers to a message of before must not be taken for part of what follows.
+        Otherwise the caller's response to an earlier message could be mistaken for part of the
+        sync.
         """
         effects = self._effects
         place = next(n for n, each in enumerate(effects) if isinstance(each, ConfigurationChanged))
@@ -155,8 +155,7 @@ class Delivery:
             self.syncing = True
             self._leavers = change.left
         else:
-            # Only now: what the transitional configuration still delivered belongs to the old
-            # buffers.
+            # Wait until now, because the transitional configuration still used the old buffers.
             for node in self._leavers:
                 self._normal.forget(node)
             self._sync.clear()
@@ -167,7 +166,7 @@ class Delivery:
 
     def _open(self, message: Mcast) -> None:
         if message.encapsulated:
-            return  # its content was delivered as part of the old ring
+            return  # its payload was delivered with the old ring's messages
         effects = self._effects
         origin = message.origin
         ring, seq = message.ring, message.seq

@@ -1,11 +1,10 @@
-"""Doubts: nodes that ask for a ring again and again, and it forms without them.
+"""Exponential back-off for nodes that repeatedly fail to join the ring.
 
-Interface:   `heard` while a ring forms, `settle` when it has; `holds` is asked before somebody who
-             is not on the ring may disturb it.
-Corosync:    none: Corosync listens to every join (totemsrp.c).
-Invariants:  the first tries are free; then a node has to wait, each time twice as long, and must
-             show that it agrees to all who are on the ring; who gets into a ring is trusted again.
-             A ring that has lost a member waits for nobody who agrees: it may need him for quorum.
+Corosync reacts to every join (exec/totemsrp.c), so such a node keeps breaking the ring. We allow a
+few attempts without penalty. After that the node is ignored for a period that doubles each time,
+and is admitted only if its proposal includes all current members. Joining successfully resets the
+back-off. When the ring loses a member, the waiting periods end, because those nodes may be needed
+for quorum.
 """
 
 from collections.abc import Collection
@@ -16,49 +15,52 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.limits import NODES_MAX
 
 FREE_TRIES: Final = 3
-"""A ring that formed without a node that was heard may have been in a hurry."""
+"""Failed attempts allowed before back-off starts; a ring may simply have formed too quickly."""
 DOUBLINGS_MAX: Final = 4
-"""From then on a node waits for one token and consensus time-out, and at last for 16 of them."""
+"""The delay grows from one token plus consensus timeout to at most 16 times that."""
 
 
 @dataclass(slots=True)
 class _Doubt:
     tries: int
     until: Nanos
-    """Before that it is not listened to."""
+    """The time until which the node is ignored."""
     asked_at: Nanos | None = None
-    """When it was asked last whether it agrees to this ring."""
+    """When the node was last probed for agreement with this ring."""
     is_told: bool = False
-    """Whether the log has said that it does not."""
+    """Whether the node's disagreement has been logged."""
     refusals: int = 0
-    """Questions in a row that it answered with a ring that we cannot agree to."""
+    """Consecutive probes that the node answered with an unacceptable proposal."""
     is_answered: bool = True
 
 
 class Doubts:
-    """Those of one node."""
+    """Tracks failed join attempts and decides which non-members to ignore."""
 
     __slots__ = ("_about", "heard", "named", "refused")
 
     def __init__(self) -> None:
         self._about: dict[NodeId, _Doubt] = {}
         self.heard: set[NodeId] = set()
-        """Who has proposed a ring since the last one broke."""
+        """Nodes whose joins were processed since the last ring formed."""
         self.named: dict[NodeId, set[NodeId]] = {}
-        """With whom each node that is not on the ring has proposed one, for the log."""
+        """The nodes that each non-member has included in its proposals, for logging."""
         self.refused: set[NodeId] = set()
-        """Who has proposed one that this node cannot agree to."""
+        """Nodes that have sent an unacceptable proposal."""
 
     def settle(
         self, before: Collection[NodeId], members: Collection[NodeId], patience_ns: int, now: Nanos
     ) -> None:
-        """A ring has formed. `patience_ns`: a token and a consensus time-out."""
+        """Update the back-off state after a ring has formed.
+
+        The initial delay, `base_delay_ns`, is the token timeout plus the consensus timeout.
+        """
         for node in members:
             self._about.pop(node, None)
             self.named.pop(node, None)
         if not set(before) <= set(members):
             self.vouch(self._about.keys(), now)
-        if len(members) > 1:  # who is alone has nothing to defend
+        if len(members) > 1:  # a single node has no ring to protect
             self.refused |= self.heard
         for node in self.refused.difference(before, members):
             self._fail(node, patience_ns, now)
@@ -66,7 +68,7 @@ class Doubts:
         self.refused.clear()
 
     def refuse(self, node: NodeId) -> None:
-        """The node proposes a ring that we cannot agree to."""
+        """Record that `node` has sent an unacceptable proposal."""
         self.refused.add(node)
         doubt = self._about.get(node)
         if doubt is not None and not doubt.is_answered:
@@ -74,17 +76,17 @@ class Doubts:
             doubt.refusals += 1
 
     def note(self, node: NodeId, proposed: Collection[NodeId]) -> None:
-        """The node proposes a ring with these, whether or not that counts."""
+        """Record a valid proposal from `node`, even if it will be ignored."""
         if (doubt := self._about.get(node)) is not None:
             doubt.refusals = 0
         if node in self.named or len(self.named) < NODES_MAX:
             named = self.named.setdefault(node, set())
-            if len(named) < NODES_MAX:  # one that makes up names does not fill our memory
+            if len(named) < NODES_MAX:  # bound the memory that forged node IDs can use
                 named.update(proposed)
 
     def _fail(self, node: NodeId, patience_ns: int, now: Nanos) -> None:
         if node not in self._about and len(self._about) >= NODES_MAX:
-            return  # without a nodelist, anybody can make up ids
+            return  # without a nodelist, node IDs can be forged freely
         doubt = self._about.setdefault(node, _Doubt(0, now))
         doubt.tries += 1
         more = doubt.tries - FREE_TRIES - 1
@@ -92,17 +94,17 @@ class Doubts:
             doubt.until = Nanos(now + (patience_ns << min(more, DOUBLINGS_MAX)))
 
     def holds(self, node: NodeId, *, agrees: bool, now: Nanos) -> bool:
-        """Whether what the node says now is to be ignored."""
+        """Return True if messages from `node` must be ignored for now."""
         doubt = self._about.get(node)
         if doubt is None or doubt.tries <= FREE_TRIES:
             return False
         return not agrees or now < doubt.until
 
     def may_ask(self, node: NodeId, pause_ns: int, now: Nanos) -> bool:
-        """Whether it is time to ask a node in doubt if it agrees by now; counts as asked.
+        """Return True, and record the probe, if it is time to ask `node` whether it now agrees.
 
-        Each question breaks the ring that the node is on, if that ring has Corosync members. Where
-        the node lists differ it is of no use: so it comes twice as late each time.
+        Each probe breaks the node's own ring if that has Corosync members, and is futile if the
+        nodelists differ, so the interval doubles with each refusal.
         """
         doubt = self._about[node]
         pause_ns <<= min(doubt.refusals, DOUBLINGS_MAX)
@@ -113,12 +115,12 @@ class Doubts:
         return True
 
     def silence_ns(self, pause_ns: int) -> int:
-        """How long not to call for others, as they answer with rings that we cannot agree to."""
+        """Return how long to suppress merge detects because they provoke unacceptable proposals."""
         refusals = max((doubt.refusals for doubt in self._about.values()), default=0)
         return pause_ns << min(refusals, DOUBLINGS_MAX) if refusals else 0
 
     def has_refused(self, node: NodeId, wait_ns: int, now: Nanos) -> bool:
-        """Whether it had time to agree and goes on asking for another ring; True once."""
+        """Return True, only once, if `node` was probed at least `wait_ns` ago."""
         doubt = self._about[node]
         if doubt.is_told or doubt.asked_at is None or now < doubt.asked_at + wait_ns:
             return False
@@ -126,12 +128,12 @@ class Doubts:
         return True
 
     def vouch(self, nodes: Collection[NodeId], now: Nanos) -> None:
-        """Somebody on the ring proposes these: they need not wait any more."""
+        """End the waiting period for `nodes`."""
         for node, doubt in self._about.items():
             if node in nodes:
                 doubt.until = min(doubt.until, now)
 
     @property
     def until(self) -> Nanos:
-        """When the last of them may try again."""
+        """The time at which the last waiting period ends."""
         return max((doubt.until for doubt in self._about.values()), default=Nanos(0))

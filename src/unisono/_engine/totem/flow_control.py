@@ -1,9 +1,8 @@
-"""Flow control: how much a visit of the token may send, and this node's shares in its counts.
+"""Flow control: how many messages a member may send on each token visit.
 
-Corosync:    corosync exec/totemsrp.c (fcc_calculate, fcc_rtr_limit, fcc_token_update); the paper's
-             flow control mechanism, whose names my_trc and my_pbl have here.
-Invariants:  every node replaces its own share only; what nobody can account for is dropped once
-             the ring is silent.
+Each member replaces only its own share of the token's fcc and backlog; any unexplained remainder is
+dropped once the ring is idle. The names my_trc and my_pbl are from the paper. See fcc_calculate,
+fcc_rtr_limit and fcc_token_update in Corosync's exec/totemsrp.c.
 """
 
 from typing import Final
@@ -20,23 +19,23 @@ U32: Final = 0xFFFF_FFFF
 
 
 class FlowControl:
-    """This node's part of the window."""
+    """This node's share of the flow control window."""
 
     __slots__ = ("_effects", "_visit_max", "my_pbl", "my_trc", "window")
 
     def __init__(self, settings: RingSettings, effects: list[object]) -> None:
         self._effects = effects
         self.my_trc = 0
-        """What this node sent, or claimed, at the last visit: its share of the token's fcc."""
+        """Our share of the token's fcc: the messages sent or reserved on the last visit."""
         self.my_pbl = 0
-        """The packets that waited here then: its share of the token's backlog."""
+        """Our share of the token's backlog: the packets that were queued after the last visit."""
         self.set_window(settings, all_unisono=False)
 
     def set_window(self, settings: RingSettings, *, all_unisono: bool) -> None:
-        """How much may be on its way, by who is on the ring.
+        """Choose the window size according to the kind of members on the ring.
 
-        Among Unisono members fewer rotations carry the same bytes: the receive buffers that they
-        ask for hold the wider window. Those of a Corosync member may not.
+        Unisono members request receive buffers large enough for a wider window, which needs fewer
+        rotations. A Corosync member's buffers may be too small for it.
         """
         if all_unisono:
             self.window = settings.all_unisono_window_size
@@ -46,7 +45,7 @@ class FlowControl:
             self._visit_max = settings.max_messages
 
     def allowance(self, token: Token, backlog: int) -> int:
-        """How many messages this visit may send while `backlog` packets wait here."""
+        """Return how many messages this visit may send, given `backlog` queued packets."""
         allowed = min(self._visit_max, max(0, self.window - token.fcc))
         waiting = token.backlog + backlog - self.my_pbl
         if waiting > 0:
@@ -56,22 +55,22 @@ class FlowControl:
         return allowed
 
     def fitting(self, token: Token, store: SortQueue, allowed: int) -> int:
-        """`allowed`, unless some member's store could have no place for so many more."""
+        """Return `allowed`, or 0 if that many messages could overflow a member's store."""
         margin = max(0, allowed) + self.window
         if seq_distance(store.released, token.seq) > STORED_MESSAGES_MAX - margin:
             return 0
         return max(0, allowed)
 
     def left_while_resting(self, token: Token, sent: int) -> int:
-        """What others have sent, or claim because their readers are behind, is not ours to use."""
+        """Return the window left during a hold, after other members' messages and reservations."""
         return self.window - sent - max(0, token.fcc - self.my_trc)
 
     def count(self, token: Token, sent: int, backlog: int, pace: int) -> None:
-        """Replace this node's shares of fcc and backlog (corosync fcc_token_update)."""
+        """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
         share = sent
         if pace and (claim := self._claim(token, sent, pace)):
             share += claim
-            token.fcc = max(token.fcc, self.my_trc)  # others may have forgotten our last claim
+            token.fcc = max(token.fcc, self.my_trc)  # another member may have reset the count
         token.fcc = min(U32, max(0, token.fcc + share - self.my_trc))
         token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
         if backlog and not self.my_pbl:
@@ -80,11 +79,11 @@ class FlowControl:
         self.my_pbl = backlog
 
     def _claim(self, token: Token, sent: int, pace: int) -> int:
-        """A part of the window that nobody shall use, since our readers are behind.
+        """Return how much of the window to reserve in order to slow down other senders.
 
-        One message in each rotation is always left: a ring without any counts as idle, and its
-        members forget what the token says. Together all claims and messages stay within the window:
-        Corosync's members compute what is left without a sign.
+        One message per rotation always remains available, because members reset the counts on a
+        ring that looks idle. Reservations and messages together never exceed the window, since
+        Corosync computes the remainder with unsigned arithmetic.
         """
         most = self.window - 1
         others = max(0, token.fcc - self.my_trc)

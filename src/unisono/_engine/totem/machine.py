@@ -1,7 +1,7 @@
-"""The machine's five verbs: everything a driver may call.
+"""The Totem state machine's interface to its driver.
 
-Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`.
-Invariants:  one exit for effects; every input passes the transition table.
+Input arrives through `receive`, `submit` and `expire`. All output leaves through `drain`, and every
+state change goes through the transition table in `ring`.
 """
 
 from collections.abc import Collection
@@ -52,12 +52,12 @@ from unisono._engine.totem.wire.srp import (
 
 @event
 class Start:
-    """Begin: after the interface delay the node looks for others."""
+    """Request to start gathering once the configured start delay has passed."""
 
 
 @event
 class Reconfigure:
-    """Other settings hold; `known` as for Totem."""
+    """Request to apply new settings and a new set of permitted nodes (None permits any)."""
 
     settings: RingSettings
     known: Collection[NodeId] | None
@@ -69,10 +69,14 @@ Request: TypeAlias = (
 
 
 class Totem:
-    """One node of the ring. `ring_seq` is the stored ring sequence plus one.
+    """One node's Totem state machine.
 
-    `known` bounds who may join (None: anybody); `jitter` (0 to 1) places this node's joins within
-    send_join.
+    Args:
+        settings: The ring's timeouts and limits.
+        node_id: The ID of this node.
+        ring_seq: The stored ring sequence number plus one.
+        known: The nodes that may join, or None to allow any.
+        jitter: The fraction (0 to 1) of send_join by which this node delays its joins.
     """
 
     __slots__ = (
@@ -103,17 +107,20 @@ class Totem:
         self._hold = self._visit.hold
         known = None if known is None else frozenset(known)
         self._ring = Ring(context, self._visit, self._delivery, store, known=known, jitter=jitter)
-        # Two more verbs, for the message that most are: no call more than need be.
+        # Bind the fast paths directly to save a call per message.
         fast_path = TotemFastPath(
             context, self._ordering, self._delivery, self._hold, self._visit.sender
         )
         self.send_alone = fast_path.send_alone
         self.receive_alone = fast_path.receive_alone
 
-    # -- the verbs --------------------------------------------------------------------------------
+    # -- driver interface --------------------------------------------------------------------------
 
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
-        """Take one UDP payload, whose memory must not change; never raises for bad bytes."""
+        """Process one UDP payload, which must not be modified afterwards.
+
+        Malformed input is logged and dropped.
+        """
         ring = self._ring
         if ring.state is State.STARTING or ring.state is State.LEFT:
             return
@@ -131,7 +138,7 @@ class Totem:
             self._run_to_self(now)
 
     def submit(self, request: Request, now: Nanos) -> Submitted:
-        """Take a request; only a Multicast can be refused, when the send queue is full."""
+        """Process a request. Only a `Multicast` can be refused."""
         match request:
             case Multicast():
                 return self._submit_multicast(request, now)
@@ -159,11 +166,11 @@ class Totem:
         return Submitted.ACCEPTED
 
     def expire(self, now: Nanos) -> None:
-        """Act on every timer that is due at `now`."""
+        """Handle all timers that are due at `now`."""
         pause = self._ring.pause
         if pause.has_missed_token(now):
             pause.flush_stale_input(now)
-            # Before all that is due as well: a token that was kept here meanwhile is not used.
+            # Handle the token loss first, so that a token held during the pause is not used.
             self._context.timers.row[Timer.TOKEN] = 0
         for _ in range(2 * len(Timer)):
             timer = self._context.timers.take_expired(now)
@@ -175,7 +182,7 @@ class Totem:
             self._run_to_self(now)
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called next; 0 means at once."""
+        """Return when `expire` must be called next: 0 for immediately, None for never."""
         ordering = self._ordering
         if self._context.to_self or (
             self._hold.token is not None
@@ -187,11 +194,11 @@ class Totem:
         return None if deadline is None else Nanos(deadline)
 
     def drain(self, now: Nanos | None = None) -> list[object]:
-        """Hand over the effects so far, in order; empty only when nothing is left to hand out.
+        """Remove and return the next batch of effects, which is empty only if none remain.
 
-        With `now`, messages that were submitted while the token rests here leave first, packed
-        together. While the services synchronise, one packet is handed out at a time, so that
-        `SyncFinished` takes effect exactly behind the message that caused it, at every member.
+        If `now` is given and the token is held here, queued messages are packed and sent first.
+        During sync, each batch holds at most one packet, so that on every member `SyncFinished`
+        takes effect directly after the message that caused it.
         """
         if now is not None and self._hold.token is not None:
             if self._ring.pause.has_missed_token(now):
@@ -203,40 +210,40 @@ class Totem:
             return []
         return self._delivery.take_effects()
 
-    # -- facts for drivers and people -------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------
 
     @property
     def state(self) -> State:
-        """Where in its life the node is."""
+        """The current state of the membership protocol."""
         return self._ring.state
 
     @property
     def ring(self) -> RingId:
-        """The ring this node is on or tries to form."""
+        """The ID of the ring that this node is on or is forming."""
         return self._ring.id
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """Members of the last regular configuration, ascending; empty before the first."""
+        """The sorted members of the last regular configuration; empty before the first."""
         return self._ring.members
 
     @property
     def awaited(self) -> list[NodeId]:
-        """Who has not agreed yet, while a ring forms."""
+        """The candidates that have not yet agreed on the membership being gathered."""
         return self._ring.awaited
 
     @property
     def all_unisono(self) -> bool:
-        """Whether every member is known to be Unisono."""
+        """Whether every member is known to run Unisono."""
         return self._ordering.all_unisono
 
     @property
     def counters(self) -> dict[str, int]:
-        """What happened so often."""
+        """The protocol's event counters, by name."""
         return self._context.counters
 
     def statistics(self, now: Nanos) -> dict[str, int]:
-        """The counters, and what follows from them; nothing else is kept for it."""
+        """Return the counters together with the mean rotation time and the token's current absence."""
         interval, silence = self._visit.token_times(now)
         return {
             **self._context.counters,
@@ -246,16 +253,16 @@ class Totem:
 
     @property
     def queue_level(self) -> float:
-        """How full the send queue is, 0 to 1 (0.75 is critical)."""
+        """The fill level of the send queue, from 0 to 1; 0.75 is critical."""
         return self._ordering.queue.bytes_waiting / SEND_QUEUE_BYTES_MAX
 
     @property
     def listens_to_all_at(self) -> Nanos:
-        """When nobody is ignored any more who asked for rings that did not come about."""
+        """The time at which the last join back-off ends."""
         return self._ring.doubts.until
 
     def has_room(self, payload_bytes: int) -> bool:
-        """Whether a Multicast of that many bytes would be accepted now."""
+        """Return True if a `Multicast` of this size would be accepted now."""
         return not self._is_closed() and self._queue_for_new().has_room(payload_bytes)
 
     # -- requests ---------------------------------------------------------------------------------
@@ -273,11 +280,11 @@ class Totem:
         return Submitted.ACCEPTED
 
     def _queue_for_new(self) -> SendQueue:
-        """The services' place in time counts: they may still finish with a ring that is gone."""
+        """Return the queue for new messages, according to the sync state that the caller has seen."""
         return self._ordering.sync_queue if self._delivery.is_told else self._ordering.queue
 
     def _is_closed(self) -> bool:
-        """A leaver takes nothing new, except what ends a synchronisation: others wait for it."""
+        """Return True if this node is leaving; sync messages are exempt, as others wait for them."""
         return self._ordering.is_leaving and not self._ordering.syncing
 
     def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:
@@ -327,7 +334,7 @@ class Totem:
                     self._visit.on_ack(message, now)
 
     def _run_to_self(self, now: Nanos) -> None:
-        """A ring of one passes its tokens to itself; the bound keeps one call short."""
+        """Process the tokens of a single-node ring, with a bound to keep the call short."""
         to_self = self._context.to_self
         for _ in range(SELF_DELIVERY_ROUNDS_MAX):
             if not to_self:

@@ -1,8 +1,8 @@
-"""Pause: notices that this process stood still, so that what it reads now may be out of date.
+"""Detection of process pauses, after which unread input may be stale.
 
-Corosync:    corosync exec/totemsrp.c (pause_flush).
-Invariants:  a process that slept past the token time-out acts on that before it reads anything that
-             waited for it: the others have formed a ring without it.
+A process that was suspended for longer than the token timeout has been excluded by the other
+members. It must handle the token loss before it reads any buffered datagram. See pause_flush in
+Corosync's exec/totemsrp.c.
 """
 
 from typing import Final
@@ -17,7 +17,7 @@ TICKS_PER_TOKEN_TIMEOUT: Final = 5
 
 
 class PauseDetector:
-    """A timer that should tick often; when it has not, nobody was there to look at it."""
+    """Detects that the process was not running, by means of a periodic timer that fires late."""
 
     __slots__ = ("_context", "_ticked_at")
 
@@ -26,21 +26,21 @@ class PauseDetector:
         self._ticked_at = 0
 
     def tick(self, now: Nanos) -> None:
-        """The process runs; look again soon."""
+        """Record that the process is running and schedule the next tick."""
         self._ticked_at = now
         pause = self._context.settings.token_timeout_ns // TICKS_PER_TOKEN_TIMEOUT
         self._context.timers.row[Timer.PAUSE_TICK] = now + pause
 
     def was_paused(self, now: Nanos) -> bool:
-        """Whether the process stood still until now."""
+        """Return True if the last tick was more than half a token timeout ago."""
         return now - self._ticked_at > self._context.settings.token_timeout_ns // 2
 
     def has_missed_token(self, now: Nanos) -> bool:
-        """Whether it did so past the token time-out."""
+        """Return True if the token timeout expired while the process was paused."""
         return self._context.timers.row[Timer.TOKEN] <= now and self.was_paused(now)
 
     def flush_stale_input(self, now: Nanos) -> None:
-        """What waits unread was sent to a member that the others have given up meanwhile."""
+        """Log the pause and ask the driver to discard all unread datagrams."""
         effects = self._context.effects
         effects.append(Log(LogEvent.PAUSE_DETECTED, (now - self._ticked_at) // MS))
         self._ticked_at = now

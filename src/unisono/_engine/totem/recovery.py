@@ -1,11 +1,9 @@
-"""Recovery: the old ring's messages are exchanged on the new ring before anything new is delivered.
+"""The recovery protocol: exchanging the old ring's messages over the new ring.
 
-Corosync:    corosync exec/totemsrp.c (memb_state_recovery_enter, message_handler_orf_token); the
-             paper's recovery protocol.
-Invariants:  from COMMIT until the new ring is OPERATIONAL the old ring's store gains what was
-             exchanged, and nothing else, however often the attempt is repeated: there is nothing to
-             restore when it fails half-way. All members that come from one ring leave with the same
-             messages; what one of them delivers then, each has, even if it has to begin anew.
+From COMMIT until OPERATIONAL, the old ring's store gains only the exchanged messages, so a failed
+attempt needs no rollback. All members that come from the same ring end up with the same messages.
+Whatever one of them delivers, the others also have, even if they must restart recovery. See
+memb_state_recovery_enter and message_handler_orf_token in Corosync's exec/totemsrp.c.
 """
 
 from collections import deque
@@ -35,7 +33,7 @@ from unisono._engine.totem.wire.srp import (
 
 
 class Recovery:
-    """One attempt: from the complete commit token to the entry to OPERATIONAL."""
+    """One recovery attempt, from the completed commit token until the ring is operational."""
 
     __slots__ = (
         "_commit_seq", "_context", "_fail_count", "_fail_since", "_install_seq", "_is_originated",
@@ -51,9 +49,9 @@ class Recovery:
         members: tuple[NodeId, ...],
         now: Nanos,
     ) -> None:
-        """`old` is what this node has of the ring with `members` that it comes from.
+        """Start recovery on the second rotation of `commit`.
 
-        `commit` is on its way round for the second time.
+        `old` and `members` are the message store and the membership of this node's previous ring.
         """
         self._context = context
         self._commit_seq = commit.token_seq
@@ -63,9 +61,9 @@ class Recovery:
         self.trans = tuple(
             node for node in members if node in entries and entries[node].ring == old.ring
         )
-        """The transitional configuration: who comes from the same ring to the same ring."""
+        """The transitional configuration: the members that come from our old ring."""
         self.old_messages = self._messages_to_exchange([entries[node] for node in self.trans])
-        """Those that this node has yet to send again."""
+        """Messages of the old ring that this node has yet to resend."""
         self._is_originated = False
         self._set_retrans_flg = False
         self._retrans_flg_count = 0
@@ -76,9 +74,9 @@ class Recovery:
         self._fail_since = now
 
     def _messages_to_exchange(self, kin: list[CommitEntry]) -> deque[bytes]:
-        """Every old message that some member may lack; nothing when all have all.
+        """Return every old message that some member of the transitional configuration may lack.
 
-        Each who has a message sends it: any other who has it may be gone before its turn comes.
+        Every member that has such a message sends it, because any other holder may fail first.
         """
         old = self._old
         if all(entry.received_flg for entry in kin):
@@ -88,7 +86,7 @@ class Recovery:
             if seq_less(entry.aru, low):
                 low = entry.aru
         if not old.fits(low):
-            low = old.released  # what came before is with all, whatever anybody claims to lack
+            low = old.released  # all members have the released messages, whatever they report
         messages: deque[bytes] = deque()
         for step in range(1, seq_distance(low, old.high) + 1):
             message = old.messages.get(seq_add(low, step))
@@ -97,10 +95,11 @@ class Recovery:
         return messages
 
     def first_token(self, commit: CommitToken) -> Token | None:
-        """The new ring's regular token, which its representative starts once.
+        """Create the new ring's regular token, or return None if it is too early or already done.
 
-        Not before `commit` has been round twice: who has not seen it complete takes no other token,
-        and nobody would repeat it. A copy of it from the first round has a lower number.
+        `commit` must have completed its second rotation. A member that has not seen it complete
+        would reject the regular token, and the commit token would no longer be retransmitted. A
+        duplicate from the first rotation has a lower token_seq.
         """
         if self._is_originated or seq_less(commit.token_seq, self._commit_seq):
             return None
@@ -110,11 +109,12 @@ class Recovery:
         return Token(me, self.store.ring, 0, 0, SEQ_BEFORE_FIRST, me, 0, 0, flag, [])
 
     def take_token(self, token: Token) -> bool:
-        """Recovery's share of a visit; True when every member has the old ring's messages.
+        """Update the recovery state on a token visit, and return True once recovery is complete.
 
-        The flag says that somebody has old messages to send yet. Three visits without it prove that
-        nobody has: the last sequence is then the place up to which all must have everything, and
-        two more visits with an aru beyond it that they have, and that all know it.
+        The retransmission flag is set while any member has old messages to send. Three visits
+        without it prove that none has, which fixes the sequence number that all must reach. Two
+        visits with the aru at or beyond that number prove that all have reached it, and that all
+        know so.
         """
         if self.old_messages and not token.retrans_flg:
             token.retrans_flg = 1
@@ -132,9 +132,10 @@ class Recovery:
         return self._rotation_counter == 2
 
     def is_stuck(self, token: Token, now: Nanos) -> bool:
-        """Whether recovery goes on without getting on: only a lie in the token can hold it up.
+        """Return True if recovery has made no progress for too long.
 
-        Messages that nobody has, or a flag that nobody set, would turn the token for ever.
+        This happens only with a forged token: a sequence number that was never sent, or a flag that
+        no member set, would otherwise keep recovery running forever.
         """
         progress = token.seq, token.aru, len(self.old_messages), self._rotation_counter
         if progress != self._progress:
@@ -149,7 +150,7 @@ class Recovery:
         )
 
     def unwrap(self) -> None:
-        """Put the exchanged messages of the old ring where they belong."""
+        """Decapsulate the exchanged messages and add them to the old ring's store."""
         old, exchanged = self._old, self.store.messages
         for seq in sorted(exchanged, key=lambda seq: seq_distance(0, seq)):
             wrapped = exchanged[seq]
@@ -162,6 +163,6 @@ class Recovery:
                     Log(LogEvent.DATAGRAM_MALFORMED, wrapped.origin, seq, str(error))
                 )
                 continue
-            # Members that come from other rings exchange theirs at the same time.
+            # Members from other rings are exchanging their messages at the same time.
             if isinstance(inner, Mcast) and inner.ring == old.ring:
                 old.add(inner)

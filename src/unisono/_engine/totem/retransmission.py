@@ -1,9 +1,8 @@
-"""Retransmission: asking for what is missing, answering who asks, and noticing who cannot hear.
+"""Requesting and answering retransmissions through the token's rtr list.
 
-Corosync:    corosync exec/totemsrp.c (orf_token_rtr, messages_free, miss_count); the retransmission
-             list (rtr) of the paper's total ordering protocol.
-Invariants:  who lacks a message holds the ring's aru down until it has it, or finds that it cannot
-             hear.
+A member that is missing a message holds the aru down until it receives the message or concludes
+that it cannot receive at all. See orf_token_rtr, messages_free and miss_count in Corosync's
+exec/totemsrp.c.
 """
 
 from typing import Final
@@ -17,15 +16,17 @@ from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Rtr, Token
 
 GAPS_SCANNED_MAX: Final = 256
-"""Missing messages looked at in one visit; the first ones must be repaired first anyway."""
+"""The most gaps examined per visit; the earliest ones have to be repaired first anyway."""
 AGAIN_NS_MIN: Final = 5 * MS
-"""The token may come a thousand times while an answer is on its way, or while nobody is heard: a
-message is asked for again after this pause, then after twice as long."""
+"""Initial delay before a request is repeated, doubled each time.
+
+The token can rotate a thousand times while a single retransmission is in flight.
+"""
 AGAIN_NS_MAX: Final = 80 * MS
 
 
 class Retransmission:
-    """What this node lacks, and since when."""
+    """Tracks the messages that this node is missing, and serves other members' requests."""
 
     __slots__ = ("_again", "_context", "_fail_count", "_fail_since", "_miss")
 
@@ -33,21 +34,22 @@ class Retransmission:
         self._context = context
         self._miss: dict[int, int] = {}
         self._again: dict[int, tuple[int, int]] = {}
-        """When a missing message was asked for last, and the pause after that."""
+        """The time of the last request for each missing message, and the delay until the next."""
         self._fail_count = 0
         self._fail_since = 0
 
     def begin(self, now: Nanos) -> None:
-        """The token of another ring is about to come."""
+        """Reset the state for a new ring."""
         self._miss = {}
         self._again = {}
         self._fail_count = 0
         self._fail_since = now
 
     def answer(self, token: Token, store: SortQueue, allowed: int, *, is_silent: bool) -> int:
-        """Send again what the token asks for and this node holds; it leaves the token's list.
+        """Retransmit the requested messages that we have, and return how many were sent.
 
-        `is_silent`: nothing was sent for many visits, so that the token's aru is to be believed.
+        Served and impossible requests are removed from the token. `is_silent` means that the ring
+        has been idle for long enough to trust the token's aru.
         """
         if not token.rtr:
             return 0
@@ -55,9 +57,9 @@ class Retransmission:
         kept: list[Rtr] = []
         for request in token.rtr:
             if request.ring != store.ring or seq_less(token.seq, request.seq):
-                continue  # nobody will ever have it
+                continue  # no member will ever have it
             if is_silent and not seq_less(token.aru, request.seq):
-                continue  # everybody has it
+                continue  # all members have it
             message = store.messages.get(request.seq)
             if message is None or len(datagrams) >= allowed:
                 kept.append(request)
@@ -72,10 +74,10 @@ class Retransmission:
         return len(datagrams)
 
     def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
-        """Ask for messages that stayed away for miss_count_const visits: they may just be late.
+        """Request the messages that have been missing for miss_count_const visits.
 
-        And again at growing intervals, whatever the speed of the token: copies on their way must
-        not be ordered a thousand times over a slow link.
+        Requests are repeated with exponential back-off rather than on every rotation, which would
+        flood a slow link with duplicates.
         """
         miss, again = self._miss, self._again
         if store.aru == token.seq:
@@ -101,11 +103,11 @@ class Retransmission:
             self._again = {seq: due for seq, due in again.items() if seq in seen}
 
     def has_failed(self, token: Token, last_aru: int, now: Nanos, *, is_alone: bool) -> bool:
-        """Whether this node holds the ring's aru back for too long: it has failed to receive.
+        """Return True if this node has held the aru down for too long ("failed to receive").
 
-        Too long is a number of visits, and a token time-out too: where the token does not rest,
-        thousands of visits are over before a repair had its chance. In the paper the others notice
-        it; in Corosync the node itself.
+        The limit is both a number of visits and a token timeout, since a fast token can complete
+        thousands of rotations before a retransmission arrives. As in Corosync, the node detects
+        this itself; in the paper, the other members do.
         """
         if token.aru == last_aru and token.aru_addr != 0:
             self._fail_count += 1

@@ -1,10 +1,8 @@
-"""The ring: who is on it, who may say what when, and the way from one ring to the next.
+"""The Totem membership protocol: gather, commit, recovery and operational states.
 
-Interface:   `step` and the `take_*` functions, one for each kind of message; `TABLE`.
-Corosync:    corosync exec/totemsrp.c (memb_join_process, message_handler_memb_*, memb_state_*); the
-             paper's membership protocol.
-Invariants:  `step` is the only way to another state; proc and failed only grow while gathering, so
-             that gathering ends.
+The `on_*` methods validate incoming messages, and `step` performs every state change according to
+`TABLE`. The proc and failed sets only grow during gather, which guarantees termination. See
+memb_join_process, message_handler_memb_* and memb_state_* in Corosync's exec/totemsrp.c.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -44,15 +42,15 @@ from unisono._engine.totem.wire.srp import (
 )
 
 LEAVE_COPIES: Final = 2
-"""A leave is never acknowledged; a duplicate is harmless, a lost one costs a token time-out."""
+"""How often the unacknowledged leave message is sent; losing it costs a token timeout."""
 LEAVE_WITHIN_NS: Final = 500 * MS
-"""How long a clean leave waits for its last messages to be received by all."""
+"""How long a graceful leave waits for all members to receive this node's last messages."""
 DELAYS_PER_TOKEN: Final = 20
-"""The slowest datagram that a ring is made for takes this part of the token time-out (ours)."""
+"""The ratio of the token timeout to the longest network delay that we design for."""
 
 
 class Ring:
-    """The ring that this node is on, or tries to form."""
+    """The membership state of the ring that this node is on or is forming."""
 
     __slots__ = (
         "_alone_ns", "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_differing",
@@ -83,28 +81,28 @@ class Ring:
         self.state = State.STARTING
         self.id = store.ring
         self.members: tuple[NodeId, ...] = ()
-        """Of the last regular configuration."""
+        """The members of the last regular configuration."""
         self._regular = store
-        """The messages of that configuration's ring."""
-        # gathering
+        """The message store of the last regular configuration."""
+        # gather state
         self.known = known
         self._jitter = jitter
         self._token_ring_seq: int = store.ring.seq
-        """The highest ring sequence that was heard of, within reason."""
+        """The highest ring sequence number seen, after clamping implausible values."""
         self._proc: list[NodeId] = [context.me]
         self._failed: list[NodeId] = []
         self._consensus: set[NodeId] = set()
         self._failed_to_recv = False
         self.doubts = Doubts()
         self._differing: set[NodeId] = set()
-        """Nodes that our nodelist has not and those of others have, as was said in the log."""
+        """Nodes already logged as being in another node's nodelist but not in ours."""
         self._alone_ns = 0
-        """How long this node may be without a ring before it says so; 0 when it has."""
-        # forming
+        """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
+        # commit and recovery state
         self._new_members: tuple[NodeId, ...] = ()
 
     def step(self, what: Input, now: Nanos, subject: object = None) -> None:
-        """Look (state, `what`) up in the table and act; a pair that is absent is ignored."""
+        """Perform the transition for `trigger` in the current state, if `TABLE` has one."""
         entry = TABLE.get((self.state, what))
         if entry is None:
             return
@@ -124,31 +122,31 @@ class Ring:
         action(self, now, subject)
 
     def _count_time_without_ring(self, now: Nanos) -> None:
-        """A ring that breaks before the services agree on it gives no new time to find another."""
+        """Suspend the ring loss timer; it is reset only once sync completes on the new ring."""
         due = self._deadlines[Timer.NO_RING]
         self._alone_ns = max(0, due - now) if due != NEVER else self._alone_ns
         self._deadlines[Timer.NO_RING] = NEVER
 
     def sync_finished(self) -> None:
-        """The services agree on this ring."""
+        """Cancel the sync timeout and reset the time allowed without a ring."""
         self._deadlines[Timer.SYNC] = NEVER
         settings = self._context.settings
         allowed = settings.token_timeout_ns + settings.consensus_ns
-        # Others had their new ring before the datagram came that ended this one here.
+        # The others may have formed their new ring up to one network delay before ours ended.
         self._alone_ns = allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
 
     def report_ring_lost(self) -> None:
-        """There was no ring for as long as it may take to form one."""
+        """Report that no ring has formed within the time that forming one should take."""
         self._alone_ns = 0
         self._effects.append(RingLost())
 
     def _log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
         self._effects.append(Log(event, a, b, text))
 
-    # -- who is heard -----------------------------------------------------------------------------
+    # -- tokens and foreign messages ---------------------------------------------------------------
 
     def take_token(self, token: Token, now: Nanos) -> None:
-        """A token of whatever ring."""
+        """Handle a regular token, dropping it unless it belongs to the current ring."""
         if self.state is not State.OPERATIONAL and self.state is not State.RECOVERY:
             self._log(LogEvent.TOKEN_DISCARDED, token.sender, token.token_seq)
         elif token.ring != self.id:
@@ -162,31 +160,31 @@ class Ring:
                 self.step(outcome, now)
 
     def _plan_merge(self, token: Token, now: Nanos) -> None:
-        """Rings do not hear each other while nobody speaks: an idle one calls now and then."""
+        """Schedule a merge detect if the ring is idle, since idle rings cannot notice each other."""
         if token.seq != self._ordering.last_seq:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
             settings = self._context.settings
-            # Corosync's members give their ring up for each call.
+            # Corosync members abandon their ring on every merge detect.
             silence = self.doubts.silence_ns(settings.consensus_ns)
             self._deadlines[Timer.MERGE] = now + max(settings.merge_ns, silence)
 
     def send_merge_detect(self) -> None:
-        """Tell other rings that this one exists: who hears it proposes a common one."""
+        """Announce this ring, so that other rings in reach propose a merge."""
         if self.state is State.OPERATIONAL and self.id.rep == self._me:
             call = MergeDetect(self._me, self.id, self._me)
             self._counters["merge_detects_sent"] += 1
             self._effects.append(SendAll([encode_merge_detect(call)]))
 
     def hear_foreign(self, node: NodeId, ring_seq: int, now: Nanos) -> None:
-        """Somebody speaks on another ring: newcomer, other partition, or an echo of the past."""
+        """Handle a message from another ring: a new node, another partition or a stale datagram."""
         if node == self._me or not self._may_join(node):
             self._log(LogEvent.NODE_UNKNOWN, node)
         elif self._is_doubted(node, (), now):
             self._log(LogEvent.JOIN_IGNORED, node, ring_seq)
         elif self.state is State.OPERATIONAL:
             if node in self.members and ring_seq < self.id.seq:
-                # A member cannot be on an older ring: this was sent before the present one formed.
+                # A member cannot be on an older ring, so this predates the current one.
                 self._log(LogEvent.FOREIGN_MESSAGE, node, ring_seq)
                 return
             self._join_proc(node)
@@ -200,13 +198,13 @@ class Ring:
 
     @property
     def awaited(self) -> list[NodeId]:
-        """Who has not agreed yet, while a ring forms."""
+        """The candidates that have not yet agreed on the membership being gathered."""
         if self.state is not State.GATHER:
             return []
         return [node for node in self._candidates() if node not in self._consensus]
 
     def _candidates(self) -> list[NodeId]:
-        """proc - failed, ascending: those who may form the next ring."""
+        """Return the candidates for the next ring: proc minus failed, in ascending order."""
         failed = self._failed
         return sorted(node for node in self._proc if node not in failed)
 
@@ -217,7 +215,7 @@ class Ring:
     # -- joins ------------------------------------------------------------------------------------
 
     def take_join(self, join: Join, now: Nanos) -> None:
-        """Somebody proposes a ring."""
+        """Handle another node's membership proposal."""
         if self.pause.was_paused(now):
             self.pause.flush_stale_input(now)
             return
@@ -246,7 +244,7 @@ class Ring:
             self._log(LogEvent.NODE_UNKNOWN, sender)
             return False
         for node in join.proc:
-            # One that has failed will not be on the ring.
+            # A failed node will not be a member, so it need not be in our nodelist.
             if not self._may_join(node) and node not in join.failed:
                 self.doubts.refuse(sender)
                 self._say_lists_differ(node, sender)
@@ -254,16 +252,16 @@ class Ring:
         return True
 
     def _say_lists_differ(self, node: NodeId, sender: NodeId) -> None:
-        """Once: a join comes each 50 ms."""
+        """Log a nodelist mismatch once per node, since joins are repeated every 50 ms."""
         if node not in self._differing and len(self._differing) < NODES_MAX:
             self._differing.add(node)
             self._log(LogEvent.NODELIST_DIFFERS, node, sender)
 
     def _is_doubted(self, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
-        """Whether the ring would break for nothing if this node were listened to.
+        """Return True if `node` is in join back-off and must not disturb the ring.
 
-        It is asked now and then, alone, whether it agrees to this ring by now: its answer is a join
-        that names all members.
+        Such a node is probed from time to time with a unicast join. If it now agrees, it replies
+        with a join that includes all members.
         """
         doubts, members = self.doubts, self.members
         agrees = set(members) <= set(proposed)
@@ -284,10 +282,10 @@ class Ring:
         return True
 
     def _raise_ring_seq(self, join: Join) -> None:
-        """The next ring is above all that were heard of, but a lie must not use up the numbers.
+        """Track the highest ring sequence number without letting a forged one exhaust the range.
 
-        Refusing an absurd number would part us for ever from a member that believed it. So we
-        follow in steps: repeated joins of somebody who is really there get us to the same number.
+        Rejecting an implausible number would separate us forever from a member that accepted it. We
+        approach it in bounded steps instead, so that repeated joins from a real node get us there.
         """
         limit = self._ring_seq_limit()
         if join.ring_seq > limit:
@@ -298,13 +296,13 @@ class Ring:
         return max(RING_SEQ_TRUSTED_MAX, self._token_ring_seq + RING_SEQ_STEP_MAX)
 
     def _is_current(self, join: Join) -> bool:
-        """Stale joins must not break a ring that has formed since they were sent."""
+        """Return False for a stale join, which must not break a ring that formed after it was sent."""
         sender = join.system_from
         match self.state:
             case State.GATHER:
                 return True
             case State.OPERATIONAL:
-                if join.leave:  # a second copy comes when the first has done its work
+                if join.leave:  # the duplicate arrives after the sender has been removed
                     return sender in self.members
                 stale = sender in self.members and join.ring_seq < self.id.seq
                 return self._me not in join.failed and not stale
@@ -314,7 +312,7 @@ class Ring:
                 return False
 
     def _gather_on_join(self, now: Nanos, join: object) -> None:
-        """A valid join ends whatever this node was doing."""
+        """Abandon the current ring and start gathering in response to a valid join."""
         assert isinstance(join, Join)
         self._consensus = set()
         if not self._propose_with(join, now):
@@ -325,34 +323,34 @@ class Ring:
         self._propose_with(join, now)
 
     def _propose_with(self, join: Join, now: Nanos) -> bool:
-        """Merge the sender's proposal with ours; True when that led to a new state or new joins."""
+        """Merge a proposal into ours, and return True if that caused a state transition."""
         sender = join.system_from
         proc, failed = set(join.proc), set(join.failed)
         mine, gone = set(self._proc), set(self._failed)
         if proc == mine and failed == gone:
-            # Only this is agreement: the ring will have exactly these members.
+            # Only identical sets count as agreement, because they determine the membership.
             if join.leave:
                 return False
             self._consensus.add(sender)
             return self._conclude(now)
         if (proc <= mine and failed <= gone) or sender in gone:
-            return False  # it learns from our joins; we learn nothing from this one
+            return False  # the join adds nothing; its sender will catch up from ours
         known = len(self._proc) + len(self._failed)
         for node in join.proc:
             self._join_proc(node)
             if not self._may_join(node):
                 self._add_failed([node])
         if self._me in failed:
-            # Who has given this node up will not be on a ring with it: say the same of him.
+            # The sender considers us failed, so we cannot share a ring with it.
             self._add_failed([sender])
         elif sender in self.members:
-            # He was on our ring: whom he does not hear cannot be on the next one either.
+            # Trust the failed list of a member of our previous ring.
             self._add_failed(join.failed)
         elif join.leave:
             self._add_failed([sender])
         if len(self._proc) + len(self._failed) == known:
-            # A stranger's failed list is not ours to believe; answering it without having learned
-            # anything would be answered in turn, without end.
+            # A non-member's failed list is not trusted. Replying when nothing has changed would
+            # start an endless exchange of joins.
             return False
         self.step(Input.MEMBERSHIP_DIFFERS, now)
         return True
@@ -366,11 +364,11 @@ class Ring:
         return all(node in self._consensus for node in self._candidates())
 
     def _conclude(self, now: Nanos) -> bool:
-        """If all candidates propose the same, the lowest of them forms the ring."""
+        """Create the commit token if all candidates agree and this node has the lowest ID."""
         if not self._is_agreed():
             return False
         if self._failed_to_recv:
-            # Whoever it was that agreed: this node holds each ring up that it is on.
+            # This node would stall any ring that it joined, so it forms a ring of its own.
             self._failed_to_recv = False
             self._proc = [self._me]
             self._failed = []
@@ -380,13 +378,13 @@ class Ring:
         return True
 
     def member_silent(self, node: NodeId, now: Nanos) -> None:
-        """The transport knows what a time-out would tell later."""
+        """Handle the transport's report that `node` is down, without waiting for a timeout."""
         if node != self._me and node in self._current_members() and node not in self._failed:
             self._log(LogEvent.MEMBER_SILENT, node)
             self.step(Input.MEMBER_SILENT, now, node)
 
     def _current_members(self) -> Sequence[NodeId]:
-        """Those with whom this node has a ring, or forms one."""
+        """Return the members of the current ring, or of the one being formed."""
         match self.state:
             case State.OPERATIONAL:
                 return self.members
@@ -403,7 +401,7 @@ class Ring:
     # -- GATHER -----------------------------------------------------------------------------------
 
     def _enter_gather(self, now: Nanos, _subject: object) -> None:
-        """Begin anew: only who agrees from now on counts."""
+        """Enter or restart the gather state, discarding any consensus reached so far."""
         self._visit.end()
         self._deadlines[Timer.MERGE] = NEVER
         self._deadlines[Timer.SYNC] = NEVER
@@ -411,7 +409,7 @@ class Ring:
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
         if self._context.settings.send_join_ns:
-            # In a large cluster the joins of all would come at once.
+            # Stagger the joins, which would otherwise all arrive at once in a large cluster.
             delay = int(self._context.settings.send_join_ns * self._jitter)
             self._deadlines[Timer.SEND_JOIN] = now + delay
             self._deadlines[Timer.JOIN] = now + delay + self._context.settings.join_ns
@@ -428,7 +426,7 @@ class Ring:
         return Join(self._me, list(self._proc), list(self._failed), RingSeq(self._token_ring_seq))
 
     def _judge_consensus(self, now: Nanos, _subject: object) -> None:
-        """Who has not agreed by now is failed; if all have, the lowest owes us a commit token."""
+        """Fail the candidates that have not agreed, or await the commit token if all have."""
         if self._is_agreed():
             self._consensus = {self._me}
             self._deadlines[Timer.TOKEN] = now + self._context.settings.token_timeout_ns
@@ -449,7 +447,7 @@ class Ring:
     # -- COMMIT -----------------------------------------------------------------------------------
 
     def take_commit_token(self, commit: CommitToken, now: Nanos) -> None:
-        """In its first round all fill in what they have, in the second all read it."""
+        """Handle a commit token, which is filled in on its first rotation and read on its second."""
         if self.state is State.GATHER and self._is_offer(commit):
             self.step(Input.COMMIT_OFFERED, now, commit)
         elif self.state is State.COMMIT and self._is_complete(commit):
@@ -463,14 +461,14 @@ class Ring:
         else:
             self._log(LogEvent.COMMIT_TOKEN_IGNORED, commit.sender, commit.ring.seq)
             if self.state is State.GATHER and self._me in commit.addr:
-                # Those who committed wait for this node, and take its joins for older than their
-                # ring until these bear its number: they would wait for the token time-out.
+                # The nodes that have committed are waiting for us. They would ignore our joins as
+                # stale until the token timeout unless we adopt their ring sequence number.
                 seq = min(commit.ring.seq, self._ring_seq_limit())
                 self._token_ring_seq = max(self._token_ring_seq, seq)
 
     def _is_offer(self, commit: CommitToken) -> bool:
-        # It is this node's turn; the ring is what it proposed itself, and newer than its own: so a
-        # commit token that comes late cannot bring a ring back that some have left.
+        # Accept only our own proposal, on our turn, with a newer ring ID. A delayed commit token
+        # then cannot revive a ring that some members have left.
         index = commit.memb_index
         return (
             index < len(commit.addr)
@@ -488,14 +486,14 @@ class Ring:
         )
 
     def _new_commit_token(self) -> CommitToken:
-        """The commit token of this node as the lowest of the candidates."""
+        """Create the commit token for a ring that this node represents."""
         members = self._candidates()
         ring = RingId(self._me, RingSeq(self._token_ring_seq + 4))
         blank = [CommitEntry(NO_RING, 0, 0, 0) for _ in members]
         return CommitToken(self._me, 0, ring, 0, 0, members, blank)
 
     def _enter_commit(self, now: Nanos, commit: object) -> None:
-        """From here on this node speaks for the new ring: nothing else is welcome."""
+        """Commit to the new ring and stop accepting messages of the old one."""
         assert isinstance(commit, CommitToken)
         self._fill_entry(commit)
         for timer in (Timer.JOIN, Timer.CONSENSUS, Timer.SEND_JOIN):
@@ -504,13 +502,13 @@ class Ring:
         self._token_ring_seq = commit.ring.seq
         self._new_members = tuple(commit.addr)
         self._ordering.store = None
-        # The sequence must be on disk before anybody can form a ring with it: a node that starts
-        # again must not take it for another one.
+        # Persist the sequence number before the ring can form, so that it is never reused after a
+        # restart.
         self._effects.append(StoreRingSeq(commit.ring.seq))
         self._send_commit(commit, now)
 
     def _fill_entry(self, commit: CommitToken) -> None:
-        """Say what this node has of its old ring; whoever has less than the best needs recovery."""
+        """Add our old ring's state to `commit`, and mark the members that need recovery."""
         old = self._regular
         index = commit.memb_index
         commit.entries[index] = CommitEntry(
@@ -540,19 +538,19 @@ class Ring:
     # -- RECOVERY ---------------------------------------------------------------------------------
 
     def _enter_recovery(self, now: Nanos, commit: object) -> None:
-        """All have filled in what they have: each knows now which messages somebody lacks."""
+        """Start recovery, now that the commit token shows which messages each member lacks."""
         assert isinstance(commit, CommitToken)
         self._log(LogEvent.RECOVERY_STARTED, commit.ring.rep, commit.ring.seq)
         self._send_commit(commit, now)
-        # Should this attempt fail, the next begins with those who agreed on this one: a failed list
-        # of the past would be believed by them and answered in kind, without end.
+        # If this attempt fails, start the next from the agreed members. They would trust a stale
+        # failed list and respond in kind, indefinitely.
         self._proc = list(commit.addr)
         self._failed = []
         recovery = Recovery(self._context, commit, self._regular, self.members, now)
         self._visit.begin(self._new_members, recovery, now)
 
     def _originate_token(self, now: Nanos, commit: object) -> None:
-        """The commit token has been round twice: the representative starts the regular one."""
+        """Send the first regular token once the commit token has rotated twice."""
         assert isinstance(commit, CommitToken)
         recovery = self._ordering.recovery
         assert recovery is not None
@@ -565,9 +563,11 @@ class Ring:
     # -- OPERATIONAL ------------------------------------------------------------------------------
 
     def _enter_operational(self, now: Nanos, _subject: object) -> None:
-        """What can be delivered in the old configuration, the transitional one, what is left of the
-        old ring, the new one: at each member that comes from the old ring the same (extended
-        virtual synchrony).
+        """Install the new ring as extended virtual synchrony requires.
+
+        Every member from the old ring delivers the same sequence: what is deliverable in the old
+        configuration, the transitional configuration, the old ring's remaining messages, and the
+        new regular configuration.
         """
         recovery, old, delivery = self._ordering.recovery, self._regular, self._delivery
         assert recovery is not None
@@ -589,13 +589,13 @@ class Ring:
         self._consensus = set()
         self._counters["consensus_timeouts_in_a_row"] = 0
         self._regular = recovery.store
-        # A message that never comes must not keep the services waiting for ever.
+        # Bound the sync, in case one of its messages never arrives.
         self._deadlines[Timer.SYNC] = now + 2 * patience + settings.device_sync_timeout_ns
         self._ordering.begin_sync()
         delivery.deliver(self._regular)
 
     def _gather_deaf(self, now: Nanos, _subject: object) -> None:
-        """This node does not hear what the others send: it goes on alone, and they without it."""
+        """Declare this node failed because it cannot receive, so that the others exclude it."""
         self._failed_to_recv = True
         self._failed.append(self._me)
         self._enter_gather(now, None)
@@ -603,7 +603,7 @@ class Ring:
     # -- leaving ----------------------------------------------------------------------------------
 
     def leave(self, now: Nanos) -> None:
-        """Say the last words first: what is queued leaves before this node does, within a bound."""
+        """Leave the ring after flushing queued messages, waiting at most `LEAVE_TIMEOUT_NS`."""
         ordering, hold = self._ordering, self._visit.hold
         ordering.is_leaving = True
         waits = ordering.keeps_token_when_leaving and hold.token is None
@@ -633,7 +633,7 @@ class Ring:
 
 
 Action: TypeAlias = Callable[[Ring, Nanos, object], None]
-"""What a node does when it enters a state: the time, and what the input is about."""
+"""A transition's action, called with the current time and the message or node that caused it."""
 
 TABLE: Final[dict[tuple[State, Input], tuple[State, Action]]] = {
     (State.STARTING, Input.INTERFACE_UP): (State.GATHER, Ring._enter_gather),
@@ -669,4 +669,4 @@ TABLE: Final[dict[tuple[State, Input], tuple[State, Action]]] = {
     (State.RECOVERY, Input.MEMBER_SILENT): (State.GATHER, Ring._gather_without),
     (State.RECOVERY, Input.LEAVE_DUE): (State.LEFT, Ring._enter_left),
 }
-"""The membership protocol. A pair that is absent is ignored on purpose."""
+"""The membership protocol's transitions. Missing combinations are ignored on purpose."""

@@ -1,9 +1,8 @@
-"""The messages of one ring that may still be asked for, and how far they are complete.
+"""Storage for one ring's messages until they can no longer be requested.
 
-Corosync:    corosync exec/totemsrp.c (regular_sort_queue, recovery_sort_queue),
-             include/corosync/sq.h.
-Invariants:  aru is the last sequence below which nothing is missing; nothing above `released` is
-             forgotten; no number that is compared is older than that.
+No message up to `aru` is missing, and none above `released` is discarded. Every sequence number
+that is compared is at least `released`, which makes wrap-around safe. See regular_sort_queue and
+recovery_sort_queue in Corosync's exec/totemsrp.c, and include/corosync/sq.h.
 """
 
 from unisono._base.ids import SEQ_MASK, RingId, seq_add, seq_distance, seq_less, seq_min
@@ -12,7 +11,7 @@ from unisono._engine.totem.wire.srp import Mcast
 
 
 class SortQueue:
-    """What this node holds of the ring `ring`; sequences start at 1."""
+    """The messages of one ring, indexed by sequence number starting at 1."""
 
     __slots__ = (
         "aru",
@@ -33,11 +32,11 @@ class SortQueue:
         self.delivered = 0
         self.released = 0
         self.safe_high = 0
-        """The last safe message, or what was released when there is none above it."""
+        """The sequence number of the last safe message, or `released` if that is higher."""
         self.safe_point = 0
 
     def fits(self, seq: int) -> bool:
-        """Whether `seq` lies in the window that a store may hold."""
+        """Return True if `seq` is within the window that the store may hold."""
         return 0 < seq_distance(self.released, seq) <= STORED_MESSAGES_MAX
 
     def has_unsafe(self, token_seq: int) -> bool:
@@ -45,7 +44,7 @@ class SortQueue:
         return seq_less(self.safe_point, seq_min(self.safe_high, token_seq))
 
     def add(self, message: Mcast) -> bool:
-        """Keep `message` under its number; False when it is known already or outside the window."""
+        """Store `message`, or return False if it is a duplicate or outside the window."""
         messages = self.messages
         seq = message.seq
         if seq in messages or not self.fits(seq):
@@ -64,7 +63,7 @@ class SortQueue:
         return True
 
     def release(self, upto: int) -> None:
-        """Forget every message up to and including `upto`."""
+        """Discard all messages up to and including `upto`."""
         released = self.released
         if not seq_less(released, upto):
             return
@@ -74,10 +73,10 @@ class SortQueue:
             pop(released, None)
         self.released = upto
         if seq_less(self.safe_high, upto):
-            self.safe_high = upto  # one of long ago would lie ahead when numbers wrap
+            self.safe_high = upto  # a stale value would appear to be ahead after wrap-around
 
     def forget_above(self, seq: int) -> None:
-        """Drop what claims a number that the token has not given out; nothing below `released`."""
+        """Discard messages above `seq`, which the token has not assigned and so must be forged."""
         if seq_less(seq, self.released):
             return
         for number in [each for each in self.messages if seq_less(seq, each)]:
@@ -88,7 +87,7 @@ class SortQueue:
         self.safe_high = seq_min(self.safe_high, seq)
 
     def missing(self, upto: int, limit: int) -> list[int]:
-        """The first `limit` sequences in (aru, upto] that are not here."""
+        """Return the first `limit` missing sequence numbers in (aru, upto]."""
         gaps: list[int] = []
         seq = self.aru
         while seq != upto and len(gaps) < limit:

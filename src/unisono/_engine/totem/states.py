@@ -1,22 +1,18 @@
-"""The states of a node, and what can happen to it; `ring.TABLE` says what follows from what.
+"""The states and inputs of the membership protocol; `ring.TABLE` holds the transitions.
 
-Corosync:    corosync exec/totemsrp.c; the paper's membership protocol.
-
-A node is OPERATIONAL while it has a ring. What disturbs the ring (its token is lost, a stranger is
-heard, somebody proposes another membership) makes it GATHER: joins are exchanged until all
-candidates propose the same set. The lowest of them sends a commit token round; who takes it up is
-in COMMIT, and who sees it come round complete is in RECOVERY: there the messages of the old ring
-are exchanged over the new one. When every member has them, each becomes OPERATIONAL, delivers what
-was missing, and announces first the transitional, then the regular configuration.
-
-An input stands here after its guards passed: a join that a guard discards is no input.
+A node is OPERATIONAL while it has a ring. Token loss, a foreign message or a join moves it to
+GATHER, where joins are exchanged until all candidates propose the same set. The candidate with the
+lowest ID then sends a commit token. A node enters COMMIT on the token's first rotation and RECOVERY
+on the second, in which the old ring's messages are exchanged over the new ring. Once every member
+has them, each becomes OPERATIONAL and delivers the missing messages, the transitional configuration
+and the regular configuration. See Corosync's exec/totemsrp.c.
 """
 
 from enum import Enum
 
 
 class State(Enum):
-    """Where in its life a node is."""
+    """A state of the membership protocol."""
 
     STARTING = "starting"
     OPERATIONAL = "operational"
@@ -27,12 +23,12 @@ class State(Enum):
 
 
 class Input(Enum):
-    """What can happen to a node, after the guards."""
+    """An event that can trigger a transition; discarded messages never become inputs."""
 
     INTERFACE_UP = "interface up"
     TOKEN_LOST = "token lost"
     FOREIGN_MESSAGE = "foreign message"
-    JOIN_HEARD = "join heard"
+    JOIN_HEARD = "join received"
     MEMBERSHIP_DIFFERS = "membership differs"
     CONSENSUS_REACHED = "consensus reached"
     CONSENSUS_TIMEOUT = "consensus timeout"
@@ -43,7 +39,7 @@ class Input(Enum):
     RECOVERED = "recovered"
     RECEIVE_FAILED = "failed to receive"
     LEAVE_DUE = "leave due"
-    SYNC_OVERDUE = "synchronisation overdue"
+    SYNC_OVERDUE = "sync timeout"
     MEMBER_SILENT = "member silent"
     RECOVERY_STUCK = "recovery stuck"
-    GATHER_ORDERED = "gather ordered"
+    GATHER_ORDERED = "gather requested"

@@ -1,7 +1,4 @@
-"""The ring's timers: a row of deadlines, one per purpose.
-
-Invariants:  at most one deadline per purpose; an unset timer is NEVER.
-"""
+"""The ring's timers, kept as a list with one deadline per timer; `NEVER` means unset."""
 
 from enum import IntEnum, unique
 from typing import Final
@@ -11,7 +8,7 @@ NEVER: Final = 1 << 62
 
 @unique
 class Timer(IntEnum):
-    """Purposes; the value is the place in the row and the order among equal deadlines."""
+    """A timer's index in the deadline list, which also breaks ties between equal deadlines."""
 
     START = 0
     JOIN = 1
@@ -30,7 +27,7 @@ class Timer(IntEnum):
 
 
 class Timers:
-    """Deadlines in nanoseconds of the caller's clock."""
+    """The deadlines of all timers, in nanoseconds on the caller's clock."""
 
     __slots__ = ("row",)
 
@@ -38,12 +35,12 @@ class Timers:
         self.row: list[int] = [NEVER] * len(Timer)
 
     def deadline(self) -> int | None:
-        """The earliest deadline, or None."""
+        """Return the earliest deadline, or None if no timer is set."""
         earliest = min(self.row)
         return None if earliest == NEVER else earliest
 
     def take_expired(self, now: int) -> Timer | None:
-        """Unset and return the earliest timer that is due at `now`, or None."""
+        """Clear and return the earliest timer that is due at `now`, or return None."""
         earliest = min(self.row)
         if earliest > now:
             return None

@@ -1,7 +1,7 @@
-"""Assembly of messages: packets of one origin back to whole messages.
+"""Reassembly of fragmented totempg messages.
 
-Corosync:    corosync exec/totempg.c (assembly, throw_away_mode).
-Invariants:  at most one unfinished message per origin, bounded in bytes.
+Each origin has at most one incomplete message, of bounded size. See assembly and throw_away_mode in
+Corosync's exec/totempg.c.
 """
 
 from unisono._base.ids import NodeId
@@ -19,20 +19,23 @@ class _Unfinished:
 
 
 class Assembler:
-    """The unfinished messages of every origin; one instance per kind of traffic."""
+    """Reassembly buffers for all origins. Sync and regular traffic use separate instances."""
 
     __slots__ = ("orphans", "unfinished")
 
     def __init__(self) -> None:
         self.unfinished: dict[NodeId, _Unfinished] = {}
         self.orphans = 0
-        """Fragments dropped because the rest of their message was never received here."""
+        """The number of fragments dropped because the rest of their message was not received."""
 
     def accept(self, origin: NodeId, body: memoryview) -> list[memoryview]:
-        """The messages that `body` (an mcast body) completes. Raises WireError.
+        """Add the body of an mcast and return the messages that it completes.
 
-        A joiner hears the tail of a message whose head was sent before its time: dropped and
-        counted.
+        A new member may receive the tail of a message that began before it joined. Such fragments
+        are dropped and counted.
+
+        Raises:
+            WireError: If the packet is malformed.
         """
         fragmented, continuation, parts = decode_packet(body)
         unfinished = self.unfinished.pop(origin, None)
@@ -41,7 +44,7 @@ class Assembler:
                 self.orphans += 1
                 unfinished = None
                 if len(parts) == 1:
-                    # What continues an orphan is an orphan: its own continuation must not match.
+                    # Keep nothing, so that any further fragment is treated as an orphan too.
                     return []
                 del parts[0]
             elif len(parts) > 1 or not fragmented:
@@ -67,9 +70,9 @@ class Assembler:
         self.unfinished[origin] = unfinished
 
     def forget(self, origin: NodeId) -> None:
-        """Drop what `origin` left unfinished."""
+        """Discard the incomplete message from `origin`, if any."""
         self.unfinished.pop(origin, None)
 
     def clear(self) -> None:
-        """Drop everything unfinished."""
+        """Discard all incomplete messages."""
         self.unfinished.clear()

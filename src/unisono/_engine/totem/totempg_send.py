@@ -1,9 +1,8 @@
-"""The send queue: messages wait whole, and become packets only when the token is here.
+"""The send queue, which packs and fragments messages when the token arrives.
 
-Corosync:    corosync exec/totempg.c (mcast_msg), which packs when a message is queued.
-Invariants:  a message leaves the queue when its last fragment has become part of a packet, so that
-             a message begun on one ring can be sent again, whole, on the next.
-Must not:    a sequence number, a ring.
+Corosync packs at submission instead (mcast_msg in exec/totempg.c). Here a message stays queued
+until its last fragment is packed, so that it can be resent in full on the next ring. This module
+knows nothing about rings or sequence numbers.
 """
 
 from collections import deque
@@ -22,22 +21,22 @@ from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES
 
 FRAGMENT_NUMBER_MAX: Final = 255
 FRAGMENT_BYTES_MIN: Final = 512
-"""A smaller beginning of a message is not worth putting it together again."""
+"""A first fragment smaller than this is not worth the cost of reassembly."""
 MESSAGE_OVERHEAD_BYTES: Final = 64
-"""What a queued message is charged beyond its bytes, so that empty messages are bounded, too."""
+"""The fixed charge per queued message, which also bounds the number of empty messages."""
 
 
 def packet_capacity(net_mtu_bytes: int) -> int:
-    """Bytes for lengths and parts in one packet.
+    """Return the bytes available in one packet for parts and their lengths.
 
-    Two mcast headers are kept free, so that the packet still fits when recovery wraps it
-    (corosync exec/totemsrp.c, net_mtu).
+    Space is reserved for two mcast headers, so that the packet still fits when recovery
+    encapsulates it (net_mtu in Corosync's exec/totemsrp.c).
     """
     return net_mtu_bytes - 2 * MCAST_HEADER_BYTES - PACKET_HEADER_BYTES
 
 
 class Packet:
-    """One packet ready to be sent: gather `pieces`; `complete` are the messages that end in it."""
+    """A packet to send, as buffers to concatenate, with the messages that it completes."""
 
     __slots__ = ("complete", "pieces", "safe")
 
@@ -60,7 +59,7 @@ class _Waiting:
         self.safe = safe
 
     def cut(self, start: int, end: int) -> list[Buffer]:
-        """The pieces of bytes `start` to `end` of prefix and payload."""
+        """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
         head = len(self.prefix)
         payload = self.payload
         if start >= head:
@@ -73,7 +72,7 @@ class _Waiting:
 
 
 class SendQueue:
-    """Messages that wait for the token, first in, first out; bounded in bytes."""
+    """A FIFO queue of messages that are waiting for the token, bounded in bytes."""
 
     __slots__ = (
         "_capacity", "_fragment", "_is_void", "_offset", "_prefixes", "_waiting", "bytes_waiting",
@@ -83,7 +82,7 @@ class SendQueue:
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
         self.part_bytes_max = min(capacity - LENGTH_BYTES, PART_BYTES_MAX)
-        """The longest message, its group's prefix included, that fits a packet of its own."""
+        """The size of the largest message, including its group prefix, that fits in one packet."""
         self._waiting: deque[_Waiting] = deque()
         self._offset = 0
         self._fragment = 0
@@ -91,24 +90,23 @@ class SendQueue:
         self._prefixes: dict[bytes, bytes] = {}
         self.bytes_waiting = 0
         self.is_dense = False
-        """Fill packets to the brim: every member of the ring is Unisono, and reads on behind a
-        fragment that it cannot use."""
+        """Whether to fill packets completely; only Unisono members read past an orphan fragment."""
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     @property
     def packets(self) -> int:
-        """About how many packets are waiting: what the token's backlog counts."""
+        """The approximate number of queued packets, as counted in the token's backlog."""
         return -(-self.bytes_waiting // self._capacity)
 
     def has_room(self, payload_bytes: int) -> bool:
-        """Whether a message of that size would be taken; an empty queue takes any."""
+        """Return True if a message of this size fits. An empty queue accepts any size."""
         charge = payload_bytes + MESSAGE_OVERHEAD_BYTES
         return not self._waiting or self.bytes_waiting + charge <= SEND_QUEUE_BYTES_MAX
 
     def push(self, group: bytes, payload: Buffer, *, safe: bool) -> None:
-        """Queue one message; its bytes must not change afterwards."""
+        """Queue a message. The payload must not be modified afterwards."""
         prefix = self._prefixes.get(group)
         if prefix is None:
             prefix = self._prefixes[group] = encode_prefix(group)
@@ -116,21 +114,21 @@ class SendQueue:
         self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
 
     def restart_partial(self) -> None:
-        """Send the message that has begun to leave from its beginning again."""
+        """Restart the partially sent message from its first byte."""
         self._offset = 0
         self._fragment = 0
         self._is_void = False
 
     def repeat_partial(self) -> None:
-        """End the message that has begun to leave, as a part that nobody keeps; then send it whole.
+        """Finish the partially sent message, which receivers will drop, and then resend it in full.
 
-        Members forget the beginning with the ring it was sent on, but Corosync's go on waiting
-        for the end, and would take nothing else before it.
+        Members discard the first fragments along with the old ring, but Corosync members still wait
+        for the last one and accept nothing else until it arrives.
         """
         self._is_void = self._offset > 0
 
     def take_over(self, other: "SendQueue") -> None:
-        """Append every message that waits in `other`, whole, and leave that one empty."""
+        """Move all messages from `other` to the end of this queue, restarting a partial one."""
         self._waiting += other._waiting
         self.bytes_waiting += other.bytes_waiting
         other._waiting.clear()
@@ -138,11 +136,11 @@ class SendQueue:
         other.restart_partial()
 
     def next_packet(self) -> Packet | None:
-        """Take as much as one packet holds, or None when nothing waits.
+        """Build the next packet, or return None if the queue is empty.
 
-        Unless `is_dense`, a message that would fit a packet of its own is not cut, and the last
-        fragment of a message travels alone, as Corosync sends it: a joiner that never heard its
-        beginning drops the whole packet.
+        Unless `is_dense` is set, we pack as Corosync does. A message that fits in one packet is not
+        fragmented, and a last fragment is sent alone, because a new member that missed the first
+        fragment drops the whole packet.
         """
         waiting = self._waiting
         if not waiting:
@@ -182,7 +180,7 @@ class SendQueue:
         return Packet([header, *pieces], safe=safe, complete=complete)
 
     def _is_full(self, rest: int, space: int) -> bool:
-        """Whether a message of `rest` bytes, too large for the `space`, begins a new packet."""
+        """Return True if a message that exceeds the remaining `space` should start a new packet."""
         if self.is_dense:
             return space <= FRAGMENT_BYTES_MIN
         return rest + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES

@@ -1,4 +1,4 @@
-"""Context: who this node is, with which keys it begins, and where its entropy comes from."""
+"""The node ID, initial crypto settings and random source of a knet transport."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -8,14 +8,14 @@ from unisono._base.ids import NodeId
 from unisono._engine.net.knet.packet_seal import PacketCrypto
 
 Entropy: TypeAlias = Callable[[int], bytes]
-"""So many fresh random bytes: the kernel's in a daemon, a seed's in the simulator."""
+"""A function that returns the given number of fresh random bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class KnetContext:
-    """What a machine needs besides its links."""
+    """Everything that a `KnetTransport` needs apart from its link configuration."""
 
     me: NodeId
-    """1..65535: knet has 16 bits for it."""
+    """This node's ID, from 1 to 65535 because knet stores it in 16 bits."""
     crypto: PacketCrypto
     entropy: Entropy = field(repr=False)

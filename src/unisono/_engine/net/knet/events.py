@@ -1,13 +1,9 @@
-"""Events: what the knet machine takes and does besides what every transport does.
+"""Requests and effects specific to knet; `links.events` has the common ones.
 
-A live change of keys or ciphers has three steps, each at the same place of the total order on all
-nodes (corosync.conf is read again; CFG message 4, phase 1; phase 2). Until the third, packets under
-the former and under the new settings are read.
-
-Interface:   requests for `KnetTransport.submit`, effects from `KnetTransport.drain`; those of all
-             transports are in links.events.
-Corosync:    exec/cfg.c, message_handler_req_exec_cfg_crypto_reconfig; exec/totemknet.c,
-             totemknet_crypto_set, totemknet_crypto_reconfigure_phase.
+A live change of key or cipher has three steps, each totally ordered: reloading corosync.conf, then
+phases 1 and 2 of CFG message 4. Until the last step, both the old and the new settings are
+accepted. See message_handler_req_exec_cfg_crypto_reconfig in Corosync's exec/cfg.c, and
+totemknet_crypto_set and totemknet_crypto_reconfigure_phase in exec/totemknet.c.
 """
 
 from typing import TypeAlias
@@ -22,9 +18,9 @@ from unisono._engine.net.links.events import CommonEffect, CommonRequest
 
 @event
 class PrepareCrypto:
-    """The configuration was read again: from now on packets under these settings are read, too.
+    """Request to also accept packets under newly loaded crypto settings.
 
-    Repeating it changes nothing; the settings in use take back what was prepared.
+    It is idempotent. Passing the settings in use cancels a prepared change.
     """
 
     crypto: PacketCrypto
@@ -32,12 +28,12 @@ class PrepareCrypto:
 
 @event
 class SwitchCrypto:
-    """Phase 1 came back over the ring: send under the settings that were prepared."""
+    """Request to start sending with the prepared crypto settings (phase 1)."""
 
 
 @event
 class FinishCrypto:
-    """Phase 2 came back over the ring: forget the former settings."""
+    """Request to stop accepting the previous crypto settings (phase 2)."""
 
 
 Request: TypeAlias = CommonRequest | PrepareCrypto | SwitchCrypto | FinishCrypto
@@ -47,7 +43,7 @@ Request: TypeAlias = CommonRequest | PrepareCrypto | SwitchCrypto | FinishCrypto
 
 @event
 class CryptoDiffers:
-    """A node sends under settings that are not known here: the configuration may be a newer one."""
+    """A peer is using unknown crypto settings, so the local configuration may be out of date."""
 
     node: NodeId
 

@@ -1,7 +1,4 @@
-"""Foreign packets: what those are that do not open under the settings of this node.
-
-Interface:   `classify_for_knet` looks at their first bytes; links.rejected_packets has the words.
-"""
+"""Classification of packets that cannot be decrypted with this node's knet settings."""
 
 from unisono._base.ring_interface import Buffer
 from unisono._engine.net.knet.wire.packets import is_clear
@@ -10,7 +7,7 @@ from unisono._engine.net.ust.wire import header as ust
 
 
 def classify_for_knet(packet: Buffer) -> Reason:
-    """The reason that the log gives."""
+    """Guess from a packet's first bytes why it was rejected."""
     reason = classify(packet)
     if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= ust.HEADER_BYTES:
         return Reason.SECURE_PEER

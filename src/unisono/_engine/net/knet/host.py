@@ -1,10 +1,8 @@
-"""Host: one other node: the links to it, and which of its messages have come.
+"""The knet state for one peer: its links, duplicate detection and reassembly.
 
-Interface:   `on_data` for what carries messages, `on_question` and `on_answer` for the rest;
-             `take_packets` has what is to be asked.
-Corosync:    libknet/host.c, links.c, threads_rx.c, threads_heartbeat.c, threads_pmtud.c.
-Invariants:  a link is up, and carries what it does, only by answers to questions that are open; a
-             message goes up once, and counts as seen only when it is whole.
+A link's state and MTU depend only on replies to outstanding probes. A message is delivered once,
+and counts as seen only when it is complete. See libknet's host.c, links.c, threads_rx.c,
+threads_heartbeat.c and threads_pmtud.c.
 """
 
 from collections.abc import Sequence
@@ -38,17 +36,17 @@ from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links, Probe
 
 UDP_HEADERS_BYTES: Final = 28
-"""IPv4 and UDP: a question about the MTU names the size of the IP packet."""
+"""The size of the IPv4 and UDP headers; MTU probes state the size of the IP packet."""
 _IP_BYTES_MAX: Final = 0xFFFF
 _WHOLE: Final = Struct(">HH2xHBxBHb")
-"""The head of a data packet, read for one purpose: is this a plain, whole message?"""
+"""The data header, laid out for a quick check for an unfragmented, uncompressed message."""
 assert _WHOLE.size == DATA_HEAD_BYTES
 _VERSION_AND_DATA: Final = 0x0100
 _ONE_PIECE: Final = 0x0100
 
 
 class Host:
-    """One other node."""
+    """One knet peer."""
 
     __slots__ = (
         "_assembly", "_has_spoken", "_mtu_probes", "_window", "compressed", "counters", "links",
@@ -67,18 +65,18 @@ class Host:
         self.statistics: dict[int, LinkStatistics] = {}
         self._count_links(plan)
         self.counters = dict.fromkeys(("delivered", "replayed", "lost"), 0)
-        """Messages; those that came again are counted by packets."""
+        """Message counts, except that `replayed` counts packets."""
         self.compressed = [0, 0, 0]
-        """Messages that came compressed, and their bytes before and after it."""
+        """The number of compressed messages received, and their original and compressed bytes."""
         self._window = MessageWindow()
         self._assembly: Assembly[None] = Assembly()
         self._has_spoken = False
-        """Whether the host was sent a message."""
+        """Whether we have sent a message to this host."""
         self._mtu_probes: dict[tuple[int, int], int] = {}
-        """When the last question of each size was asked, by link and size of the IP packet."""
+        """The timestamp of the last MTU probe for each link and IP packet size."""
 
     def _count_links(self, plan: LinkConfig) -> None:
-        """Statistics of these links and no others."""
+        """Create or discard link statistics to match the configured links."""
         before = self.statistics
         self.statistics = {
             link.number: before.get(link.number) or LinkStatistics(link.ping_precision)
@@ -86,7 +84,7 @@ class Host:
         }
 
     def replan(self, plan: LinkConfig, now: Nanos) -> None:
-        """Other links, priorities and times hold."""
+        """Apply new link and MTU settings."""
         self.links.replan(settings_of(plan.links[self.node]), plan.link_mode)
         self.links.set_mtu(plan.mtu_bytes, plan.mtu_interval_ns, now)
         self._count_links(plan)
@@ -94,17 +92,16 @@ class Host:
     # -- messages ----------------------------------------------------------------------------------
 
     def speak(self) -> bool:
-        """Whether a message may be sent to the host.
+        """Return True if a message may be sent to the host, and record that sending has begun.
 
-        It must have answered a ping with the number 0 before: by this one it knows that our
-        counter, and perhaps our daemon, began anew. Without it, it would take the first messages
-        for old ones.
+        The host must first have answered a ping with sequence number 0, which tells it that our
+        counter has restarted. Otherwise it would discard our first messages as duplicates.
         """
         self._has_spoken |= self.links.any_up
         return self.links.any_up
 
     def on_whole(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
-        """The message of a packet that has a whole one, new and as it is; None changed nothing."""
+        """Return a new, unfragmented and uncompressed message, or None without side effects."""
         if len(packet) <= DATA_HEAD_BYTES:
             return None
         kind, host, seq, compression, _broadcast, pieces, channel = _WHOLE.unpack_from(packet)
@@ -119,9 +116,13 @@ class Host:
     def on_data(
         self, first: Data, packets: Sequence[bytes], at: int, link: int, now: Nanos
     ) -> tuple[int, Buffer | None]:
-        """How many packets from `at` on, where `first` was found, belong to its message.
+        """Process the consecutive packets from `offset` that belong to the message of `first`.
 
-        And that message, if it is whole now. WireError.
+        Returns:
+            The number of packets consumed, and the message if it is now complete.
+
+        Raises:
+            WireError: If the message is too large or cannot be decompressed.
         """
         count = count_run(packets, at, first) if first.piece else 1
         run = packets[at : at + count]
@@ -134,13 +135,15 @@ class Host:
             if first.compression:
                 message = self._decompress(first.compression, message)
             elif len(message) > KNET_MESSAGE_BYTES_MAX:
-                raise WireError(f"message of {len(message)} bytes")
+                raise WireError(
+                    f"message too large: {len(message)} bytes (maximum {KNET_MESSAGE_BYTES_MAX})"
+                )
             self._window.accept(first.seq, now)
             self.counters["delivered"] += 1
         return count, message
 
     def _join(self, first: Data, run: Sequence[bytes], now: Nanos) -> bytes | None:
-        """The message, if `run` has all its pieces, or those that were missing."""
+        """Add the fragments in `run`, and return the message if it is now complete."""
         bodies = [packet[DATA_HEAD_BYTES:] for packet in run]
         key = first.seq, first.pieces
         if len(run) == first.pieces:
@@ -163,22 +166,22 @@ class Host:
             statistics.rx_data_packets += packets
             statistics.rx_data_bytes += size
 
-    # -- questions and answers ---------------------------------------------------------------------
+    # -- pings and MTU probes ----------------------------------------------------------------------
 
     def on_question(self, packet: Ping | MtuProbe, me: NodeId, now: Nanos) -> Ping | MtuReply:
-        """The answer, whatever we think of the link ourselves."""
+        """Return the reply to a ping or MTU probe, even if we consider the link down."""
         if isinstance(packet, MtuProbe):
             self.statistics[packet.link].came("pmtu", MTU_BYTES + packet.fill)
             return MtuReply(me, packet.link, packet.size, packet.newest)
         self.statistics[packet.link].came("ping", PING_BYTES)
         if not packet.seq:
-            self._assembly.clear()  # the next message with the same number is another one
+            self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
         self.links.hurry(packet.link, now)
         return packet._replace(host=me, is_answer=True)
 
     def on_answer(self, packet: Ping | MtuReply, now: Nanos) -> None:
-        """Somebody answers; whether it was asked, the links know."""
+        """Process a pong or MTU reply; `Links` ignores it if it is unsolicited."""
         link = packet.link
         if isinstance(packet, MtuReply):
             self.statistics[link].came("pmtu", MTU_BYTES)
@@ -189,51 +192,52 @@ class Host:
         strays, was_up = self.links.strays, self.links.any_up
         self.links.on_pong(link, time_ns, now)
         if self.links.any_up and not was_up:
-            self._window.begin_anew()  # the host's counter may have gone round in the meantime
+            # the host's counter may have wrapped while it was unreachable
+            self._window.begin_anew()
         if self.links.strays == strays and isinstance(packet, Ping):
             self.statistics[link].measured(max(0, now - time_ns) // 1_000)
             self.links.hurry(link, now)
 
     def ask(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
-        """A ping; `seq` is the number of our last message to anybody."""
+        """Build a ping. `seq` is the sequence number of our last message to any host."""
         clock = encode_clock(probe.time_ns)
         return Ping(me, probe.link, clock, seq if self._has_spoken else 0, is_timed)
 
     def ask_size(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:
-        """A question about the MTU; a packet of `plain_bytes` fills the payload in question."""
+        """Build an MTU probe of `plain_bytes`, which reaches the probed size after encryption."""
         size = min(probe.size + UDP_HEADERS_BYTES, _IP_BYTES_MAX)
         if len(self._mtu_probes) >= PINGS_OUTSTANDING_MAX:
             self._mtu_probes.clear()
         self._mtu_probes[probe.link, size] = probe.time_ns
         return MtuProbe(me, probe.link, size, max(0, plain_bytes - MTU_BYTES))
 
-    # -- time --------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """When `expire` must be called next, or None."""
         dues = (self.links.deadline, self._assembly.deadline)
         return min((due for due in dues if due is not None), default=None)
 
     @property
     def gives_up_at(self) -> Nanos | None:
-        """When a message is given up of which pieces are missing."""
+        """When the oldest partial message expires, or None."""
         return self._assembly.deadline
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         self.counters["lost"] += self._assembly.expire(now)
         self.links.expire(now)
 
 
 def settings_of(links: Sequence[LinkSettings]) -> tuple[LinkSettings, ...]:
-    """The links as libknet would use them: it wants one pong more, and never rests."""
+    """Adapt link settings to libknet, which needs one more pong and has no idle ping interval."""
     return tuple(
         replace(
             link,
             pong_count=link.pong_count + 1,
             idle_interval_ns=link.ping_interval_ns,
-            # With Corosync's defaults the second ping leaves at the moment when the time is over.
+            # With Corosync's defaults, the second ping would be sent just as the timeout expires.
             ping_timeout_ns=link.ping_timeout_ns + link.ping_interval_ns // 4,
         )
         for link in links

@@ -1,11 +1,8 @@
-"""Key slots: the settings under which packets are sent, and beside them those of changes.
+"""The active crypto settings, and those that are also accepted during a live change.
 
-Interface:   `seal` sends; `open` and `open_run` read; `prepare`, `switch`, `finish` change;
-             `are_others_ahead` says that somebody sends under what was prepared here.
-Corosync:    libknet/crypto.c, which has two slots; threads_rx.c.
-Invariants:  packets in clear are read only while some of the settings have no protection, and after
-             everything else was tried. An HMAC alone does not tell whose settings they are: two
-             ciphers may have the same key and hash, so that what opens must look like a packet.
+Plaintext is accepted only while one of the settings is unprotected, and is tried last. A valid HMAC
+does not identify the settings, because two ciphers may share key and hash, so the decrypted data
+must also look like a packet. See libknet's crypto.c, which has two slots, and threads_rx.c.
 """
 
 from typing import NamedTuple
@@ -24,7 +21,7 @@ class _Slot(NamedTuple):
 
 
 class KeySlots:
-    """Those of one node."""
+    """The crypto settings with which one node sends and receives."""
 
     __slots__ = (
         "_entropy", "_others", "_prepared", "_readers", "_run_readers", "are_others_ahead",
@@ -34,19 +31,21 @@ class KeySlots:
     def __init__(self, crypto: PacketCrypto, entropy: Entropy) -> None:
         self._entropy = entropy
         self.crypto = crypto
-        """The settings in use."""
+        """The settings used for sending."""
         self.seal = make_seal(crypto, entropy)
         self._others: list[_Slot] = []
-        """The oldest first."""
+        """The other accepted settings, oldest first."""
         self._prepared: _Slot | None = None
-        """One of the others: it will be used next."""
+        """The entry of `_others` that the next `switch` activates."""
         self.are_others_ahead = False
         self._readers: tuple[Seal, ...] = (self.seal,)
         self._run_readers: tuple[Seal, ...] = self._readers
-        """Those that may read several packets at once."""
+        """The seals that may be used to decrypt a whole batch."""
 
     def prepare(self, crypto: PacketCrypto) -> None:
-        """Read packets under these settings, too; those in use take back what was prepared."""
+        """Also accept packets under `crypto`; passing the active settings cancels a prepared
+        change.
+        """
         before, self._prepared = self._prepared, None
         if crypto != self.crypto:
             known = [slot for slot in self._others if slot.crypto == crypto]
@@ -58,7 +57,7 @@ class KeySlots:
         self._order()
 
     def switch(self) -> bool:
-        """Send under the settings that were prepared; False when there are none, or it does."""
+        """Start sending with the prepared settings, or return False if there are none."""
         self.are_others_ahead = False
         if self._prepared is None:
             return False
@@ -70,26 +69,26 @@ class KeySlots:
         return True
 
     def finish(self) -> None:
-        """Forget the former settings; what was prepared for the next change stays."""
+        """Stop accepting the previous settings, but keep any that are prepared for the next change."""
         self._others = [] if self._prepared is None else [self._prepared]
         self._order()
 
     def _order(self) -> None:
-        """In clear everything opens: that comes last."""
+        """Rebuild the list of seals to try, with plaintext last because it accepts anything."""
         slots = [_Slot(self.crypto, self.seal), *reversed(self._others)]
         slots.sort(key=lambda slot: slot.crypto.is_clear)
         self._readers = tuple([slot.seal for slot in slots])
-        # Of a run that its sender began before it changed to clear, both parts would open in clear.
+        # A batch that spans a switch to plaintext would be accepted whole by the plaintext seal.
         protected = tuple([slot.seal for slot in slots if not slot.crypto.is_clear])
         self._run_readers = protected if len(slots) > 1 else self._readers
 
     @property
     def are_several(self) -> bool:
-        """Whether `seal` alone cannot tell what a packet is."""
+        """Whether more than one set of settings is accepted."""
         return len(self._readers) > 1
 
     def open(self, packet: bytes) -> bytes:
-        """The plain packet; WireError."""
+        """Authenticate and decrypt a packet, or raise `WireError`."""
         if len(self._readers) == 1 and not self.crypto.is_clear:
             return self.seal.open(packet)
         for reader in self._readers:
@@ -100,10 +99,10 @@ class KeySlots:
             if is_packet(plain):
                 self._note(reader)
                 return plain
-        raise WireError("packet under other settings")
+        raise WireError("packet does not match any of the accepted crypto settings")
 
     def open_run(self, run: DatagramBatch) -> list[bytes] | None:
-        """All packets of one read; None if not all open under the same settings."""
+        """Decrypt all packets of a batch, or return None unless they share the same settings."""
         for reader in self._run_readers:
             packets = reader.open_run(run)
             if packets is not None and all(map(is_packet, packets)):

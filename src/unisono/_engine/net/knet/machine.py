@@ -1,10 +1,8 @@
-"""The machine of transport knet: the ring's datagrams in and out, knet packets on the other side.
+"""The knet state machine, which converts between ring datagrams and knet packets.
 
-Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`, and the short ways `send_alone` and
-             `receive_alone`: the same as `ust.machine.SecureTransport`, for the same driver.
-Corosync:    libknet's threads_tx.c, threads_rx.c, threads_heartbeat.c, threads_pmtud.c.
-Invariants:  every packet that is dropped is counted by its reason; an answer goes to the configured
-             address of the host, never to where the question came from.
+It has the same interface as `SecureTransport`. Every dropped packet is counted by reason, and
+replies go to a host's configured address, never to the packet's source. See libknet's threads_tx.c,
+threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
 """
 
 from collections.abc import Sequence
@@ -58,20 +56,22 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 ASK_NS: Final = SECOND
-"""Time between the first two CryptoDiffers. It doubles, since anybody can send what cannot be read,
-and forge a peer's address."""
+"""The initial interval between `CryptoDiffers` effects; it doubles, as the cause can be forged."""
 ASK_NS_MAX: Final = 64 * SECOND
-"""As long as it gets; after so much quiet it begins anew."""
+"""The longest interval between `CryptoDiffers` effects, and the quiet period that resets it."""
 FORGET_NS: Final = 10 * SECOND
-"""Who followed the others to new settings reads the former so long: the order to forget them may
-have been lost with the one to change, and in clear anybody could write."""
+"""How long the old settings stay accepted after we follow a peer to the new ones.
+
+A timeout is needed because `FinishCrypto` may have been lost too, and the old settings may be
+plaintext.
+"""
 _REASONS: Final = (
     "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected",
 )  # fmt: skip
 
 
 class KnetTransport:
-    """One node's end of knet."""
+    """One node's endpoint of the knet transport."""
 
     __slots__ = (
         "_ask_pause_ns", "_asks_at", "_complaints", "_context", "_deadline", "_dropped", "_effects",
@@ -80,38 +80,42 @@ class KnetTransport:
     )  # fmt: skip
 
     def __init__(self, plan: LinkConfig, context: KnetContext, now: Nanos) -> None:
-        """Silent until `Begin`; before it, `PathLimit` tells what each interface takes.
+        """Create the transport, which sends nothing until it receives `Begin`.
 
-        UsageError for a node id that knet has no space for.
+        Raises:
+            UsageError: If a node ID does not fit in 16 bits.
         """
         if not 0 < context.me <= HOST_MAX or any(node > HOST_MAX for node in plan.links):
-            raise UsageError(f"node ids of transport knet are 1..{HOST_MAX}")
+            raise UsageError(
+                f"transport knet requires node IDs in 1..{HOST_MAX}, got "
+                f"{sorted((context.me, *plan.links))}"
+            )
         self._context = context
         self._slots = KeySlots(context.crypto, context.entropy)
         self._sealer = MessageSealer(context.me, self._slots, plan.compression)
         self._limits: dict[int, int] = {}
-        """UDP payloads that the interfaces take, by link."""
+        """The largest UDP payload that each link's interface accepts."""
         self._hosts = {node: Host(node, plan, now) for node in plan.links}
         self._mode = plan.link_mode
         self._complaints = RejectedPackets()
         self._asks_at = now
-        """From then on somebody is asked again whether the configuration is a newer one."""
+        """The earliest time for the next `CryptoDiffers` effect."""
         self._ask_pause_ns = ASK_NS
         self._forgets_at: Nanos | None = None
-        """When the former crypto settings are forgotten without an order."""
+        """When to discard the previous crypto settings if no `FinishCrypto` arrives."""
         self._dropped = dict.fromkeys(_REASONS, 0)
         self._effects: list[Effect] = []
         self._speaks = False
         self._deadline: Nanos | None = None
         self._is_stale = True
-        """Whether `_deadline` must be worked out anew."""
+        """Whether `_deadline` must be recomputed."""
         self._recipients: dict[NodeId, Recipients] = {}
-        """Who gets a message for a node, or for all, until anything but a message happens."""
+        """Cached recipients by target, cleared by any event other than a message."""
 
-    # -- the verbs ---------------------------------------------------------------------------------
+    # -- driver interface --------------------------------------------------------------------------
 
     def submit(self, request: Request, now: Nanos) -> None:
-        """Take a request; none is ever refused: what cannot be sent is dropped as a network may."""
+        """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
         match request:
             case SendAll():
                 self._send(request.datagrams, EVERYBODY, now)
@@ -123,7 +127,7 @@ class KnetTransport:
                 self._speaks = True
                 for host in self._hosts.values():
                     self._wake(host, now)
-            case Farewell():  # knet has no word for it
+            case Farewell():  # knet has no shutdown message
                 self._speaks = False
             case Unreachable():
                 suspect = self._hosts.get(request.node)
@@ -136,7 +140,7 @@ class KnetTransport:
                     host.links.limit(request.link, request.bytes, now)
                     self._after(host, now)
             case Reconfigure():
-                self._settle()  # while the links that carried something are still there
+                self._settle()  # before any links are removed
                 self._replan(request.plan, now)
             case PrepareCrypto():
                 self._slots.prepare(request.crypto)
@@ -146,16 +150,16 @@ class KnetTransport:
             case FinishCrypto():
                 self._slots.finish()
             case Paused():
-                pass  # links excuse a silence while nobody was here to hear
+                pass  # the links compensate for pauses themselves
         self._changed()
 
     def receive(
         self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
     ) -> None:
-        """Take the packets of one read, all from one address (`source`, as text with its port).
+        """Process the packets of one read.
 
-        `node` is who has that address on that link by the configuration; packets of anybody else
-        (None) are counted and dropped. Never raises for what they contain.
+        `source` is the sender's address and port, and `node` the node configured for it on this
+        link. Packets that are invalid or have an unknown source are counted and dropped.
         """
         if not self._speaks:
             return
@@ -170,7 +174,7 @@ class KnetTransport:
         self._take(packets, host, source, link, now)
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         self._changed()
         if self._forgets_at is not None and self._forgets_at <= now:
             self._forgets_at = None
@@ -184,7 +188,7 @@ class KnetTransport:
                 self._after(host, now)
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called next."""
+        """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
             dues = [host.deadline for host in self._hosts.values()] if self._speaks else []
@@ -192,16 +196,16 @@ class KnetTransport:
         return self._deadline
 
     def drain(self) -> list[Effect]:
-        """Hand over the effects so far, in order."""
+        """Remove and return the pending effects, in order."""
         effects, self._effects = self._effects, []
         return effects
 
-    # -- a datagram that is alone ------------------------------------------------------------------
+    # -- fast paths --------------------------------------------------------------------------------
 
     def send_alone(
         self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
     ) -> Transmit | None:
-        """`submit` and `drain` of one small datagram for all, or one node; None changed nothing."""
+        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
         to = self._recipients.get(target)
         if to is None or self._effects or self._mode == "rr" or not to.ways:
             return None
@@ -209,7 +213,9 @@ class KnetTransport:
         return None if packet is None else Transmit(to.ways, [packet])
 
     def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """`receive` and `drain` of one packet that holds a whole datagram; None: use `receive`."""
+        """Decrypt one unfragmented packet directly, or return None if the caller must use
+        `receive`.
+        """
         host = self._hosts.get(node)
         if host is None or not self._speaks or self._effects or link not in host.statistics:
             return None
@@ -224,12 +230,12 @@ class KnetTransport:
     # -- sending -----------------------------------------------------------------------------------
 
     def _find_recipients(self, target: NodeId) -> Recipients:
-        """Those that can be sent to, and how large a packet they all get."""
+        """Return the reachable hosts among `target`, with the paths and packet size to use."""
         known = self._recipients.get(target)
         if known is not None:
             if self._mode != "rr":
                 return known
-            known.settle()  # each message chooses its link
+            known.settle()  # the link is chosen separately for each message
         hosts = self._hosts.values() if target == EVERYBODY else [self._hosts.get(target)]
         chosen = [host for host in hosts if host is not None and self._speaks and host.speak()]
         found = self._recipients[target] = Recipients(chosen, self._slots.seal)
@@ -255,7 +261,7 @@ class KnetTransport:
             self._effects.append(Transmit(recipients.ways, small))
 
     def _announce(self, now: Nanos) -> None:
-        """Tell hosts that were sent little for long where our counter is."""
+        """Ping all hosts with our sequence number, so that rarely addressed ones keep up with it."""
         for host in self._hosts.values():
             host.links.ping_all(now)
             self._ask(host, is_timed=False)
@@ -273,14 +279,14 @@ class KnetTransport:
                 self._dropped["unreadable"] += 1
                 reason = classify_for_knet(sealed)
                 if reason is Reason.UNENCRYPTED_PEER and self._slots.crypto.is_clear:
-                    continue  # a kind of packet that nobody knows yet
+                    continue  # an unknown packet type
                 self._complain(reason, source, node, link, now)
                 if reason is Reason.CRYPTO_DIFFERS and self._asks_at <= now:
                     self._ask_for_crypto(node, now)
         return packets
 
     def _ask_for_crypto(self, node: NodeId, now: Nanos) -> None:
-        """Somebody shall look whether there are newer settings."""
+        """Emit `CryptoDiffers`, with exponential back-off."""
         if now - self._asks_at > ASK_NS_MAX:
             self._ask_pause_ns = ASK_NS
         self._asks_at = Nanos(now + self._ask_pause_ns)
@@ -290,7 +296,7 @@ class KnetTransport:
     def _take(
         self, packets: Sequence[bytes], host: Host, source: str, link: int, now: Nanos
     ) -> None:
-        """Plain packets of one read."""
+        """Dispatch the decrypted packets of one read."""
         messages: list[Buffer] = []
         is_heard = False
         at = 0
@@ -316,7 +322,7 @@ class KnetTransport:
         if messages:
             self._arrived(host.node, messages)
         if self._slots.are_others_ahead and (messages or is_heard):
-            self._switch(now)  # Corosync forgets the former keys two rounds after it was told to
+            self._switch(now)  # Corosync drops the old key two rotations after the switch
             self._forgets_at = Nanos(now + FORGET_NS)
             is_heard = True
         if is_heard:
@@ -325,14 +331,14 @@ class KnetTransport:
         self._watch(host)
 
     def _is_misdirected(self, message: Buffer) -> bool:
-        """Whether it is for another node: everybody's key opens it, whoever brings it here."""
+        """Return True for a message that is addressed to another node; the shared key cannot tell."""
         if target_of(message) in (EVERYBODY, self._context.me):
             return False
         self._dropped["misdirected"] += 1
         return True
 
     def _arrived(self, node: NodeId, messages: list[Buffer]) -> None:
-        """What one host sends in a row is handed on in one effect."""
+        """Emit received messages, merging consecutive ones from the same host into one effect."""
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
             last.frames += messages
@@ -340,13 +346,13 @@ class KnetTransport:
             self._effects.append(FramesReceived(node, messages))
 
     def _watch(self, host: Host) -> None:
-        """A message of which pieces are missing is given up one day."""
+        """Bring the deadline forward if one of the host's partial messages expires earlier."""
         due = host.gives_up_at
         if due is not None and (self._deadline is None or due < self._deadline):
-            self._deadline = due  # the rest is as it was
+            self._deadline = due  # no other timer has changed
 
     def _on_link(self, packet: Ping | MtuProbe | MtuReply, host: Host, now: Nanos) -> None:
-        """A packet that is about the link over which it came."""
+        """Handle a ping, a pong, an MTU probe or an MTU reply."""
         if isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
         else:
@@ -364,7 +370,7 @@ class KnetTransport:
         self._after(host, now)
 
     def _after(self, host: Host, now: Nanos) -> None:
-        """After anything that was not a message: what the links want, and what became of them."""
+        """Send the host's queued probes and report its link state changes."""
         self._ask(host)
         for number, is_up in host.links.take_changes():
             if (statistics := host.statistics.get(number)) is not None:
@@ -377,7 +383,7 @@ class KnetTransport:
             self._wake(host, now)
 
     def _ask(self, host: Host, *, is_timed: bool = True) -> None:
-        """The questions of the host's links."""
+        """Send the pings and MTU probes that the host's links have queued."""
         plain_bytes_max = self._slots.seal.plain_bytes_max
         for probe in host.links.take_probes():
             asked: Ping | MtuProbe
@@ -388,7 +394,7 @@ class KnetTransport:
             self._tell(host, asked)
 
     def _tell(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
-        """Send a packet without data over the link that it names."""
+        """Send a control packet over the link that it names."""
         sealed = self._slots.seal.seal(encode_packet(packet))
         kind = "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
         host.statistics[packet.link].sent(kind, 1, len(sealed))
@@ -408,27 +414,27 @@ class KnetTransport:
                 self._wake(host, now)
 
     def _switch(self, now: Nanos) -> None:
-        """Other settings mean other sizes: what the links carry is found out anew."""
+        """Activate the prepared crypto settings and rediscover the MTU, since the overhead changes."""
         if self._slots.switch():
             for host in self._hosts.values():
                 host.links.measure_again(now)
                 self._after(host, now)
 
     def _changed(self) -> None:
-        """Something but a message: see anew who can be sent to, and when something is due."""
+        """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._settle()
         self._recipients.clear()
 
     def _settle(self) -> None:
-        """Add to the statistics what was sent since the last time."""
+        """Add the cached recipients' send counts to the link statistics."""
         for recipients in self._recipients.values():
             recipients.settle()
 
-    # -- for people --------------------------------------------------------------------------------
+    # -- status ------------------------------------------------------------------------------------
 
     def status(self, now: Nanos) -> "TransportStatus":
-        """For people, with the names that the secure transport uses: `peers`, `dropped` ..."""
+        """Return the transport's status, with the same keys as the secure transport where possible."""
         crypto = self._slots.crypto
         return {
             "crypto": "none" if crypto.is_clear else f"{crypto.cipher}/{crypto.hash}",
@@ -441,7 +447,7 @@ class KnetTransport:
         }
 
     def link_statistics(self) -> dict[tuple[NodeId, int], dict[str, int]]:
-        """`stats.knet.nodeID.linkN`, by node and link (statistics.LINK_KEYS_*)."""
+        """Return the values of `stats.knet.nodeID.linkN`, by node and link."""
         self._settle()
         return {
             (host.node, number): {
@@ -455,7 +461,7 @@ class KnetTransport:
         }
 
     def handle_statistics(self) -> dict[str, int]:
-        """`stats.knet.handle` (statistics.HANDLE_KEYS)."""
+        """Return the values of `stats.knet.handle`."""
         counts = dict.fromkeys(HANDLE_KEYS, 0) | self._sealer.statistics()
         for host in self._hosts.values():
             for key, count in zip(RX_COMPRESSED_KEYS, host.compressed, strict=True):

@@ -1,9 +1,7 @@
-"""Message sealer: a datagram of the ring becomes packets that all its recipients can take.
+"""Compression, fragmentation and encryption of outgoing knet messages.
 
-Interface:   `count` gives a message its number, `seal` makes its packets; `seal_whole` does both
-             for one that fits a packet; `Recipients` are the hosts, ways and sizes.
-Corosync:    libknet/threads_tx.c; compress.c; onwire.c, calc_max_data_outlen.
-Invariants:  each message has a number of its own, whoever it is for; the same packets go to all.
+Each message gets its own sequence number regardless of its destination, and all recipients receive
+the same packets. See libknet's threads_tx.c, compress.c, and calc_max_data_outlen in onwire.c.
 """
 
 from collections.abc import Sequence
@@ -21,16 +19,16 @@ from unisono._engine.net.knet.wire.pieces import encode_message
 from unisono._engine.net.links.link_config import Compression
 
 THRESHOLD_BYTES: Final = 100
-"""KNET_COMPRESS_THRESHOLD: what is shorter is not compressed unless the configuration says so."""
+"""The default compression threshold (KNET_COMPRESS_THRESHOLD in libknet)."""
 
 
 def data_bytes_max(seal: Seal, payload: int) -> int:
-    """Bytes of a message in one packet: libknet leaves space for its largest header, a ping's."""
+    """Return the message bytes per packet; libknet reserves space for its largest header, a ping's."""
     return seal.plain_bytes_max(payload) - PING_BYTES
 
 
 class Recipients:
-    """Hosts that get the same packets, and how much they got."""
+    """A set of hosts that receive the same packets, with counts of what was sent to them."""
 
     __slots__ = ("_hosts", "bytes", "data_max", "packets", "ways")
 
@@ -47,7 +45,7 @@ class Recipients:
         self.bytes = 0
 
     def settle(self) -> None:
-        """Add what was sent to the statistics of the links."""
+        """Add the accumulated send counts to the link statistics."""
         packets, size = self.packets, self.bytes
         self.packets = self.bytes = 0
         if packets:
@@ -58,7 +56,7 @@ class Recipients:
 
 
 class MessageSealer:
-    """Makes packets of one node's messages."""
+    """Turns this node's messages into knet packets."""
 
     __slots__ = ("_me", "_overhead", "_sealed", "_shortened", "_slots", "compression", "seq")
 
@@ -67,19 +65,21 @@ class MessageSealer:
         self._slots = slots
         self.compression = compression
         self.seq = 0
-        """Number of the last message; 16 bits, and never 0 again."""
+        """The last message's 16-bit sequence number, which skips 0 when it wraps."""
         self._sealed = 0
         self._overhead = 0
         self._shortened = [0, 0, 0]
-        """Messages that were compressed, and their bytes before and after it."""
+        """The number of messages compressed, and their original and compressed bytes."""
 
     def count(self) -> bool:
-        """Begin a message; whether all hosts must be told its number before it."""
+        """Advance the sequence number, and return True if all hosts must be pinged with it first."""
         self.seq = self.seq % SEQ_MAX + 1
         return not self.seq % AHEAD_MAX
 
     def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
-        """The packet of the next message; None if that is not all there is to do."""
+        """Number and encrypt a message that fits in one packet, or return None if it needs more
+        work.
+        """
         seq = self.seq % SEQ_MAX + 1
         if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
             return None
@@ -89,7 +89,7 @@ class MessageSealer:
         return packet
 
     def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
-        """The packets of the message that was counted last: one, or a DatagramBatch."""
+        """Return the packets for `message`, using the sequence number from the last `advance_seq`."""
         number, text = self._compress(message)
         packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
         seal = self._slots.seal
@@ -118,7 +118,7 @@ class MessageSealer:
         return number, text
 
     def statistics(self) -> dict[str, int]:
-        """Those of `stats.knet.handle` that are about sending."""
+        """Return the transmit counters of `stats.knet.handle`."""
         messages, before, after = self._shortened
         is_clear = self._slots.crypto.is_clear
         return {

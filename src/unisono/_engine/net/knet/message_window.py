@@ -1,12 +1,8 @@
-"""Message window: which messages of one host have come, by numbers of 16 bits that wrap.
+"""Duplicate detection for one host's messages, whose 16-bit sequence numbers wrap.
 
-Interface:   `has_seen` while a message comes in pieces, `accept` when it is whole, `on_ping`;
-             `begin_anew` after a time without a link.
-Corosync:    libknet/host.c, _seq_num_lookup; threads_rx.c for pings.
-Invariants:  a number is accepted once; one far ahead only when a ping has told that the host's
-             counter is there. A host that starts anew is noticed by its pings, which have the
-             number 0 until it sends a message. Whatever a packet of the past does to the window,
-             the pings of the next two seconds undo.
+Each number is accepted once, and one far ahead only after a ping has announced it. A restart is
+recognised by pings with sequence number 0. If a replayed packet corrupts the window, pings repair
+it within two seconds. See _seq_num_lookup in libknet's host.c, and threads_rx.c.
 """
 
 from typing import Final
@@ -16,46 +12,45 @@ from unisono._base.ids import MS, SECOND, Nanos
 
 WINDOW: Final = 4_096
 AHEAD_MAX: Final = 8_191
-"""Messages between two pings at most: libknet sends one beside the usual after so many."""
+"""The most messages between two pings; libknet sends an extra ping after this many."""
 ASTRAY_NS: Final = 2 * SECOND
-"""When no ping agrees with the window for so long, it is the window that is wrong."""
+"""The window is reset if no ping has been consistent with it for this long."""
 LATE_NS: Final = 5 * SECOND
-"""So long a ping may take, over a link that is slower or was held up."""
+"""The longest time by which a ping may be delayed, for example on a slower link."""
 YOUNG_NS: Final = 100 * MS
-"""A host that has just sent its first message has not been started anew meanwhile: a ping that says
-so was overtaken by this message."""
+"""Within this time of a host's first message, a ping with number 0 is reordered, not a restart."""
 _WRAP: Final = 1 << 16
 
 
 class MessageWindow:
-    """The last messages of one host."""
+    """A sliding window of the sequence numbers received from one host."""
 
     __slots__ = ("_agreed_at", "_begun_at", "_counting_at", "_top", "_window")
 
     def __init__(self) -> None:
         self._window: Window | None = None
-        """None: the next message says where the host's counter is."""
+        """The window, or None if the next message determines its position."""
         self._top = 0
-        """Highest number in use; it does not wrap."""
+        """The highest sequence number seen, unwrapped."""
         self._agreed_at = Nanos(0)
         self._begun_at = Nanos(0)
-        """When the first message came."""
+        """When the first message arrived."""
         self._counting_at = 0
-        """The host's own time when its counter was not 0, as its newest ping tells."""
+        """The host's timestamp in its newest ping with a non-zero sequence number."""
 
     def _unwrap(self, seq: int) -> int:
-        """The number that does not wrap: of all that look like `seq` the one closest to the top."""
+        """Return the unwrapped value of `seq` that is closest to the highest one seen."""
         return self._top + (seq - self._top + _WRAP // 2) % _WRAP - _WRAP // 2
 
     def has_seen(self, seq: int) -> bool:
-        """Whether `accept` would refuse it."""
+        """Return True if `accept` would reject `seq`."""
         if self._window is None:
             return False
         number = self._unwrap(seq)
         return number - self._top > AHEAD_MAX or self._window.has_seen(number)
 
     def accept(self, seq: int, now: Nanos) -> bool:
-        """Whether this message is new; it is not new any more afterwards."""
+        """Record `seq`, and return False if it is a duplicate or outside the window."""
         window = self._window
         if window is None:
             window = self._window = Window(WINDOW)
@@ -69,11 +64,11 @@ class MessageWindow:
         return window.accept(number)
 
     def begin_anew(self) -> None:
-        """The next message says where the host's counter is."""
+        """Reset the window, so that the next message determines its position."""
         self._window = None
 
     def on_ping(self, seq: int, clock_ns: int, now: Nanos) -> None:
-        """The host's counter was at `seq` when it sent this ping, at `clock_ns` of its own time."""
+        """Resynchronise with a ping, which carries the host's sequence number and timestamp."""
         if not seq:
             is_late = 0 < self._counting_at - clock_ns < LATE_NS
             if not is_late and now - self._begun_at >= YOUNG_NS:

@@ -1,11 +1,8 @@
-"""Packet seal: knet's protection of single packets, AES-CBC and then HMAC, each if configured.
+"""knet's packet protection: optional AES-CBC followed by an HMAC.
 
-Sealed packets are 16 random bytes, the cipher text of the plain packet with PKCS #7 padding, and
-the HMAC of both. All use the bytes of the authkey file themselves.
-
-Interface:   `make_seal(PacketCrypto, entropy)` -> `Seal`: `seal`, `seal_run`, `open`, `open_run`.
-Corosync:    libknet/crypto_nss.c, crypto_openssl.c, which make the same packets.
-Invariants:  the HMAC is compared in constant time, and nothing is decrypted before it matches.
+An encrypted packet consists of a 16-byte IV, the PKCS #7 padded ciphertext and the HMAC of both.
+The authkey's bytes are used directly as keys. The HMAC is verified in constant time before anything
+is decrypted. The format is that of libknet's crypto_nss.c and crypto_openssl.c.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,7 +21,7 @@ from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
 
 CIPHERS: Final = {"none": 0, "aes128": 16, "aes192": 24, "aes256": 32}
-"""`totem.crypto_cipher`, and the bytes of its key."""
+"""The key size in bytes for each value of `totem.crypto_cipher`."""
 HASHES: Final = {
     "none": None,
     "md5": hashes.MD5(),
@@ -33,62 +30,67 @@ HASHES: Final = {
     "sha384": hashes.SHA384(),
     "sha512": hashes.SHA512(),
 }
-"""`totem.crypto_hash`; md5 and sha1 are for clusters that have them already."""
+"""The values of `totem.crypto_hash`; md5 and sha1 are only for existing clusters."""
 BLOCK_BYTES: Final = 16
 _PADDING: Final = tuple([bytes((size,)) * size for size in range(BLOCK_BYTES + 1)])
-_FORGED: Final = "packet with another HMAC"
+_FORGED: Final = "packet failed HMAC verification"
 
 
 @dataclass(frozen=True, slots=True)
 class PacketCrypto:
-    """`totem.crypto_cipher`, `totem.crypto_hash` and the authkey, as Corosync takes them."""
+    """The values of `totem.crypto_cipher` and `totem.crypto_hash`, and the authkey."""
 
     cipher: str = "none"
     hash: str = "none"
     key: bytes = field(default=b"", repr=False)
-    """All bytes of the authkey file, 128 to 4096; of no use with the hash `none`."""
+    """The contents of the authkey file, 128 to 4096 bytes; unused if the hash is `none`."""
 
     def __post_init__(self) -> None:
-        """UsageError for what libknet refuses, too."""
+        """Raise `UsageError` for settings that libknet also rejects."""
         if self.cipher not in CIPHERS or self.hash not in HASHES:
-            raise UsageError(f"cipher {self.cipher}, hash {self.hash}")
+            raise UsageError(
+                f"unsupported cipher {self.cipher!r} or hash {self.hash!r}: expected one of "
+                f"{', '.join(CIPHERS)} and one of {', '.join(HASHES)}"
+            )
         if self.hash == "none":
             if self.cipher != "none":
-                raise UsageError(f"cipher {self.cipher} needs a hash; allowed: {', '.join(HASHES)}")
+                raise UsageError(
+                    f"cipher {self.cipher} requires a hash other than none: set totem.crypto_hash"
+                )
         elif not AUTHKEY_BYTES_MIN <= len(self.key) <= AUTHKEY_BYTES_MAX:
             bounds = f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
-            raise UsageError(f"an authkey has {bounds} bytes, not {len(self.key)}")
+            raise UsageError(f"invalid authkey size {len(self.key)}: expected {bounds} bytes")
 
     @property
     def is_clear(self) -> bool:
-        """Whether anybody can read and write packets."""
+        """Whether packets are neither encrypted nor authenticated."""
         return self.hash == "none"
 
 
 class Seal(Protocol):
-    """Plain packets to sealed ones and back, under one set of settings."""
+    """Protects and verifies packets under one set of crypto settings."""
 
     overhead_bytes: int
-    """What a sealed packet has more than its plain one, padding aside."""
+    """The size of the HMAC that is appended to each packet."""
 
     def plain_bytes_max(self, payload: int) -> int:
-        """The largest plain packet whose sealed one fits `payload` bytes."""
+        """Return the size of the largest plaintext that fits in `payload` bytes once protected."""
 
     def seal(self, packet: bytes) -> bytes:
-        """One packet."""
+        """Protect one packet."""
 
     def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
-        """Packets of one size, of which the last may be shorter."""
+        """Protect a batch of equally sized packets, of which the last may be shorter."""
 
     def open(self, packet: bytes) -> bytes:
-        """The plain packet; WireError."""
+        """Verify a packet and return its plaintext, or raise `WireError`."""
 
     def open_run(self, run: DatagramBatch) -> list[bytes] | None:
-        """All of them; None if one does not open."""
+        """Return the plaintext of every packet in a batch, or None if any is invalid."""
 
 
 def make_seal(crypto: PacketCrypto, entropy: Callable[[int], bytes]) -> Seal:
-    """The seal that these settings ask for."""
+    """Create the `Seal` for the given crypto settings."""
     algorithm = HASHES[crypto.hash]
     if algorithm is None:
         return Clear()
@@ -99,34 +101,29 @@ def make_seal(crypto: PacketCrypto, entropy: Callable[[int], bytes]) -> Seal:
 
 
 class Clear:
-    """No protection at all."""
+    """A `Seal` that leaves packets unprotected."""
 
     __slots__ = ()
     overhead_bytes = 0
 
     def plain_bytes_max(self, payload: int) -> int:
-        """See Seal."""
         return payload
 
     def seal(self, packet: bytes) -> bytes:
-        """See Seal."""
         return packet
 
     def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
-        """See Seal."""
         return DatagramBatch(b"".join(packets), len(packets[0]))
 
     def open(self, packet: bytes) -> bytes:
-        """See Seal."""
         return packet
 
     def open_run(self, run: DatagramBatch) -> list[bytes] | None:
-        """See Seal."""
         return run.cut()
 
 
 class Signature:
-    """An HMAC behind the plain packet."""
+    """A `Seal` that appends an HMAC to the plaintext."""
 
     __slots__ = ("_mac", "overhead_bytes")
 
@@ -135,36 +132,34 @@ class Signature:
         self.overhead_bytes = mac.algorithm.digest_size
 
     def plain_bytes_max(self, payload: int) -> int:
-        """See Seal."""
         return payload - self.overhead_bytes
 
     def seal(self, packet: bytes) -> bytes:
-        """See Seal."""
         mac = self._mac.copy()
         mac.update(packet)
         return packet + mac.finalize()
 
     def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
-        """See Seal."""
         data = b"".join(map(self.seal, packets))
         return DatagramBatch(data, len(packets[0]) + self.overhead_bytes)
 
     def open(self, packet: bytes) -> bytes:
-        """See Seal."""
         return self._verify(packet)
 
     def open_run(self, run: DatagramBatch) -> list[bytes] | None:
-        """See Seal."""
         try:
             return list(map(self._verify, run.cut()))
         except WireError:
             return None
 
     def _verify(self, packet: bytes) -> bytes:
-        """What the HMAC covers; WireError."""
+        """Verify and strip the HMAC, or raise `WireError`."""
         size = len(packet) - self.overhead_bytes
         if size <= 0:
-            raise WireError(f"sealed packet of {len(packet)} bytes")
+            raise WireError(
+                f"authenticated packet too short: {len(packet)} bytes, expected more than "
+                f"{self.overhead_bytes}"
+            )
         plain = packet[:size]
         mac = self._mac.copy()
         mac.update(plain)
@@ -176,10 +171,11 @@ class Signature:
 
 
 class Encryption(Signature):
-    """AES-CBC under random start values, then an HMAC.
+    """A `Seal` that encrypts with AES-CBC under a random IV and appends an HMAC.
 
-    A cipher object for each packet would cost more than what it does. One endless chain does the
-    same: 16 random bytes become a random block, which is the start value of what follows it.
+    Creating a cipher object per packet would cost more than the encryption, so one CBC chain is
+    used for all packets. Each starts with 16 random bytes, whose ciphertext serves as the IV for
+    the rest.
     """
 
     __slots__ = ("_decrypt", "_encrypt", "_entropy")
@@ -192,12 +188,10 @@ class Encryption(Signature):
         self._entropy = entropy
 
     def plain_bytes_max(self, payload: int) -> int:
-        """See Seal."""
         blocks = (payload - self.overhead_bytes) // BLOCK_BYTES - 1
         return blocks * BLOCK_BYTES - 1
 
     def seal(self, packet: bytes) -> bytes:
-        """See Seal."""
         padding = _PADDING[BLOCK_BYTES - len(packet) % BLOCK_BYTES]
         body = self._encrypt(self._entropy(BLOCK_BYTES) + packet + padding)
         mac = self._mac.copy()
@@ -205,7 +199,6 @@ class Encryption(Signature):
         return body + mac.finalize()
 
     def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
-        """See Seal."""
         count, size = len(packets), len(packets[0])
         random = self._entropy(count * BLOCK_BYTES)
         parts = [_PADDING[BLOCK_BYTES - size % BLOCK_BYTES]] * (3 * count)
@@ -223,16 +216,17 @@ class Encryption(Signature):
         return DatagramBatch(b"".join(sealed), step + self.overhead_bytes)
 
     def open(self, packet: bytes) -> bytes:
-        """See Seal."""
-        # The chain is out of step for ever after anything but whole blocks.
+        # A partial block would desynchronise the shared CBC chain permanently.
         blocks, rest = divmod(len(packet) - self.overhead_bytes, BLOCK_BYTES)
         if rest or blocks < 2:
-            raise WireError(f"encrypted packet of {len(packet)} bytes")
+            raise WireError(
+                f"invalid encrypted packet size {len(packet)}: expected at least two whole "
+                f"{BLOCK_BYTES}-byte blocks plus the HMAC"
+            )
         text = self._decrypt(self._verify(packet))
         return text[BLOCK_BYTES : _end(text, len(text))]
 
     def open_run(self, run: DatagramBatch) -> list[bytes] | None:
-        """See Seal."""
         step = run.step - self.overhead_bytes
         last = (len(run.data) - 1) % run.step + 1 - self.overhead_bytes
         if min(step, last) < 2 * BLOCK_BYTES or step % BLOCK_BYTES or last % BLOCK_BYTES:
@@ -252,8 +246,8 @@ class Encryption(Signature):
 
 
 def _end(text: bytes, end: int) -> int:
-    """Where the padding of the packet begins that ends at `end`; WireError."""
+    """Return where the padding starts in the packet that ends at `end`, or raise `WireError`."""
     size = text[end - 1]
     if not 0 < size <= BLOCK_BYTES or text[end - size : end] != _PADDING[size]:
-        raise WireError("encrypted packet without padding")
+        raise WireError("decrypted packet has invalid PKCS #7 padding")
     return end - size

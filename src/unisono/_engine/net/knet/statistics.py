@@ -1,15 +1,14 @@
-"""Statistics: what `stats.knet.*` of CMAP shows, under the names that it has there.
+"""The statistics published under `stats.knet.*` in CMAP.
 
-Interface:   `LinkStatistics` counts for one link to one host; `as_dict` gives plain numbers.
-Corosync:    exec/stats.c, cs_knet_stats and cs_knet_handle_stats; libknet.h, knet_link_stats.
-Invariants:  bytes received are counted after decryption, bytes sent after encryption, as libknet
-             does; latencies are microseconds.
+As in libknet, received bytes are counted after decryption, sent bytes after encryption, and
+latencies in microseconds. See cs_knet_stats and cs_knet_handle_stats in Corosync's exec/stats.c,
+and knet_link_stats in libknet.h.
 """
 
 from typing import Final
 
 KINDS: Final = ("data", "ping", "pong", "pmtu")
-"""Packets that are counted apart: `tx_data_packets`, `rx_ping_bytes` ..."""
+"""The packet types that have their own counters, such as `tx_data_packets`."""
 LINK_KEYS_U8: Final = ("enabled", "connected")
 LINK_KEYS_U32: Final = (
     "mtu", "latency_min", "latency_max", "latency_ave", "latency_samples", "down_count", "up_count",
@@ -21,7 +20,7 @@ LINK_KEYS_U64: Final = (
     "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
     "rx_total_retries",
 )  # fmt: skip
-"""Keys of `stats.knet.nodeID.linkN`, by their type in CMAP."""
+"""The 64-bit keys of `stats.knet.nodeID.linkN`."""
 HANDLE_KEYS: Final = (
     "tx_uncompressed_packets",
     *(f"{way}_compressed_{what}" for way in ("tx", "rx")
@@ -31,31 +30,31 @@ HANDLE_KEYS: Final = (
     "tx_crypt_time_ave", "rx_crypt_packets", "rx_crypt_time_min", "rx_crypt_time_max",
     "rx_crypt_time_ave",
 )  # fmt: skip
-"""Keys of `stats.knet.handle`, all u64. No time is taken around single packets: those are 0."""
+"""The keys of `stats.knet.handle`, all 64-bit. Per-packet times are not measured and stay 0."""
 RX_COMPRESSED_KEYS: Final = (
     "rx_compressed_packets", "rx_compressed_original_bytes", "rx_compressed_size_bytes",
 )  # fmt: skip
 
 
 class LinkStatistics:
-    """What went over one link to one host, and came."""
+    """Traffic and latency statistics for one link to one host."""
 
     __slots__ = ("_counts", "_samples_max", "rx_data_bytes", "rx_data_packets")
 
     def __init__(self, samples_max: int) -> None:
-        """The mean latency is that of so many answers (knet_ping_precision)."""
+        """Create zeroed counters; latency is averaged over `samples_max` (knet_ping_precision)."""
         self._samples_max = samples_max
         self._counts = dict.fromkeys((*LINK_KEYS_U32[1:], *LINK_KEYS_U64), 0)
-        """What the kernel refuses stays 0: the sender counts it, for all hosts together."""
+        """The counters. Send errors stay 0, because `Sender` counts them for all hosts together."""
         self.rx_data_packets = 0
         self.rx_data_bytes = 0
 
     def sent(self, kind: str, packets: int, size: int) -> None:
-        """So many packets of one kind left, `size` bytes in all."""
+        """Count sent packets of one type, totalling `size` bytes."""
         self._count(f"tx_{kind}", packets, size)
 
     def came(self, kind: str, size: int) -> None:
-        """A packet of this kind came; the many with data are counted by whoever reads them."""
+        """Count a received control packet; the caller counts data packets directly, for speed."""
         self._count(f"rx_{kind}", 1, size)
 
     def _count(self, what: str, packets: int, size: int) -> None:
@@ -63,11 +62,11 @@ class LinkStatistics:
         self._counts[f"{what}_bytes"] += size
 
     def changed(self, *, is_up: bool) -> None:
-        """The link went up or down."""
+        """Count a link state change."""
         self._counts["up_count" if is_up else "down_count"] += 1
 
     def measured(self, latency_us: int) -> None:
-        """An answer took so long."""
+        """Add a latency sample."""
         counts = self._counts
         samples = min(counts["latency_samples"] + 1, self._samples_max)
         least = latency_us if samples == 1 else min(counts["latency_min"], latency_us)
@@ -77,7 +76,7 @@ class LinkStatistics:
         counts["latency_samples"] = samples
 
     def as_dict(self) -> dict[str, int]:
-        """Every key of `stats.knet.nodeID.linkN` but `enabled`, `connected` and `mtu`."""
+        """Return all values of `stats.knet.nodeID.linkN` except `enabled`, `connected` and `mtu`."""
         counts = self._counts | {
             "rx_data_packets": self.rx_data_packets,
             "rx_data_bytes": self.rx_data_bytes,

@@ -1,8 +1,5 @@
-"""Links: the ways to the other nodes, for every transport whose packets we make ourselves.
+"""Link monitoring, link selection and path MTU discovery, shared by ust and knet.
 
-Interface:   `events` (how a driver and a transport's machine speak), `link_config`, `Links` (which
-             link carries what, and how much), `Assembly` (messages in pieces).
-Corosync:    libknet's links, path MTU and link modes.
-Invariants:  nothing but answers to our own questions keeps a link up, or says what it carries.
-Must not:    formats, keys, sessions: those are the transports' (ust, knet).
+The behaviour follows libknet. Only replies to our own probes keep a link up or establish its MTU.
+Packet formats, keys and sessions belong to the transports.
 """

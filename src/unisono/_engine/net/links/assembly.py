@@ -1,9 +1,7 @@
-"""Assembly: frames of one peer of which some pieces have come, in any order.
+"""Reassembly of one peer's fragmented frames, in any order of arrival.
 
-Interface:   `add(key, tag, sizes, number, bodies)` -> the body when its last piece has come.
-Invariants:  the first piece for a place stays, whoever sends another; at most so many frames and
-             bytes, of which the oldest goes first.
-Must not:    whether a body is authentic (its owner).
+The first fragment received for an index is kept. The number and total size of partial frames are
+bounded, and the oldest is evicted first. Authentication is left to the caller.
 """
 
 from collections.abc import Hashable, Iterable
@@ -14,23 +12,23 @@ from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 
 PARTIAL_NS: Final = SECOND
-"""A frame whose pieces have not come by then is lost; the ring has asked for it again long ago."""
+"""The reassembly timeout, by which time the ring has long since requested a retransmission."""
 Tag = TypeVar("Tag")
-"""What the owner wants to know of a frame that is given up."""
+"""The type of the caller's data that is stored with each partial frame."""
 
 
 class Sizes(NamedTuple):
-    """How a frame was cut."""
+    """The number and sizes of a frame's fragments."""
 
     pieces: int
     step: int = 0
-    """Bytes of every piece but the last; 0: nobody knows, and any size will do."""
+    """The size of every fragment but the last, or 0 if any size is allowed."""
     last: int = 0
-    """Bytes of the last."""
+    """The size of the last fragment."""
 
 
 class Partial(Generic[Tag]):
-    """A frame of which some pieces have come."""
+    """A frame of which some fragments have arrived."""
 
     __slots__ = ("born", "bytes", "missing", "pieces", "tag")
 
@@ -43,22 +41,22 @@ class Partial(Generic[Tag]):
 
 
 class Assembly(Generic[Tag]):
-    """The partial frames of one peer."""
+    """The reassembly buffers for one peer."""
 
     __slots__ = ("_bytes", "_partials", "contradicted", "dropped", "misfit", "repeated")
 
     def __init__(self) -> None:
         self._partials: dict[Hashable, Partial[Tag]] = {}
-        """By age: a partial frame keeps its place from its first piece on."""
+        """The partial frames, in order of their first fragment's arrival."""
         self._bytes = 0
         self.contradicted = 0
-        """Pieces that differ from an earlier one for the same place."""
+        """The number of fragments that differed from an earlier one with the same index."""
         self.dropped = 0
-        """Pieces of frames that were pushed out or grew too old."""
+        """The number of fragments discarded because their frame was evicted or timed out."""
         self.misfit = 0
-        """Pieces that have not the size of their place."""
+        """The number of fragments that had the wrong size."""
         self.repeated = 0
-        """Pieces that had come before."""
+        """The number of duplicate fragments."""
 
     def __len__(self) -> int:
         return len(self._partials)
@@ -72,10 +70,11 @@ class Assembly(Generic[Tag]):
         bodies: Iterable[Buffer],
         now: Nanos,
     ) -> bytes | None:
-        """Add the pieces from `number` (0 is the first) on. The whole, if it is.
+        """Add fragments starting at the zero-based index `number`, and return the frame if
+        complete.
 
-        All pieces of one frame agree in `key`, and so in the number of pieces. A whole body is
-        removed, authentic or not.
+        All fragments with the same `key` must have the same fragment count. A completed frame is
+        removed, whether or not it turns out to be authentic.
         """
         partial = self._partials.get(key)
         if partial is None:
@@ -89,7 +88,7 @@ class Assembly(Generic[Tag]):
     def _place(
         self, partial: Partial[Tag], sizes: Sizes, first: int, bodies: Iterable[Buffer]
     ) -> None:
-        """Copy the pieces to their places, unless these are taken."""
+        """Copy fragments into the slots that are still empty."""
         slots = partial.pieces
         count, step, last = sizes
         before = partial.bytes
@@ -109,18 +108,18 @@ class Assembly(Generic[Tag]):
         self._bytes += partial.bytes - before
 
     def remove(self, key: Hashable) -> None:
-        """Forget this frame, if anything of it is here."""
+        """Discard the partial frame with this key, if any."""
         partial = self._partials.pop(key, None)
         if partial is not None:
             self._bytes -= partial.bytes
 
     def clear(self) -> None:
-        """Forget all frames: their numbers will come again."""
+        """Discard all partial frames."""
         self._partials.clear()
         self._bytes = 0
 
     def shed(self) -> list[Partial[Tag]]:
-        """Push out the oldest, as many as are beyond the bounds."""
+        """Evict and return the oldest partial frames until the limits are met."""
         shed: list[Partial[Tag]] = []
         while (
             len(self._partials) > SECURE_PARTIAL_FRAMES_MAX
@@ -131,13 +130,13 @@ class Assembly(Generic[Tag]):
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to drop."""
+        """When the oldest partial frame expires, or None."""
         for partial in self._partials.values():
             return Nanos(partial.born + PARTIAL_NS)
         return None
 
     def expire(self, now: Nanos) -> int:
-        """Drop the frames that are too old; how many."""
+        """Discard the partial frames that have timed out, and return their number."""
         count = 0
         while (due := self.deadline) is not None and due <= now:
             self._pop_oldest()

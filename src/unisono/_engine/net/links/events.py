@@ -1,8 +1,6 @@
-"""Events: what a driver asks of a transport's machine, and what it must carry out.
+"""The requests and effects common to the ust and knet state machines.
 
-Interface:   requests for `submit`, effects from `drain`, which all transports have; a transport may
-             have more of its own.
-Invariants:  a way is a node and a link; which address that is, the owner knows.
+The machines identify a destination by node and link number; the driver maps these to addresses.
 """
 
 from collections.abc import Sequence
@@ -14,27 +12,27 @@ from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
 from unisono._engine.net.links.link_config import LinkConfig
 
 Path: TypeAlias = tuple[NodeId, int]
-"""A node, and the number of the link to it."""
+"""A destination, given as a node ID and a link number."""
 
 EVERYBODY: Final = NodeId(0)
-"""As a target: every other node."""
+"""The target that stands for all other nodes."""
 
 # -- requests -----------------------------------------------------------------------------------
 
 
 @event
 class Begin:
-    """The sockets are open: greet everybody."""
+    """Request to start contacting peers, now that the sockets are open."""
 
 
 @event
 class Farewell:
-    """This daemon ends now, on purpose: tell everybody, then say nothing more."""
+    """Request to notify all peers of a graceful shutdown and then stop sending."""
 
 
 @event
 class Unreachable:
-    """The kernel was told that nobody listens there: a hint that anybody can forge."""
+    """An unauthenticated hint from the kernel that a peer's port is closed."""
 
     node: NodeId
     link: int
@@ -42,7 +40,7 @@ class Unreachable:
 
 @event
 class PathLimit:
-    """The interface of the link takes UDP payloads of at most so many bytes."""
+    """Notification of the largest UDP payload that a link's interface accepts."""
 
     link: int
     bytes: int
@@ -50,12 +48,12 @@ class PathLimit:
 
 @event
 class Paused:
-    """This process stood still, perhaps as a machine that was rolled back: use fresh keys."""
+    """Notification that the process was paused; keys must be renewed in case of a VM rollback."""
 
 
 @event
 class Reconfigure:
-    """Other nodes, links or priorities hold from now on."""
+    """Request to apply a new set of nodes, links or priorities."""
 
     plan: LinkConfig
 
@@ -69,16 +67,16 @@ CommonRequest: TypeAlias = (
 
 @event
 class Transmit:
-    """Send every packet, in order, over every way."""
+    """Request to send all packets, in order, over each of the paths."""
 
     ways: tuple[Path, ...]
     packets: Sequence[bytes]
-    """Several of one size as a DatagramBatch."""
+    """The packets; a `DatagramBatch` if they have the same size."""
 
 
 @event
 class FramesReceived:
-    """Datagrams of a node, new and in order; authentic, if the transport has keys."""
+    """New ring datagrams from one node, authenticated if the transport uses keys."""
 
     node: NodeId
     frames: list[Buffer]
@@ -86,7 +84,7 @@ class FramesReceived:
 
 @event
 class PeerGone:
-    """The daemon on the node has ended: it said so, or its port is closed and it is silent."""
+    """A peer's daemon has exited: it announced so, or its port is closed and it does not answer."""
 
     node: NodeId
 

@@ -1,10 +1,8 @@
-"""Link: one way to one peer: whether it works, how long a round trip takes, what it carries.
+"""Monitoring of one link to one peer: its state, latency and path MTU.
 
-Interface:   `expire` and `hurry` queue pings; `on_pong` takes answers; `is_up`, `path.max_payload`.
-See also:    knet's link heartbeat (ping interval, ping timeout, pong count).
-Invariants:  only answers to our own pings keep a link up: a link that works one way does not work;
-             silence counts only while we were there to hear, and had asked.
-Must not:    which link carries a frame (links.links), packets, sockets.
+Only replies to our own pings keep a link up, so a one-way link counts as down. Silence counts only
+while this process was running and had a ping outstanding. The settings correspond to knet's ping
+interval, ping timeout and pong count.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -18,19 +16,19 @@ if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
 
 SOON_NS: Final = 50 * MS
-"""Between pings to a peer that is there, until its link is up."""
+"""The ping interval on a link that is down although the peer is known to be alive."""
 FLAP_NS: Final = 10 * SECOND
-"""A link that goes down so soon after it came up must answer twice as often to come up again."""
+"""A link that fails within this time of coming up needs twice as many pongs to recover."""
 STEADY_NS: Final = 60 * SECOND
-"""After so long a time up a link is trusted as at first."""
+"""The uptime after which the penalty for flapping is reset."""
 IDLE_FRAMES_MAX: Final = 2
-"""Between two pings of an idle link: a ring with nothing to do passes its token once a second."""
+"""The most frames between pings on an idle link; an idle ring passes its token once a second."""
 _SMOOTHING: Final = 8
-"""A round trip moves the mean by an eighth (RFC 6298)."""
+"""The divisor of the round-trip time's moving average, as in RFC 6298."""
 
 
 class Link:
-    """One link; silent until `wake`, and after `sleep`."""
+    """One link to one peer. It sends pings only between `start` and `stop`."""
 
     __slots__ = (
         "_asked_at", "_awake", "_check_next", "_frames", "_needed", "_outstanding", "_ping_at",
@@ -41,7 +39,10 @@ class Link:
     def __init__(
         self, plan: LinkSettings, *, mtu_bytes: int, mtu_interval_ns: int, yields: bool = False
     ) -> None:
-        """`yields`: on an idle link the peer asks first; one end of each link does so."""
+        """Create a stopped link.
+
+        Exactly one end sets `yields`, and lets the other end ping first while the link is idle.
+        """
         self.plan = plan
         self.interval_ns = max(plan.ping_interval_ns, MS)
         self.path = PathMtu(
@@ -49,47 +50,49 @@ class Link:
         )
         self.is_up = False
         self.is_one_way = False
-        """Whether the peer is heard over a link that is down: our pings do not reach it."""
+        """Whether the peer's packets arrive although the link is down."""
         self.latency_ns = 0
-        """Smoothed round trip; 0 before the first."""
+        """The smoothed round-trip time, or 0 before the first measurement."""
         self.losses = 0
-        """Small pings without an answer."""
+        """The number of heartbeats that went unanswered."""
         self.changes = 0
-        """How often the link went up or down."""
+        """The number of transitions between up and down."""
         self.is_idle = False
-        """Whether the link carries hardly anything; the owner may object."""
+        """Whether the link carries almost no traffic; cleared by `Links.stay_awake`."""
         self._awake = False
         self._outstanding: dict[int, tuple[Nanos, int]] = {}
-        """Pings without an answer by `time_ns`, in order: when sent, and the size (0: small)."""
+        """The send time and size (0 for a heartbeat) of each unanswered ping, oldest first."""
         self._ping_at = Nanos(0)
         self._asked_at = Nanos(0)
-        """When the last small ping was sent."""
+        """When the last heartbeat was sent."""
         self._check_next = False
-        """Whether the next heartbeat is one that fills the max_payload."""
+        """Whether the next heartbeat is accompanied by a probe of the current MTU."""
         self.answered_at = Nanos(0)
-        """When a ping was answered last, or would have been if this process had not stood still."""
+        """When a ping was last answered, adjusted for pauses of this process."""
         self._silent_since = Nanos(0)
-        """From when on no answer means silence, where that is later: we ask again then."""
+        """The earliest time from which the ping timeout counts, as idle links are pinged less
+        often.
+        """
         self._yields = yields
         self._rests = False
-        """Whether the next ping has time."""
+        """Whether the next ping has been postponed because the link is idle."""
         self._frames = 0
-        """Frames that were sent to the peer up to the last small ping."""
+        """The number of frames sent to the peer as of the last heartbeat."""
         self._up_since = Nanos(0)
         self._streak = 0
-        """Answers in a row while the link is down."""
+        """The number of consecutive pongs received while the link is down."""
         self._needed = plan.pong_count
-        """Answers in a row that bring it up."""
+        """The number of consecutive pongs needed to bring the link up."""
 
     def replan(self, plan: LinkSettings) -> None:
-        """Other times and another priority hold, for the same number and port."""
+        """Apply new timing and priority settings."""
         self.plan = plan
         self.interval_ns = max(plan.ping_interval_ns, MS)
         self._needed = plan.pong_count
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """When the next ping or timeout is due, or None."""
         if not self._awake:
             return None
         dues = [self._ping_at]
@@ -106,19 +109,19 @@ class Link:
     # -- states ------------------------------------------------------------------------------------
 
     def wake(self, now: Nanos) -> None:
-        """There is a session: ask at once whether the link works."""
+        """Start monitoring the link, with an immediate ping."""
         if not self._awake:
             self._awake = True
             self._streak = 0
             self._ping_at = now
 
     def hurry(self, now: Nanos) -> None:
-        """The peer is there: a link that is down need not wait for its next ping."""
+        """Bring the next ping forward if the link is down, because the peer is known to be alive."""
         if self._awake and not self.is_up:
             self._ping_at = min(self._ping_at, Nanos(max(now, self._asked_at + SOON_NS)))
 
     def sleep(self) -> bool:
-        """There is no session any more; whether the link was up."""
+        """Stop monitoring the link, and return True if it was up."""
         was_up = self.is_up
         self._awake = False
         self._outstanding.clear()
@@ -127,7 +130,7 @@ class Link:
         return was_up
 
     def raise_up(self, now: Nanos) -> bool:
-        """The link is known to work both ways; whether it was down."""
+        """Mark the link as up, and return True if it was down."""
         if self.is_up:
             return False
         self.is_up = True
@@ -139,7 +142,7 @@ class Link:
         return True
 
     def heard(self) -> None:
-        """Something authentic came over this link: by itself no reason to use it."""
+        """Record an authentic packet, which by itself does not bring the link up."""
         self.is_one_way = not self.is_up
 
     def _set_down(self) -> None:
@@ -150,22 +153,22 @@ class Link:
         self.path.stop()
 
     def _note_flapping(self) -> None:
-        """Ask more of a link that did not last."""
+        """Double the pongs required after a short uptime, or reset them after a long one."""
         lasted = self._down_at - self._up_since
         if lasted < FLAP_NS:
             self._needed = min(2 * self._needed, PONGS_NEEDED_MAX)
         elif lasted >= STEADY_NS:
             self._needed = self.plan.pong_count
 
-    # -- time --------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------
 
     def excuse(self, late: int, now: Nanos) -> None:
-        """We were away for so long: that the peer was not heard meanwhile means nothing."""
+        """Extend the ping timeout by `late` nanoseconds, during which this process was not running."""
         self.answered_at = Nanos(min(self.answered_at + late, now))
         self._silent_since = Nanos(min(self._silent_since + late, now))
 
     def expire_up(self, now: Nanos) -> bool:
-        """Whether the link goes down now: its pings are not answered."""
+        """Mark the link as down and return True if its pings have timed out."""
         if not self.is_up or now < self._down_at:
             return False
         self._note_flapping()
@@ -173,7 +176,10 @@ class Link:
         return True
 
     def due_pings(self, frames: int, now: Nanos) -> list[int]:
-        """Sizes of the pings to send now (0: a small one); `frames`: sent to the peer so far."""
+        """Return the sizes of the pings that are due, with 0 for a heartbeat.
+
+        `frames` is the total number of frames sent to the peer.
+        """
         if not self._awake:
             return []
         sizes: list[int] = []
@@ -184,8 +190,8 @@ class Link:
             self._frames = frames
             sizes.append(0)
             self._rests = False
-            # Beside the small one, not in its place: one that the path swallows is no silence.
-            # Not while nothing is carried: a ring that loses its large frames is never idle.
+            # Send the MTU check in addition to the heartbeat, so that losing it does not count as
+            # silence. Skip it when idle: a ring that is losing large frames is never idle.
             is_wanted = self._check_next and (not self.is_idle or self.path.is_in_doubt)
             if is_wanted and (size := self.path.check(now)):
                 sizes.append(size)
@@ -195,24 +201,24 @@ class Link:
         return sizes
 
     def pings_back(self, frames: int, now: Nanos) -> list[int]:
-        """As `due_pings`, when a ping of the peer came: where the next one has time, now is it."""
+        """Return the pings to send along with a pong, bringing a postponed heartbeat forward."""
         if not self._rests or self._ping_at > now + self.plan.idle_interval_ns - self.interval_ns:
             return []
         self._ping_at = now
         return self.due_pings(frames, now)
 
     def sent(self, time_ns: int, size: int, now: Nanos) -> None:
-        """A ping of `size` bytes (0: small) is on its way."""
+        """Record an outstanding ping of `size` bytes, or a heartbeat if `size` is 0."""
         if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
             self._forget(next(iter(self._outstanding)))
         self._outstanding[time_ns] = now, size
 
-    # -- answers -----------------------------------------------------------------------------------
+    # -- pongs -------------------------------------------------------------------------------------
 
     def on_pong(self, time_ns: int, now: Nanos) -> tuple[Nanos, bool] | None:
-        """When the ping `time_ns`, which was answered, was sent; whether the link came up by it.
+        """Process a pong, and return when its ping was sent and whether the link came up.
 
-        None: it answers nothing that was asked.
+        Return None if the pong matches no outstanding ping.
         """
         asked = self._outstanding.pop(time_ns, None)
         if asked is None:
@@ -230,11 +236,11 @@ class Link:
         return sent, self._count(now)
 
     def _rest(self, sent: Nanos) -> None:
-        """The ping of time `sent` was answered: the next one has time, unless anything is open."""
+        """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
         is_quick = self.latency_ns < self.interval_ns
         if self.is_idle and self.is_up and is_quick and not self.path.is_in_doubt:
             due = sent + self.plan.idle_interval_ns
-            # All links of this node at once cost one wake-up; who yields asks beside its answer.
+            # Align all links' pings to share one wake-up. The yielding end pings with its pong.
             due += self.interval_ns // 2 if self._yields else -(due % self.plan.idle_interval_ns)
             self._ping_at = Nanos(max(self._ping_at, due))
             self._silent_since = Nanos(self._ping_at - self.interval_ns)
@@ -247,7 +253,7 @@ class Link:
         return self._streak >= self._needed and self.raise_up(now)
 
     def _pass_over(self, answered: int) -> None:
-        """What was asked before and is still not answered, never will be."""
+        """Count the unanswered heartbeats that are older than `answered` as lost."""
         for time_ns in [one for one in self._outstanding if one < answered]:
             if self._outstanding[time_ns][1] == 0:
                 self._forget(time_ns)
@@ -265,7 +271,7 @@ class Link:
             self.latency_ns += (round_trip - self.latency_ns) // _SMOOTHING
 
     def status(self) -> "LinkStatus":
-        """For `unisono status`: link, up, one_way, latency_us, max_payload, losses, changes."""
+        """Return the link's state and statistics for `unisono status`."""
         return {
             "link": self.plan.number,
             "up": self.is_up,

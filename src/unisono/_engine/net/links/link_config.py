@@ -1,6 +1,6 @@
-"""Link configuration: whom one node reaches over which links, as its configuration says.
+"""The links from one node to its peers, derived from the configuration.
 
-Corosync:    corosync exec/totemknet.c, totemknet_member_add.
+See totemknet_member_add in Corosync's exec/totemknet.c.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,38 +11,38 @@ from unisono._base.config.settings import KnetSettings, LinkSettings, Settings
 from unisono._base.ids import SECOND, NodeId
 
 PINGS_PER_SILENCE: Final = 3
-"""Least number of pings within the time after which a node that is not heard counts as gone."""
+"""The minimum number of pings per silence timeout."""
 
 
 @dataclass(frozen=True, slots=True)
 class Compression:
-    """How transport knet makes messages shorter; the secure transport does not."""
+    """The compression settings of the knet transport; ust does not compress."""
 
     model: str = "none"
-    """`totem.knet_compression_model`: `none`, `zlib`, `bzip2` or `lzma`."""
+    """The value of `totem.knet_compression_model`: `none`, `zlib`, `bzip2` or `lzma`."""
     threshold_bytes: int = 0
-    """Only longer messages are compressed; 0 is libknet's 100."""
+    """Only longer messages are compressed; 0 selects libknet's default of 100."""
     level: int = 0
-    """As the model has it."""
+    """The compression level, whose range depends on the model."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkConfig:
-    """Whom to reach over which links, and how to use them."""
+    """A node's peers, the links to each of them, and the policy for using the links."""
 
     links: Mapping[NodeId, tuple[LinkSettings, ...]]
-    """Every other node, with the links on which both have an address."""
+    """For each peer, the links on which both nodes have an address."""
     link_mode: str = "passive"
     mtu_bytes: int = 0
     mtu_interval_ns: int = 30 * SECOND
     votes: int = 1
-    """This node's own: where not all hear each other, the side with more of them serves."""
+    """This node's quorum votes, which decide between cliques in a partial partition."""
     silence_ns: int = SECOND
-    """The token time-out: who is not heard for so long is not there."""
+    """The token timeout, after which a silent peer is considered absent."""
     compression: Compression = field(default=Compression())
 
     def links_to(self, node: NodeId) -> tuple[LinkSettings, ...]:
-        """The links to that node, none of them quiet for so long that the node seems gone."""
+        """Return the links to `node`, with ping intervals capped well below the silence timeout."""
         most = self.silence_ns // PINGS_PER_SILENCE
         return tuple(
             replace(
@@ -55,7 +55,7 @@ class LinkConfig:
 
 
 def link_config_of(settings: Settings) -> LinkConfig:
-    """The plan that a configuration asks for; its transport is `ust` or `knet`."""
+    """Build the link configuration from settings whose transport is `ust` or `knet`."""
     how, knet = settings.transport.linked, settings.transport.knet
     assert how is not None
     addresses = {node.node_id: node.addresses for node in settings.nodes}

@@ -1,11 +1,8 @@
-"""Links: all ways to one peer: which of them carries the next frame, and whether it lives at all.
+"""Link selection and failure detection for one peer.
 
-Interface:   `chosen` and `max_payload` for senders; pings in `take_probes`, each to be sent alone
-             over its link; `take_changes` for the log; `gone`.
-See also:    knet's link policies (passive, active, rr); corosync.conf(5), knet_link_priority.
-Invariants:  one dead link costs nothing but itself; a peer is called gone only when authenticated
-             pings stayed unanswered, never on anybody's hint alone.
-Must not:    sessions, packets, sockets.
+The modes are knet's passive, active and rr; see knet_link_priority in corosync.conf(5). The failure
+of one link does not affect the others. A peer is declared gone only after authenticated pings go
+unanswered, never because of an ICMP or TCP hint alone.
 """
 
 from collections import deque
@@ -24,27 +21,27 @@ if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
 
 SUSPECT_PINGS: Final = 4
-"""Pings over every link that a suspected peer may leave unanswered."""
+"""The number of pings sent over each link in one round of probing a suspected peer."""
 SUSPECT_STEP_NS: Final = 10 * MS
-"""Between two of them, and from the last to the verdict."""
+"""The interval between pings to a suspected peer, and from the last one to the verdict."""
 SUSPECT_ROUNDS: Final = 2
-"""A second round is for what was heard in the first and may have been sent before the end."""
+"""A second round is needed if packets arrive in the first, since they may predate the exit."""
 SUSPECT_AGAIN_NS: Final = 100 * MS
-"""Hints are taken no more often: anybody can send them."""
+"""The minimum interval between accepted hints, which can be forged."""
 MODES: Final = ("passive", "active", "rr")
 
 
 class Probe(NamedTuple):
-    """A question over one link; its answer gives `time_ns` back."""
+    """A ping to send over one link. The pong echoes `time_ns`."""
 
     link: int
     time_ns: int
     size: int
-    """UDP payload that it must fill, 0 for a small one."""
+    """The UDP payload size to pad to, or 0 for a heartbeat."""
 
 
 class Links:
-    """The links to one peer; silent until `adopted`, and after `lost`."""
+    """All links to one peer. Pings are sent only from `on_session` or `resume` until `stop`."""
 
     def __init__(
         self,
@@ -56,20 +53,28 @@ class Links:
         now: Nanos,
         yields: bool = False,
     ) -> None:
-        """`plans`: those on which both nodes have an address; `yields` as in Link. UsageError."""
+        """Create the links described by `configs`; see `Link` for `yields`.
+
+        Raises:
+            UsageError: If the mode is unknown or there are too many links.
+        """
         if mode not in MODES or len(plans) > LINKS_MAX:
-            raise UsageError(f"{len(plans)} links, link mode {mode}")
+            raise UsageError(
+                f"invalid link configuration: {len(plans)} links (maximum {LINKS_MAX}), mode "
+                f"{mode!r} (expected one of {MODES})"
+            )
         self._make = partial(
             Link, mtu_bytes=mtu_bytes, mtu_interval_ns=mtu_interval_ns, yields=yields
         )
         self._links = {plan.number: self._make(plan) for plan in plans}
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
         self.gone = False
-        """Suspected and silent: its daemon has ended."""
+        """Whether the peer was suspected and did not answer, so that its daemon must have exited.
+        """
         self.strays = 0
-        """Pongs that answered nothing."""
+        """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
-        """Frames for the peer so far; the owner counts them."""
+        """The number of frames sent to the peer, maintained by the transport."""
         self._mode = mode
         self._by_rank = _by_rank(plans)
         self._choice: tuple[int, ...] = self._by_rank[:1]
@@ -80,17 +85,14 @@ class Links:
         self._last_ping = int(now)
         self._suspected_at: Nanos | None = None
         self._round = 0
-        """0: nobody suspects the peer."""
+        """The current round of probing, or 0 if the peer is not suspected."""
         self._round_pings = 0
         self._step_at = Nanos(0)
         self._was_heard = False
-        """In this round of suspicion."""
+        """Whether a packet has arrived in the current round of probing."""
 
     def replan(self, plans: Sequence[LinkSettings], mode: str) -> None:
-        """Other links, priorities and times hold.
-
-        A link that stays goes on as it is; a new one is silent until `resume`.
-        """
+        """Apply new link settings. Existing links keep their state; new ones wait for `resume`."""
         before, self._links = self._links, {}
         for plan in plans:
             link = before.pop(plan.number) if plan.number in before else self._make(plan)
@@ -106,7 +108,7 @@ class Links:
         self._choose()
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
-        """Other settings of the path MTU hold; nothing happens if they are the same."""
+        """Apply new path MTU settings, restarting discovery if they have changed."""
         how = {"mtu_bytes": mtu_bytes, "mtu_interval_ns": mtu_interval_ns}
         if how.items() <= self._make.keywords.items():
             return
@@ -114,10 +116,10 @@ class Links:
         for link in self._links.values():
             link.path.replan(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, now=now)
 
-    # -- for whoever sends -------------------------------------------------------------------------
+    # -- link selection ----------------------------------------------------------------------------
 
     def chosen(self) -> tuple[int, ...]:
-        """The links for the next frame; the best one when none is up."""
+        """Return the links for the next frame, or the highest-priority link if none is up."""
         choice = self._choice
         if self._mode != "rr" or len(choice) < 2:
             return choice
@@ -125,12 +127,12 @@ class Links:
         return choice[self._turn : self._turn + 1]
 
     def max_payload(self, links: Sequence[int]) -> int:
-        """The largest UDP payload that all of `links` are known to carry."""
+        """Return the largest UDP payload that all of `links` are known to carry."""
         payloads = [self._links[link].path.max_payload for link in links if link in self._links]
         return min(payloads, default=SECURE_PAYLOAD_BYTES_MIN)
 
     def is_up(self, link: int) -> bool:
-        """Whether pings over this link are answered."""
+        """Return True if `link` exists and is up."""
         return link in self._links and self._links[link].is_up
 
     @property
@@ -140,7 +142,7 @@ class Links:
 
     @property
     def answered_at(self) -> Nanos:
-        """When a ping over any link was answered last."""
+        """When a ping was last answered on any link."""
         return max((link.answered_at for link in self._links.values()), default=Nanos(0))
 
     def _choose(self) -> None:
@@ -149,10 +151,10 @@ class Links:
         if not up:
             self._choice = self._by_rank[:1]
 
-    # -- what happens ------------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def adopted(self, link: int, now: Nanos) -> None:
-        """A session was confirmed over this link: it works both ways."""
+        """Start monitoring all links, and mark the one that confirmed the session as up."""
         self._is_awake = True
         for one in self._links.values():
             one.wake(now)
@@ -161,14 +163,14 @@ class Links:
         self._ping_due(now)
 
     def resume(self, now: Nanos) -> None:
-        """The peer speaks in a session that was given up: ask again which links work."""
+        """Start monitoring all links without assuming that any of them is up."""
         self._is_awake = True
         for one in self._links.values():
             one.wake(now)
         self._ping_due(now)
 
     def lost(self, now: Nanos) -> None:
-        """There is no session any more: silence until `adopted`."""
+        """Stop monitoring, and mark all links as down."""
         self._is_awake = False
         for number, link in self._links.items():
             if link.sleep():
@@ -177,14 +179,14 @@ class Links:
         self._probes.clear()
 
     def heard(self, link: int, now: Nanos) -> None:
-        """Something authentic of the peer came over this link."""
+        """Record that an authentic packet arrived over `link`."""
         self.gone = False
         self._was_heard = True
         if link in self._links:
             self._links[link].heard()
 
     def on_pong(self, link: int, time_ns: int, now: Nanos) -> None:
-        """The answer to the ping of that time came over this link."""
+        """Process the reply to the ping identified by `time_ns`."""
         answer = self._links[link].on_pong(time_ns, now) if link in self._links else None
         if answer is None:
             self.strays += 1
@@ -198,9 +200,9 @@ class Links:
         self._ping_due(now)
 
     def ask_back(self, link: int, now: Nanos) -> Probe | None:
-        """A ping came over this link: our own, to go beside the answer, if it is time for one.
+        """Return a ping to send along with our pong on `link`, if one is nearly due.
 
-        Two ends of an idle link need three packets then, not four, and wake up less often.
+        An idle link then needs three packets instead of four, and fewer wake-ups.
         """
         one = self._links.get(link)
         sizes = one.pings_back(self.frames_sent, now) if one is not None else []
@@ -211,17 +213,17 @@ class Links:
         return self._ask(one, sizes[0], now)
 
     def hurry(self, link: int, now: Nanos) -> None:
-        """The peer was heard over this link: if it is down, ask soon whether it works."""
+        """Ping `link` soon if it is down, because a packet has just arrived over it."""
         if link in self._links:
             self._links[link].hurry(now)
 
     def ping_all(self, now: Nanos) -> None:
-        """Ask over every link, now."""
+        """Queue a heartbeat on every link."""
         for link in self._links.values():
             self._ping(link, 0, now)
 
     def measure_again(self, now: Nanos) -> None:
-        """Packets have other sizes from now on: find out anew what the links carry."""
+        """Restart path MTU discovery on all links that are up."""
         for link in self._links.values():
             if link.is_up:
                 link.path.stop()
@@ -229,17 +231,17 @@ class Links:
         self._ping_due(now)
 
     def stay_awake(self, link: int) -> None:
-        """The ping that was just taken has news beside it: the next one shall follow soon."""
+        """Keep `link` at the normal ping interval, because its pings are carrying reports."""
         self._links[link].is_idle = False
 
     def limit(self, link: int, payload: int, now: Nanos) -> None:
-        """The interface of this link takes UDP payloads of at most so many bytes."""
+        """Set the largest UDP payload that the interface of `link` accepts."""
         if link in self._links:
             self._links[link].path.limit(payload, now)
             self._ping_due(now)
 
     def suspect(self, now: Nanos) -> None:
-        """Somebody says that nobody listens at the peer's port: ask it, hard."""
+        """Probe the peer rapidly after a hint that its port is closed."""
         if not self._is_awake or self.gone:
             return
         if self._suspected_at is not None and now - self._suspected_at < SUSPECT_AGAIN_NS:
@@ -248,18 +250,18 @@ class Links:
         self._round = 0
         self._begin_round(now)
 
-    # -- time --------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """When `expire` must be called next, or None."""
         dues = [link.deadline for link in self._links.values()]
         if self._round:
             dues.append(self._step_at)
         return min((due for due in dues if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         due = self.deadline
         if due is None or now < due:
             return
@@ -282,12 +284,12 @@ class Links:
         self._probes.append(self._ask(link, size, now))
 
     def _ask(self, link: Link, size: int, now: Nanos) -> Probe:
-        # A Pong gives nothing back but this number, so no two pings have the same.
+        # The timestamp is all that a pong echoes, so it must be unique.
         self._last_ping = max(now, self._last_ping + 1)
         link.sent(self._last_ping, size, now)
         return Probe(link.plan.number, self._last_ping, size)
 
-    # -- suspicion ---------------------------------------------------------------------------------
+    # -- probing a suspected peer ------------------------------------------------------------------
 
     def _begin_round(self, now: Nanos) -> None:
         self._round += 1
@@ -304,7 +306,7 @@ class Links:
         if self._round_pings < SUSPECT_PINGS:
             self._ping_hard(now)
         elif (self._was_heard or late > SUSPECT_STEP_NS) and self._round < SUSPECT_ROUNDS:
-            # It may have been sent before the end; or we were not there to hear anything.
+            # The packet may predate the exit, or this process may have been paused.
             self._begin_round(now)
         else:
             self.gone = not self._was_heard
@@ -314,26 +316,26 @@ class Links:
         self._round = 0
         self.gone = False
 
-    # -- for the owner -----------------------------------------------------------------------------
+    # -- output ------------------------------------------------------------------------------------
 
     def _changed(self, number: int) -> None:
         self._changes.append((number, self._links[number].is_up))
         self._choose()
 
     def take_probes(self) -> list[Probe]:
-        """What to ask over which link, each in a packet of its own."""
+        """Remove and return the queued probes, each of which needs its own packet."""
         probes = list(self._probes)
         self._probes.clear()
         return probes
 
     def take_changes(self) -> list[tuple[int, bool]]:
-        """Links that went up (True) or down since the last call."""
+        """Remove and return the link state changes, as (link, is_up) pairs."""
         changes = list(self._changes)
         self._changes.clear()
         return changes
 
     def status(self) -> "list[LinkStatus]":
-        """What each link says of itself, in the order of their numbers."""
+        """Return the status of each link, ordered by link number."""
         return [self._links[number].status() for number in self.numbers]
 
 

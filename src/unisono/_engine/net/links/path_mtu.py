@@ -1,11 +1,7 @@
-"""Path MTU: how large a datagram one link carries, found by probes and watched ever after.
+"""Path MTU discovery for one link, after RFC 8899 and knet's pmtud.
 
-Interface:   `probe` and `check` name the size of a ping to send, `answered` and `small_answered`
-             report pongs; `max_payload` is the largest UDP payload known to arrive.
-See also:    RFC 8899 (packetization layer path MTU discovery); knet's pmtud.
-Invariants:  a size is too large only when smaller pings sent after it are answered; what the
-             network says of itself (ICMP) is never asked, for anybody can say it.
-Must not:    clocks, pings themselves (links.link), sockets.
+A size is considered too large only if smaller pings sent after it are answered. ICMP is ignored,
+because it can be forged. The size in use is rechecked periodically to detect black holes.
 """
 
 from typing import Final
@@ -15,17 +11,17 @@ from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BYTES_MIN
 
 STEP_BYTES: Final = 16
-"""The search ends when what fits and what does not are so close."""
+"""The resolution of the search."""
 TRIES: Final = 3
-"""Probes of one size before it counts as too large (RFC 8899, MAX_PROBES)."""
+"""The number of lost probes after which a size is too large (MAX_PROBES in RFC 8899)."""
 CHECKS_LOST_MAX: Final = 2
-"""Lost checks of the payload size in use, in a row, that mean a black hole."""
+"""The number of consecutive lost checks of the current size that indicates a black hole."""
 IP_HEADERS_BYTES: Final = 48
-"""IPv6 and UDP: what `knet_mtu` counts and a UDP payload does not (IPv4 would leave 20 more)."""
+"""The size of the IPv6 and UDP headers, which `knet_mtu` includes; IPv4 needs 20 bytes less."""
 
 
 class PathMtu:
-    """What one link to one peer carries. Silent between `stop` and `start`."""
+    """Discovers and monitors the largest UDP payload that one link carries."""
 
     __slots__ = (
         "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_new", "_limit",
@@ -33,13 +29,17 @@ class PathMtu:
     )  # fmt: skip
 
     def __init__(self, *, mtu_bytes: int, interval_ns: int, wait_ns: int) -> None:
-        """`mtu_bytes` as `knet_mtu` (an IP packet; 0: probe); `wait_ns` between two tries."""
+        """Create a stopped search.
+
+        `mtu_bytes` is a fixed IP packet size as in `knet_mtu`, or 0 to probe. `wait_ns` is the
+        interval between attempts.
+        """
         self._set(mtu_bytes, interval_ns)
         self._wait_ns = wait_ns
         self._limit = 0
-        """What the interface takes; 0 until it is told."""
+        """The largest UDP payload that the interface accepts, or 0 if unknown."""
         self.max_payload = self._base
-        """Largest UDP payload that is known to arrive."""
+        """The largest UDP payload that is known to arrive."""
         self._started = False
         self._rest()
 
@@ -48,7 +48,7 @@ class PathMtu:
         self._interval_ns = max(interval_ns, SECOND)
 
     def replan(self, *, mtu_bytes: int, interval_ns: int, now: Nanos) -> None:
-        """Other settings hold: begin anew."""
+        """Apply new settings and restart the search."""
         self._set(mtu_bytes, interval_ns)
         was_started = self._started
         self.stop()
@@ -56,50 +56,50 @@ class PathMtu:
             self.start(now)
 
     def _rest(self) -> None:
-        """Nothing is asked, nothing is waited for."""
+        """Clear the search state."""
         self._guesses: list[int] = []
         self._high = 0
-        """The least size known, or supposed, not to fit."""
+        """The smallest size that is known or assumed to be too large."""
         self._size = 0
-        """What is being probed; 0: nothing."""
+        """The size being probed, or 0."""
         self._tries = 0
         self._tried_at = Nanos(0)
         self._next_at: Nanos | None = None
         self._check_at: Nanos | None = None
-        """When the unanswered check of the max_payload was sent."""
+        """When the outstanding check of `max_payload` was sent, or None."""
         self._lost = 0
         self._is_new = False
 
     @property
     def _base(self) -> int:
-        """The max_payload that is assumed without a probe."""
+        """The payload size that is assumed to work without probing."""
         return min(self._fixed or SECURE_PAYLOAD_BYTES_MIN, self._limit or UDP_PAYLOAD_BYTES_MAX)
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `probe` has something to say."""
+        """When the next probe is due, or None."""
         return self._next_at
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether the payload in use was answered only once, or its last check not (yet)."""
+        """Whether the current size has succeeded only once, or its last check is unanswered."""
         return self._check_at is not None or self._lost > 0 or self._is_new
 
-    # -- what the owner tells ----------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def start(self, now: Nanos) -> None:
-        """The link is up: search."""
+        """Start the search, now that the link is up."""
         self._started = True
         self._search([self._limit], now)
 
     def stop(self) -> None:
-        """The link is down: what it will carry when it comes back is anybody's guess."""
+        """Stop the search and fall back to the base size, since the path may change while down."""
         self._started = False
         self.max_payload = self._base
         self._rest()
 
     def limit(self, payload: int, now: Nanos) -> None:
-        """The interface takes UDP payloads of at most `payload` bytes."""
+        """Set the largest UDP payload that the interface accepts."""
         limit = _clamp(payload)
         if limit == self._limit:
             return
@@ -109,18 +109,19 @@ class PathMtu:
             self._search([limit], now)
 
     def answered(self, size: int, now: Nanos) -> None:
-        """A ping of `size` bytes was answered: the path carries that."""
+        """Record that a probe of `size` bytes was answered."""
         if size == self.max_payload:
             self._check_at, self._lost, self._is_new = None, 0, False
         if self.max_payload < size <= self._limit and not self._fixed and self._started:
             self.max_payload = size
-            # Once may have been by another way, or by somebody who carries what the path does not.
+            # Confirm it again: one probe may have taken another route or been relayed by an
+            # attacker.
             self._check_at, self._lost, self._is_new = None, 0, True
             self._choose(now)
 
     def small_answered(self, sent: Nanos, now: Nanos) -> None:
-        """A small ping of time `sent` was answered: what large ones before it were not, is lost."""
-        # Half a wait between them, so that one overtaking the other on the way condemns nothing.
+        """Treat probes sent before the answered heartbeat of time `sent` as lost."""
+        # Allow half an interval, so that reordering is not mistaken for loss.
         before = sent - self._wait_ns // 2
         if self._size and self._tries == TRIES and self._tried_at <= before:
             self._high = self._size
@@ -133,14 +134,14 @@ class PathMtu:
                 self._is_new = False
                 self._search([former, self._limit], now)
 
-    # -- what the owner asks -----------------------------------------------------------------------
+    # -- probes ------------------------------------------------------------------------------------
 
     def probe(self, now: Nanos) -> int:
-        """The size of the probe to send now; 0: none is due."""
+        """Return the size of the probe to send now, or 0 if none is due."""
         if self._next_at is None or now < self._next_at:
             return 0
         if not self._size:
-            # One step up tells whether the path has grown at all, where the limit does not fit.
+            # If the limit does not fit, one small step shows whether the path has grown at all.
             self._search([self._limit, self.max_payload + STEP_BYTES], now)
             if not self._size:
                 return 0
@@ -150,7 +151,7 @@ class PathMtu:
         return self._size
 
     def check(self, now: Nanos) -> int:
-        """The size of a heartbeat that makes sure of the payload in use; 0: a small one will do."""
+        """Return the size of a probe that rechecks the current payload, or 0 if none is needed."""
         if self._fixed or not self._started or self.max_payload <= self._base:
             return 0
         self._check_at = now
@@ -159,14 +160,14 @@ class PathMtu:
     # -- the search --------------------------------------------------------------------------------
 
     def _search(self, guesses: list[int], now: Nanos) -> None:
-        """Look for a larger payload: first these sizes, then half-way between fits and fits not."""
+        """Search for a larger payload, trying `guesses` first and then bisecting."""
         self._check_at, self._lost = None, 0
         self._guesses = guesses
         self._high = self._limit + 1
         self._choose(now)
 
     def _choose(self, now: Nanos) -> None:
-        """The next size to try, at once; or none, until the interval is over."""
+        """Schedule the next size to probe, or the next search if this one has converged."""
         self._tries = 0
         self._size = 0
         if self._fixed or not self._limit:

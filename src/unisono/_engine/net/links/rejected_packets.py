@@ -1,11 +1,8 @@
-"""Rejected packets: what the log says about packets that this node cannot read, and how often.
+"""Rate-limited logging of packets that this node cannot authenticate.
 
-Interface:   `classify` for what is no packet of UST/1; `RejectedPackets.note` returns the line to
-             log, if one is due; `status` for the tools.
-Corosync:    corosync's "Received message has invalid digest... ignoring." (totemcrypto.c).
-Invariants:  every line begins with "Invalid digest", says who, why and what to do; however many
-             packets from however many invented addresses: table and lines are bounded.
-Must not:    keys; fingerprints only, and those are the caller's.
+Every line starts with "Invalid digest", like Corosync's message in totemcrypto.c, and names the
+source, the cause and the remedy. Memory use and log volume stay bounded even with spoofed source
+addresses. Only key fingerprints are ever logged.
 """
 
 from enum import Enum
@@ -21,13 +18,13 @@ if TYPE_CHECKING:
     from unisono._base.status import RejectionStatus
 
 REPEAT_NS: Final = 30 * SECOND
-"""A source and reason has one line in so long, and after such a silence it may be forgotten."""
+"""The minimum interval between lines per source and reason, and the age at which entries expire."""
 SHOWN_NS: Final = 60 * SECOND
-"""So long a complaint is shown in the status."""
+"""How long an entry remains visible in the status."""
 
 
 class Reason(Enum):
-    """Why a packet cannot be read; the words of the log."""
+    """The reason why a packet was rejected, as it appears in the log."""
 
     KEY_DIFFERS = "key-differs"
     CLUSTER_DIFFERS = "cluster-name"
@@ -44,52 +41,50 @@ class Reason(Enum):
 
 _HELP: Final = {
     Reason.KEY_DIFFERS: (
-        "the authkey files are not the same; copy the one that most nodes have to the others "
-        "(scp -p), then restart unisonod there"
+        "the authkey files differ; copy the one that most nodes use to the others (scp -p), then "
+        "restart unisonod there"
     ),
     Reason.CLUSTER_DIFFERS: (
-        "the authkey is the same, but the cluster names differ; write the same totem.cluster_name "
-        "on all nodes, then restart unisonod on all of them"
+        "the authkey matches but the cluster names differ; set the same totem.cluster_name on "
+        "all nodes, then restart unisonod on all of them"
     ),
     Reason.WRONG_ADDRESS: (
-        "the configuration files of both hosts give different nodes this address; compare "
+        "the two hosts' configuration files assign this address to different nodes; compare "
         "ringN_addr and nodeid"
     ),
     Reason.CORRUPT_OR_FORGED: (
-        "the key is known but the seal does not open: damaged on the way, forged by a third host, "
-        "or a node's public key is wrong"
+        "the key is known but authentication failed: the packet was corrupted or forged, or a "
+        "node's public key is wrong"
     ),
     Reason.UNENCRYPTED_PEER: "{peer} sends clear text, this node requires crypto",
     Reason.OTHER_TRANSPORT: (
-        'peer seems to run transport knet, this node ust; write "transport: knet" into the totem '
-        'section of corosync.conf here, or "transport: ust" on all nodes'
+        'peer appears to use transport knet, but this node uses ust; set "transport: knet" in the totem section of corosync.conf here, or "transport: ust" on all nodes'
     ),
     Reason.RETIRED_KEY: (
-        "that key was removed from this node; copy the authkey of this node to the other one "
+        "the peer's key has been removed from this node; copy this node's authkey to the peer "
         "(scp -p), then restart unisonod there"
     ),
     Reason.PROTOCOL_VERSION: (
-        "the versions of the secure transport differ; run the same release on all nodes"
+        "the secure transport versions differ; run the same release on all nodes"
     ),
     Reason.CRYPTO_DIFFERS: (
-        "it does not open with the authkey, crypto_cipher and crypto_hash of this node; "
-        "make all three the same on all nodes"
+        "the packet does not match this node's authkey, crypto_cipher and crypto_hash; use the "
+        "same values on all nodes"
     ),
     Reason.SECURE_PEER: (
-        'peer runs transport ust, this node knet; write "transport: knet" into the totem section '
-        'of its corosync.conf, or "transport: ust" on all nodes'
+        'peer uses transport ust, but this node uses knet; set "transport: knet" in the totem section of its corosync.conf, or "transport: ust" on all nodes'
     ),
     Reason.PLAIN_PEER: (
-        "peer runs transport udpu or udp, this node knet; write the same transport into the totem "
-        "section of corosync.conf on all nodes"
+        "peer uses transport udpu or udp, but this node uses knet; set the same transport in the "
+        "totem section of corosync.conf on all nodes"
     ),
 }
 _LATER_VERSIONS: Final = (1, 2)
-"""How much newer a peer may be: cipher text of knet begins like one of ours, too, now and then."""
+"""How many versions ahead a peer may be; few, since knet ciphertext can resemble our header."""
 
 
 def classify(packet: Buffer) -> Reason:
-    """What a packet is that is no packet of UST/1."""
+    """Guess the origin of a packet that is not valid UST/1."""
     size = len(packet)
     if size >= 2 and packet[0] == ust.MAGIC:
         version = packet[1] >> 4
@@ -103,7 +98,7 @@ def classify(packet: Buffer) -> Reason:
 
 
 class _Entry:
-    """What one address sends for one reason."""
+    """The rejected packets of one source address and reason."""
 
     __slots__ = (
         "last_at", "link", "node", "ours", "source", "theirs", "told_at", "total", "untold",
@@ -123,15 +118,15 @@ class _Entry:
 
 _Key = tuple[str, Reason | None]
 _OVERFLOW: Final[_Key] = ("", None)
-"""The entry of all for whom the table has no place."""
+"""The key of the shared entry that is used when the table is full."""
 
 
 class RejectedPackets:
-    """Who was complained about, and how much of it was told."""
+    """A bounded table of rejected packets that decides when to log them."""
 
     def __init__(self) -> None:
         self._entries: dict[_Key, _Entry] = {}
-        """Those that were silent longest come first: an entry moves to the end with each note."""
+        """The entries in least recently used order."""
         self._lines = 0
         self._window_at: Nanos | None = None
 
@@ -146,7 +141,7 @@ class RejectedPackets:
         theirs: str = "",
         ours: str = "",
     ) -> str | None:
-        """Count a packet of `source` (address:port); the line to log, None while none is due."""
+        """Count a packet from `source` (address:port), and return a log line if one is due."""
         key = self._place((host_of(source), reason), now)
         entry = self._entries.pop(key, None) or _Entry()
         self._entries[key] = entry
@@ -163,7 +158,7 @@ class RejectedPackets:
         return line
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
-        """Complaints of the last minute; `packets` since the source was first heard."""
+        """Return the entries that were active in the last minute, with their total packet counts."""
         return [
             {
                 "source": "others" if reason is None else entry.source,
@@ -181,11 +176,11 @@ class RejectedPackets:
         ]
 
     def _place(self, key: _Key, now: Nanos) -> _Key:
-        """Where this one is counted: under its own name while there is a place."""
+        """Return `key` if the table has or can make space for it, or else the overflow key."""
         entries = self._entries
         if key in entries:
             return key
-        # The shared entry has the last place of its own.
+        # Reserve one slot for the overflow entry.
         if len(entries) - (_OVERFLOW in entries) < COMPLAINTS_MAX - 1:
             return key
         oldest = next(one for one in entries if one != _OVERFLOW)
@@ -195,7 +190,7 @@ class RejectedPackets:
         return key
 
     def _may_tell(self, now: Nanos) -> bool:
-        """Whether the lines of this half minute are not used up; counts one."""
+        """Count a log line, and return True if it is within the limit for the current period."""
         if self._window_at is None or now - self._window_at >= REPEAT_NS:
             self._window_at, self._lines = now, 0
         self._lines += 1
@@ -203,7 +198,7 @@ class RejectedPackets:
 
 
 def host_of(source: str) -> str:
-    """The address without its port: a sender chooses its ports freely."""
+    """Return the address in `source` without the port, which a sender can vary freely."""
     if source.startswith("["):
         return source.partition("]")[0][1:]
     return source.partition(":")[0] if source.count(":") == 1 else source
@@ -216,7 +211,7 @@ def _line(entry: _Entry, reason: Reason, now: Nanos, *, is_shared: bool) -> str:
     peer = "the peer" if entry.node is None else f"node {entry.node}"
     text = _HELP[reason].format(peer=peer)
     if is_shared:
-        text = f"this and others, of more than {COMPLAINTS_MAX} sources; {text}"
+        text = f"and from other sources (more than {COMPLAINTS_MAX} in total); {text}"
     return (
         f"Invalid digest from {entry.source} link={entry.link} claims-node={claims} "
         f"reason={reason.value}{prints} packets={entry.untold} in={since}s: {text}"

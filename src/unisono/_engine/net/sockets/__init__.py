@@ -1,7 +1,5 @@
-"""Transport: datagrams between the nodes of a ring.
+"""The UDP sockets that carry ring traffic, over IPv4 or IPv6 unicast, multicast or broadcast.
 
-Interface:   UDP over IPv4 and IPv6, unicast, multicast and broadcast.
-Corosync:    corosync exec/totemnet.c, totemudp.c, totemudpu.c.
-Invariants:  the network can do anything; a transport counts, logs and drops, and never raises.
-Must not:    looks into a datagram (totem, wire.ring).
+Network errors are counted and logged but never raised, and datagram contents are never inspected.
+See Corosync's exec/totemnet.c, totemudp.c and totemudpu.c.
 """

@@ -1,7 +1,4 @@
-"""Opening ring sockets, with the one-line error an administrator can act upon.
-
-Invariants:  every ring socket has the large buffers, asked for once and reported once if refused.
-"""
+"""Opening ring sockets with large buffers and actionable error messages."""
 
 import errno
 import socket
@@ -15,17 +12,17 @@ from unisono._engine.net.sockets.interface import OnLog
 from unisono._linux.sockets import SocketAddress, grow_buffers, open_udp, socket_address
 
 _ADVICE: Final = {
-    errno.EADDRINUSE: "another program uses it; stop that, or choose another address or port",
+    errno.EADDRINUSE: "another program is using it; stop that program, or choose another address or port",
     errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or the "
     "`listen` of an embedded member",
-    errno.EACCES: "the port needs privileges; choose a mcastport or `listen` of 1026 or more",
+    errno.EACCES: "the port is privileged; choose a mcastport or `listen` port of 1026 or higher",
 }
 _PASSING: Final = frozenset((errno.EADDRINUSE, errno.EADDRNOTAVAIL))
-"""Another program ends, an interface comes up: the same start may succeed later."""
+"""Errors that may go away when another program exits or an interface comes up."""
 
 
 def cannot(what: str, address: SocketAddress, error: OSError) -> ConfigError:
-    """The error for `what` ("bind to", "join") on `address`, with advice where there is any."""
+    """Build the error for a failed `action`, such as "bind to", with a remedy if one is known."""
     advice = _ADVICE.get(error.errno or 0)
     where = f"[{address[0]}]" if ":" in address[0] else address[0]
     kind = AddressUnavailable if error.errno in _PASSING else ConfigError
@@ -35,7 +32,7 @@ def cannot(what: str, address: SocketAddress, error: OSError) -> ConfigError:
 
 
 def own_address(address: str, port: int) -> SocketAddress:
-    """The socket address of this node; ConfigError while there is no such interface."""
+    """Return this node's socket address, or raise `ConfigError` if its interface does not exist."""
     try:
         return socket_address(address, port)
     except OSError as error:
@@ -45,9 +42,9 @@ def own_address(address: str, port: int) -> SocketAddress:
 def bind_ring_socket(
     address: SocketAddress, *, on_log: OnLog | None, shared: bool = False
 ) -> socket.socket:
-    """A bound ring socket with large buffers; ConfigError when it cannot be bound.
+    """Return a bound UDP socket with large buffers, or raise `ConfigError`.
 
-    `event` hears of it when the buffers are refused.
+    If the kernel grants smaller buffers, that is reported to `on_log`.
     """
     try:
         sock = open_udp(address, shared=shared)

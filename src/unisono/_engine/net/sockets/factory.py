@@ -1,7 +1,4 @@
-"""Which transport without keys a configuration asks for; those with keys are the daemon's.
-
-Invariants:  one table from `totem.transport` to the class that carries it.
-"""
+"""Opening the unencrypted transports, udp and udpu. The driver opens ust and knet itself."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,10 +16,10 @@ PLAIN: Final[dict[str, Callable[..., Transport]]] = {UDPU: UdpuTransport, UDP: U
 def open_transport(
     settings: Settings, receive: Receive, *, on_log: OnLog, loop: asyncio.AbstractEventLoop
 ) -> Transport:
-    """Open the configured transport and start to read; ConfigError when that cannot be done."""
+    """Open the configured transport and start reading, or raise `ConfigError`."""
     kind = settings.transport.kind
     if kind in LINKED:
-        raise UsageError(f"{kind} needs keys")
+        raise UsageError(f"transport {kind} needs keys and cannot be opened as a plain transport")
     plain = PLAIN.get(kind)
     if plain is None:
         allowed = ", ".join((*LINKED, *PLAIN))

@@ -1,12 +1,9 @@
-"""Failure detector: the kernel of a host tells at once that the daemon there has ended.
+"""Fast detection of a peer daemon's exit by means of an idle TCP connection.
 
-Interface:   one TCP connection to each peer's ring port; nothing is ever sent over it, and the
-             kernel closes what an ended process leaves open.
-Corosync:    none in Corosync, where a daemon that died is noticed when the token is lost.
-Invariants:  an idle connection costs no wake-up. One that ends is a hint, no proof: anybody may
-             reset it. What is sent to the listening socket is never read; an address has as many
-             connections here as nodes of the list, others have none. A peer that accepts none (a
-             firewall, an older version) is probed by datagrams.
+We connect to each peer's ring port and never send anything. The kernel closes the connection when
+the process exits; Corosync would notice only on token loss. A closed connection is just a hint,
+because it can be reset by an attacker. The listener never reads, and keeps one connection per
+configured node at each address. Peers that accept no connection are probed with datagrams instead.
 """
 
 import asyncio
@@ -23,11 +20,11 @@ from unisono._linux.acceptor import Acceptor
 from unisono._linux.sockets import connect_from, listen_tcp, socket_address
 
 KEEPALIVE_SECONDS: Final = 60
-"""The kernels see to it that firewalls between them remember the connection."""
+"""The TCP keepalive interval, which keeps the connection in firewalls' state tables."""
 
 
 class FailureDetector:
-    """Watches those peers of one link who are there, and lets them watch this daemon."""
+    """Watches the live peers on one link, and accepts their connections in return."""
 
     __slots__ = (
         "_acceptor", "_hint", "_listener", "_local", "_loop", "_peers", "_port", "_present",
@@ -43,7 +40,7 @@ class FailureDetector:
         hint: Hint,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """`local` is a numeric address; `peers` are looked up whenever one is to be reached."""
+        """Start listening on the numeric address `local`. `peers` is consulted on each connect."""
         self._local = local
         self._port = port
         self._peers = peers
@@ -52,28 +49,28 @@ class FailureDetector:
         self._probe = PortProbe(local, peers, hint=hint, loop=loop)
         self._present: set[NodeId] = set()
         self._watching: dict[NodeId, socket.socket] = {}
-        """Connections to peers, made or in the making."""
+        """Established and pending connections to peers."""
         self._watched_by: dict[str, list[socket.socket]] = {}
-        """Connections that were accepted, oldest first, by the address they came from."""
+        """Accepted connections by source address, oldest first."""
         self._listener: socket.socket | None = None
         self._acceptor: Acceptor | None = None
         self.retry()
 
     def readdress(self, node: NodeId) -> None:
-        """The node is to be found elsewhere from now on."""
+        """Reconnect to a node whose address has changed."""
         self._disconnect(node)
         self._probe.readdress(node)
         self._drop_surplus()
         self.retry()
 
     def forget(self, node: NodeId) -> None:
-        """The node is not here any more."""
+        """Stop watching a node that was removed from the link."""
         self.watch(node, is_present=False)
         self._probe.forget(node)
         self._drop_surplus()
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Watch the node's daemon from now on, or no more; at first nobody is watched."""
+        """Start or stop watching a node's daemon. Initially none is watched."""
         if is_present:
             self._present.add(node)
             if node not in self._watching:
@@ -84,9 +81,9 @@ class FailureDetector:
             self._probe.watch(node, is_present=False)
 
     def retry(self) -> None:
-        """Try again what was refused; to be called now and then."""
+        """Retry listening and connecting where that failed. Must be called periodically."""
         if self._listener is None:
-            # Another program may have the port: then the peers send probes.
+            # If another program has the port, the peers fall back to UDP probes.
             with contextlib.suppress(OSError):
                 self._listener = listen_tcp(socket_address(self._local, self._port))
                 self._acceptor = Acceptor(
@@ -101,7 +98,7 @@ class FailureDetector:
             self._connect(node)
 
     def close(self) -> None:
-        """Watch no more. Twice is harmless."""
+        """Close all sockets. Idempotent."""
         self._probe.close()
         self._present.clear()
         for node in list(self._watching):
@@ -115,24 +112,24 @@ class FailureDetector:
         self._watched_by.clear()
 
     def disown(self) -> None:
-        """Close this process's copies of the sockets; the loop that watches them is another's."""
+        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
         self._probe.disown()
         for sock in chain(self._watching.values(), *self._watched_by.values()):
             sock.close()
         if self._listener is not None:
             self._listener.close()
 
-    # -- peers that this daemon watches ------------------------------------------------------------
+    # -- outgoing connections ----------------------------------------------------------------------
 
     def _connect(self, node: NodeId) -> None:
-        """Until there is a connection, probes do its work."""
+        """Connect to `node`, and probe its port until the connection is established."""
         self._probe.watch(node, is_present=True)
         target = self._peers.target(node)
         if target is None:
             return
         try:
             sock = connect_from(self._local, target, socket.SOCK_STREAM)
-        except OSError:  # no route, or no descriptor: it is tried again
+        except OSError:  # no route or no descriptor; `retry` will try again
             return
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
@@ -148,15 +145,15 @@ class FailureDetector:
         self._loop.add_reader(sock.fileno(), self._on_end, node, sock)
 
     def _on_end(self, node: NodeId, sock: socket.socket) -> None:
-        """The connection is closed: probes go on, until it is known whether the daemon lives."""
+        """Handle a closed connection by falling back to probes and reporting a possible exit."""
         try:
             sock.recv(1)
             has_ended = True
         except OSError as error:
-            has_ended = isinstance(error, ConnectionResetError)  # else there is no way to the host
+            has_ended = isinstance(error, ConnectionResetError)  # other errors mean no route
         self._disconnect(node)
         self._probe.watch(node, is_present=True)
-        if has_ended:  # what it sent before is read first: it is no sign of life
+        if has_ended:  # read its last datagrams first, so that they do not count as liveness
             self._loop.call_soon(self._hint, node)
 
     def _disconnect(self, node: NodeId) -> None:
@@ -166,7 +163,7 @@ class FailureDetector:
             self._loop.remove_reader(sock.fileno())
             sock.close()
 
-    # -- peers that watch this daemon --------------------------------------------------------------
+    # -- incoming connections ----------------------------------------------------------------------
 
     def _stop_accepting(self) -> None:
         """Accept no more connections until the next call to `retry`."""
@@ -178,7 +175,7 @@ class FailureDetector:
         self._drop_surplus()
 
     def _drop_surplus(self) -> None:
-        """Close what is more than one connection for each node that an address has."""
+        """Close connections beyond one per node at each address, preferring dead ones."""
         for host, kept in list(self._watched_by.items()):
             while len(kept) > self._peers.count_at(host):
                 sock = next(filter(_has_ended, kept), kept[0])

@@ -1,8 +1,6 @@
-"""The transport interface: what the daemon asks of whatever carries datagrams between nodes.
+"""The interface between the daemon and a transport, after Corosync's exec/totemnet.h.
 
-Corosync:    corosync exec/totemnet.h.
-Invariants:  a transport never raises for what the network does: it counts, logs and drops.
-Must not:    looks into a datagram (totem).
+A transport counts and logs network errors but never raises them, and does not inspect datagrams.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,13 +14,13 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 Receive: TypeAlias = Callable[[Sequence[Buffer], NodeId | None], None]
-"""Takes the datagrams of one read, all from one node (None: not in the nodelist), in order."""
+"""A callback for the datagrams of one read and their sender, which is None if unlisted."""
 OnLog: TypeAlias = Callable[[Log], None]
-"""Takes what is noteworthy."""
+"""A callback for log events."""
 
 
 class TransportCounters:
-    """What one transport did since it was opened; datagrams unless the name says otherwise."""
+    """A transport's counters since it was opened, in datagrams unless the name says otherwise."""
 
     __slots__ = (
         "batches_sent",
@@ -54,41 +52,41 @@ class TransportCounters:
         self.send_dropped = 0
         self.send_errors = 0
         self.too_large = 0
-        """Refused because they are larger than what the device takes."""
+        """The number of datagrams rejected for exceeding the interface's MTU."""
         self.port_probes = 0
         self.port_closed = 0
-        """Reports of other hosts that a daemon there has ended."""
+        """The number of hints that a peer's port is closed."""
 
     def as_dict(self) -> "TransportStatus":
-        """Every counter by name."""
+        """Return all counters by name."""
         return cast("TransportStatus", {name: getattr(self, name) for name in self.__slots__})
 
 
 class Transport(Protocol):
-    """A way to the other nodes; its constructor opens it, or raises ConfigError."""
+    """Carries datagrams between nodes. The constructor opens it or raises `ConfigError`."""
 
     counters: TransportCounters
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:
-        """Send one datagram to one configured node; an unknown node is counted and dropped."""
+        """Send a datagram to one node. If the node is unknown, count an error and drop it."""
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
-        """Send each datagram, in order, to every other configured node."""
+        """Send the datagrams, in order, to every other configured node."""
 
     def discard_unread(self) -> int:
-        """Read and drop what waits in the sockets now; how many reads that took."""
+        """Discard the datagrams waiting in the sockets, and return the number of reads."""
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other nodes, addresses of theirs, or times hold; nothing of this node's own differs."""
+        """Apply changes to the peers and timeouts. This node's own settings must be unchanged."""
 
     def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """A node other than this one has another numeric address on that link from now on."""
+        """Change a peer's numeric address on `link`."""
 
     def farewell(self) -> None:
-        """This node ends now, on purpose: tell the others, where there is a way to say so."""
+        """Notify the peers of a graceful shutdown, if the transport supports that."""
 
     def status(self) -> "TransportStatus":
-        """What is known besides the counters; plain values only."""
+        """Return transport-specific status, in addition to the counters."""
 
     def close(self) -> None:
-        """Close the sockets; nothing is received any more. Closing twice is allowed."""
+        """Close the sockets and stop receiving. Idempotent."""

@@ -1,10 +1,8 @@
-"""Link: one socket of ust or knet, who is at its other ends, and what its device takes.
+"""The UDP socket of one ust or knet link, comparable to libknet's transport_udp.c.
 
-Interface:   UDP, IPv4 or IPv6, with UDP_SEGMENT and UDP_GRO, never fragmented.
-See also:    libknet's transport_udp.c.
-Invariants:  a read gives fresh memory; at most READS_PER_WAKE_UP_MAX reads, then the loop gets its
-             turn; ICMP does not reach this socket: whatever anybody forges, datagrams leave.
-Must not:    looks into a datagram (ust, knet).
+It uses UDP_SEGMENT and UDP_GRO and never lets IP fragment. Each read returns fresh memory, and at
+most `READS_PER_WAKE_UP_MAX` reads happen per event-loop iteration. ICMP errors are not delivered to
+this socket, so forged ones cannot block sending.
 """
 
 import asyncio
@@ -43,17 +41,17 @@ from unisono._linux.sockets import (
 )
 
 Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
-"""The packets of one read, their source `address:port`, and its node if any."""
+"""The packets of one read, their source as `address:port`, and the sending node if known."""
 Take: TypeAlias = Callable[[list[Read], int], None]
-"""Takes the reads of one wake-up, and the number of their link."""
+"""A callback for the reads of one wake-up and their link number."""
 Hint: TypeAlias = Callable[[NodeId, int], None]
-"""Hears that a node's port on a link is said to be closed."""
+"""A callback for a hint that a node's port on a link is closed."""
 Limit: TypeAlias = Callable[[int, int], None]
-"""Hears which UDP payload, in bytes, the device of a link takes now."""
+"""A callback for a change in the largest UDP payload that a link's interface accepts."""
 
 
 class Link:
-    """One link of this node. `target` says where a node is; `sender` sends there."""
+    """This node's socket on one link, with its peers' addresses and its interface's MTU."""
 
     __slots__ = (
         "_address",
@@ -95,10 +93,11 @@ class Link:
         checks_ports: bool,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Bind to `local` and start to read; ConfigError. All addresses are numeric.
+        """Bind to `local` and start reading, or raise `ConfigError`. All addresses are numeric.
 
-        `detects_ends`: the peers have a FailureDetector, too. `checks_ports`: a node is known by
-        its port as well, which other users of its host cannot have.
+        Set `detects_exits` if the peers run a `FailureDetector` too. Set `checks_ports` to identify
+        peers by port as well as address, so that other users on their hosts cannot impersonate
+        them.
         """
         self.number = number
         self._local = local
@@ -123,7 +122,7 @@ class Link:
         if not enable_receive_offload(self._socket):
             on_log(Log(LogEvent.RECEIVE_OFFLOAD_REFUSED))
         self.max_payload = udp_max_payload(self._family, DATAGRAM_BYTES_MAX)
-        """Largest UDP payload that the device is known to take."""
+        """The largest UDP payload that the interface is known to accept."""
         self.max_payload = self._measure()
         loop.add_reader(self._socket.fileno(), self._read)
         self._failure_detector: FailureDetector | None = None
@@ -136,33 +135,33 @@ class Link:
                 loop=loop,
             )
 
-    # -- the other ends ----------------------------------------------------------------------------
+    # -- peers -------------------------------------------------------------------------------------
 
     def target(self, node: NodeId) -> SocketAddress | None:
-        """Where to send to; None when the node is not on this link, or in another family."""
+        """Return a node's socket address, or None if it cannot be reached over this link."""
         return self._peers.target(node)
 
     def readdress(self, node: NodeId, address: str, port: int | None = None) -> None:
-        """The node is to be found there from now on; with None at the port that it had."""
+        """Change a node's address, keeping its port if `port` is None."""
         self._peers.move(node, address, port)
         self._known.clear()
         if self._failure_detector is not None:
             self._failure_detector.readdress(node)
 
     def forget(self, node: NodeId) -> None:
-        """The node is not on this link any more."""
+        """Remove a node from this link."""
         if self._peers.forget(node):
             self._known.clear()
             if self._failure_detector is not None:
                 self._failure_detector.forget(node)
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Whether to find out when the node's daemon ends."""
+        """Start or stop watching for the exit of a node's daemon."""
         if self._failure_detector is not None:
             self._failure_detector.watch(node, is_present=is_present)
 
     def _identify(self, address: tuple[str, int]) -> tuple[str, NodeId | None]:
-        """The source as text, and its node; remembered, because few sources send much."""
+        """Return and cache a source's text form and node ID."""
         host = f"[{address[0]}]" if ":" in address[0] else address[0]
         if len(self._known) >= SOURCES_REMEMBERED_MAX:
             self._known.clear()
@@ -176,7 +175,7 @@ class Link:
     # -- reading -----------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Read what waits, within the bound, and hand it on."""
+        """Read a bounded number of waiting datagrams and pass them to the callback."""
         if self._is_busy:
             os.sched_yield()
         reads: list[Read] = []
@@ -215,7 +214,7 @@ class Link:
         self._hint(node, self.number)
 
     def discard(self) -> int:
-        """Read and drop what waits now; how many reads that took."""
+        """Discard the waiting datagrams, and return the number of reads."""
         for count in range(DISCARD_READS_MAX):
             try:
                 self._recvmsg(0)
@@ -225,34 +224,34 @@ class Link:
         self._counters.discarded += DISCARD_READS_MAX
         return DISCARD_READS_MAX
 
-    # -- the device --------------------------------------------------------------------------------
+    # -- the interface -----------------------------------------------------------------------------
 
     def look(self) -> None:
-        """To be called now and then: connect to peers that refused it, and look at the device."""
+        """Retry failure detector connections and check the MTU. Must be called periodically."""
         if self._failure_detector is not None:
             self._failure_detector.retry()
         self._look_at_device()
 
     @property
     def is_stranded(self) -> bool:
-        """Whether its interface was made anew: a link-local address is bound to the former one."""
+        """Whether the socket is bound to a link-local address on an interface that was recreated."""
         with suppress(OSError):
             return socket_address(self._local, self._address[1]) != self._address
-        return False  # there is none yet
+        return False  # the interface does not exist yet
 
     def _look_at_device(self) -> None:
-        """Tell the limit if the device's MTU has changed."""
+        """Report the new payload limit if the interface's MTU has changed."""
         before = self._mtu_bytes
         max_payload = self._measure()
         if self._mtu_bytes != before:
             self._set_max_payload(max_payload)
 
     def mtu_of(self, max_payload: int) -> int:
-        """Size of the IP packet whose UDP payload has `max_payload` bytes."""
+        """Return the size of an IP packet with a UDP payload of `max_payload` bytes."""
         return max_payload + udp_header_bytes(self._family)
 
     def _measure(self) -> int:
-        """Ask for the MTU; the UDP payload it leaves. Unknown while no device has the address."""
+        """Return the largest UDP payload for the interface's MTU, or the last value if unavailable."""
         try:
             if not self._interface:
                 entry = interface_of(self._local)
@@ -260,7 +259,7 @@ class Link:
                     return self.max_payload
                 self._interface = entry.interface
             mtu_bytes = interface_mtu(self._socket, self._interface)
-        except OSError:  # the device is gone; perhaps the address is on another one next time
+        except OSError:  # the interface is gone; the address may reappear on another one
             self._interface = ""
             return self.max_payload
         self._mtu_bytes = mtu_bytes
@@ -269,24 +268,24 @@ class Link:
     def _is_too_large(self, size: int) -> bool:
         self._look_at_device()
         if size <= self.max_payload:
-            self._interface = ""  # the address may have moved to another one, a bridge for instance
+            self._interface = ""  # the address may have moved, for example to a bridge
             self._look_at_device()
         return size > self.max_payload
 
     def _set_max_payload(self, max_payload: int) -> None:
-        """Told in a later turn of the loop: this may be in the middle of a send."""
+        """Report a new limit in the next event-loop iteration, since a send may be in progress."""
         if max_payload != self.max_payload:
             self.max_payload = max_payload
             self._loop.call_soon(self._limit, self.number, max_payload)
 
     def disown(self) -> None:
-        """Close this process's copies of the sockets; the loop that watches them is another's."""
+        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
         self._socket.close()
         if self._failure_detector is not None:
             self._failure_detector.disown()
 
     def close(self) -> None:
-        """Stop reading and close the socket. Twice is harmless."""
+        """Stop reading and close the sockets. Idempotent."""
         if self._socket.fileno() >= 0:
             self._loop.remove_reader(self._socket.fileno())
             self._socket.close()

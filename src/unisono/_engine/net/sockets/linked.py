@@ -1,11 +1,8 @@
-"""Linked transport: the sockets, the clock and the timer of a machine that makes its own packets.
+"""The asyncio driver for the ust and knet state machines, with one UDP socket per link.
 
-Interface:   the machine's five verbs; UDP, one socket per link of this node. `register_handler` for
-             effects that not every machine has.
-See also:    libknet's handle and its threads.
-Invariants:  after each call the machine is drained until it has nothing more to say; what it says
-             to the ring while the ring is speaking waits for the loop's next turn.
-Must not:    looks into a packet (ust, knet).
+The machine is drained after every call. Effects for the ring that arise while the ring itself is
+sending are deferred to the next event-loop iteration. This takes the place of libknet's handle and
+threads.
 """
 
 import asyncio
@@ -45,45 +42,47 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 LOOK_SECONDS: Final = 10.0
-"""How often the devices are asked for their MTU, and links are tried that could not be opened."""
+"""How often interface MTUs are checked and unopened links are retried."""
 _NEVER: Final = 1 << 63
 Route: TypeAlias = tuple[Sender, list[SocketAddress]]
 
 
 class Machine(Protocol):
-    """What is driven here: `ust.machine.SecureTransport` or `knet.machine.KnetTransport`."""
+    """The interface shared by `SecureTransport` and `KnetTransport`."""
 
     def submit(self, request: Any, now: Nanos) -> object:
-        """Take a request."""
+        """Process a request."""
 
     def receive(
         self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
     ) -> None:
-        """Take the packets of one read, all from one source."""
+        """Process the packets of one read, all from the same source."""
 
     def send_alone(
         self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
     ) -> Transmit | None:
-        """`submit` and `drain` of one small datagram for all, or one node; or None."""
+        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
 
     def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """`receive` and `drain` of one packet that holds a whole frame, or None."""
+        """Decrypt one unfragmented packet directly, or return None if the caller must use
+        `receive`.
+        """
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
 
     def deadline(self) -> Nanos | None:
-        """When something will be due."""
+        """Return when `expire` must be called next, or None."""
 
     def drain(self) -> list[Any]:
-        """What is to be done."""
+        """Remove and return the pending effects, in order."""
 
     def status(self, now: Nanos) -> "TransportStatus":
-        """Plain values for people."""
+        """Return the machine's status."""
 
 
 class LinkedTransport:
-    """The Transport for `transport: ust` and `transport: knet`."""
+    """The `Transport` for `transport: ust` and `transport: knet`."""
 
     __slots__ = (
         "_armed_ns",
@@ -123,10 +122,11 @@ class LinkedTransport:
         detects_ends: bool = True,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
-        """Bind, read and greet; ConfigError when no link can be opened.
+        """Bind the links and start the machine, or raise `ConfigError` if no link can be opened.
 
-        `gone` hears of nodes whose daemons have ended; `on_failure` of what the machine could not
-        foresee, after which this transport is closed. `detects_ends`: peers have a FailureDetector.
+        `gone` is called when a peer's daemon has exited. `on_failure` is called with any unexpected
+        exception, after the transport has been closed. Set `detects_exits` if the peers run a
+        `FailureDetector`.
         """
         self.counters = TransportCounters()
         self._receive = receive
@@ -135,7 +135,7 @@ class LinkedTransport:
         self._machine = machine
         self._gone = gone
         self._detects_ends = detects_ends
-        self._checks_ports = settings.transport.kind == KNET  # which may be without a key
+        self._checks_ports = settings.transport.kind == KNET  # knet may be running without a key
         self._on_failure = on_failure
         self._clock = clock
         self._nodes = {node.node_id: node for node in settings.nodes}
@@ -155,7 +155,7 @@ class LinkedTransport:
         }
         self._links: dict[int, Link] = {}
         self._wanted = self._links_of(settings)
-        """The links that this node has; those that are not open are tried again."""
+        """This node's configured links; those that are not open are retried periodically."""
         try:
             self._open_at_start()
             self._send(Begin())
@@ -165,19 +165,18 @@ class LinkedTransport:
         self._look_timer = loop.call_later(LOOK_SECONDS, self._look)
 
     def register_handler(self, handler: Callable[[Any], None], kind: type) -> None:
-        """Let `handler` hear of the machine's effects of this kind, after those who do already."""
+        """Call `handler` for each effect of the given type, after any existing handlers."""
         before = self._carry.get(kind)
         self._carry[kind] = handler if before is None else partial(_in_turn, before, handler)
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Whether to find out when the node's daemon ends."""
-        for link in self._links.values():  # those opened later begin with the next session
+        """Start or stop watching for the exit of a node's daemon."""
+        for link in self._links.values():  # links opened later start with the next session
             link.watch(node, is_present=is_present)
 
-    # -- the port ----------------------------------------------------------------------------------
+    # -- Transport interface -----------------------------------------------------------------------
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:
-        """Send to one node; see Transport."""
         if node not in self._nodes:
             self.counters.send_errors += 1
             self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
@@ -190,7 +189,6 @@ class LinkedTransport:
         self._send(SendTo(node, datagram))
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
-        """Send to every other node; see Transport."""
         if len(datagrams) == 1 and not self._closed:
             alone = self._machine.send_alone(datagrams[0], Nanos(self._clock()))
             if alone is not None:
@@ -199,15 +197,13 @@ class LinkedTransport:
         self._send(SendAll(datagrams if isinstance(datagrams, list) else list(datagrams)))
 
     def discard_unread(self) -> int:
-        """Drop what waits in the sockets; see Transport."""
         return sum(link.discard() for link in self._links.values())
 
     def farewell(self) -> None:
-        """Tell the peers that this daemon ends; see Transport."""
         self._send(Farewell())
 
     def status(self) -> "TransportStatus":
-        """What the machine says of itself; to each link of a peer its MTU is added (bytes)."""
+        """Return the machine's status, with the MTU in bytes added to each peer's links."""
         status = self._machine.status(Nanos(self._clock()))
         for peer in status.get("peers", ()):
             for entry in peer["links"]:
@@ -217,14 +213,12 @@ class LinkedTransport:
         return {**status, "device_bytes": payloads}
 
     def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """A node other than this one has another address on that link; see Transport."""
         found = self._links.get(link)
         if found is not None and node != self._me and node in self._nodes:
             found.readdress(node, address)
             self._routes.clear()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other nodes, links' priorities and times; see Transport."""
         before, self._nodes = self._nodes, {node.node_id: node for node in settings.nodes}
         self._pause_ns = settings.ring.token_timeout_ns // 2
         for number, link in self._links.items():
@@ -234,7 +228,7 @@ class LinkedTransport:
                 if node_id != self._me and not is_same:
                     link.readdress(node_id, *_place(there, number))
         self._routes.clear()
-        self._send(Reconfigure(link_config_of(settings)))  # a goodbye goes to where the node was
+        self._send(Reconfigure(link_config_of(settings)))  # BYE must still reach removed nodes
         self._wanted = self._links_of(settings)
         for number in self._links.keys() - {how.number for how in self._wanted}:
             self._links.pop(number).close()
@@ -245,17 +239,16 @@ class LinkedTransport:
         self._open_more()
 
     def submit(self, request: Any) -> None:
-        """Give the machine a request that only the daemon's part for it knows."""
+        """Submit a request that is specific to the machine."""
         self._send(request)
 
     def disown(self) -> None:
-        """This process was forked from the one that has the transport: it lets the sockets go."""
+        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
         self._closed = True
         for link in self._links.values():
             link.disown()
 
     def close(self) -> None:
-        """Close every socket; see Transport."""
         self._closed = True
         for timer in (self._timer, self._look_timer):
             if timer is not None:
@@ -267,13 +260,13 @@ class LinkedTransport:
     # -- the links ---------------------------------------------------------------------------------
 
     def _links_of(self, settings: Settings) -> list[LinkSettings]:
-        """The links on which this node has an address."""
+        """Return the links on which this node has an address."""
         linked = settings.transport.linked
         assert linked is not None
         return [how for how in linked.links if _place(self._nodes[self._me], how.number).address]
 
     def _open_at_start(self) -> None:
-        """Open those whose addresses are there; ConfigError when there is none, or it is in use."""
+        """Open the links, tolerating missing addresses as long as at least one link opens."""
         refused = self._open_links()
         for error in refused.values():
             cause = error.__cause__
@@ -283,7 +276,7 @@ class LinkedTransport:
         self._tell_refused(refused)
 
     def _open_links(self) -> dict[int, ConfigError]:
-        """Open those that are not open; why that cannot be done, by their numbers."""
+        """Open the links that are not open yet, and return the errors by link number."""
         refused: dict[int, ConfigError] = {}
         for how in self._wanted:
             if how.number in self._links:
@@ -323,7 +316,7 @@ class LinkedTransport:
         )
 
     def _open_more(self) -> None:
-        """Links that could not be opened at the start, or have come since; there are others."""
+        """Open the links that failed earlier or were added since."""
         if len(self._links) < len(self._wanted):
             self._tell_refused(self._open_links())
             self._attempt(self._drain)
@@ -338,10 +331,10 @@ class LinkedTransport:
                 link.look()
         self._open_more()
 
-    # -- what happens ------------------------------------------------------------------------------
+    # -- input -------------------------------------------------------------------------------------
 
     def _received(self, reads: list[Read], link: int) -> None:
-        """What one wake-up brought."""
+        """Process the reads of one wake-up."""
         if self._closed:
             return
         try:
@@ -359,7 +352,7 @@ class LinkedTransport:
             for packets, source, node in reads:
                 machine.receive(packets, source, node, link, now)
             self._drain(now)
-        except Exception as error:  # noqa: BLE001  nothing may go on half done
+        except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
     def _hinted(self, node: NodeId, link: int) -> None:
@@ -369,7 +362,7 @@ class LinkedTransport:
         self._submit_safely(PathLimit(link, max_payload))
 
     def _submit_safely(self, request: Any) -> None:
-        """From the loop: nobody above could answer for an error."""
+        """Submit a request from an event-loop callback, where no caller could handle an exception."""
         self._attempt(lambda now: self._submit(request, now))
 
     def _attempt(self, what: Callable[[Nanos], None]) -> None:
@@ -377,7 +370,7 @@ class LinkedTransport:
             return
         try:
             what(Nanos(self._clock()))
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
     def _submit(self, request: Any, now: Nanos) -> None:
@@ -385,7 +378,7 @@ class LinkedTransport:
         self._drain(now)
 
     def _send(self, request: Any) -> None:
-        """Perhaps in the middle of the ring's turn: it is not spoken to before that has ended."""
+        """Submit a request, deferring effects that would re-enter the ring."""
         if self._closed:
             return
         now = Nanos(self._clock())
@@ -415,7 +408,7 @@ class LinkedTransport:
     # -- effects -----------------------------------------------------------------------------------
 
     def _drain(self, now: Nanos) -> None:
-        """Carry out what the machine wants until it wants nothing more, then set the timer."""
+        """Execute the machine's effects until none remain, then arm the timer."""
         drain, carry = self._machine.drain, self._carry
         if self._aside:
             waiting, self._aside = self._aside, []
@@ -440,7 +433,7 @@ class LinkedTransport:
             sender.send_each(effect.packets, addresses)
 
     def _find_routes(self, ways: tuple[Path, ...]) -> list[Route]:
-        """Addresses by link; a way that leads nowhere is left out."""
+        """Resolve and cache the addresses for `paths` by link, skipping those that have none."""
         found: dict[int, list[SocketAddress]] = {}
         for node, number in ways:
             link = self._links.get(number)
@@ -462,10 +455,10 @@ class LinkedTransport:
         self.watch(effect.node, is_present=False)
         self._gone(effect.node)
 
-    # -- time --------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------
 
     def _arm(self, now: Nanos) -> None:
-        """One timer, never later than the next deadline; one that comes too early costs a look."""
+        """Arm the timer for the next deadline, unless it is already set to fire earlier."""
         due = self._machine.deadline()
         if due is None:
             return
@@ -491,7 +484,7 @@ class LinkedTransport:
         self._drain(now)
 
     def _on_pause(self, now: Nanos) -> None:
-        """The timer is that late: this process stood still."""
+        """Notify the machine that the process was paused, as an overdue timer shows."""
         self._armed_ns = now
         self._machine.submit(Paused(), now)
 
@@ -502,5 +495,5 @@ def _in_turn(first: Callable[[Any], None], second: Callable[[Any], None], effect
 
 
 def _place(node: NodeSettings, link: int) -> Place:
-    """Where the node is on a link, with address "" where it is not."""
+    """Return a node's endpoint on `link`, with an empty address if it has none."""
     return Place(node.addresses[link] if link < len(node.addresses) else "", node.port)

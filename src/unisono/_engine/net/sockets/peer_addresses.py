@@ -1,8 +1,7 @@
-"""Peer addresses: where the other nodes are on one link, and which of them a source address means.
+"""The mapping between peers and their addresses on one link.
 
-Corosync:    corosync exec/totemip.c.
-Invariants:  nodes with ports of their own may share an address, and are known by both; all others
-             are known by the address, whatever port a packet comes from.
+Nodes that have their own ports may share an address and are identified by both. All others are
+identified by address alone. Compare Corosync's exec/totemip.c.
 """
 
 from collections import Counter
@@ -16,14 +15,14 @@ from unisono._linux.sockets import SocketAddress, family_of, socket_address
 
 
 class Place(NamedTuple):
-    """A numeric address, "" for none, and a port, 0 for the link's own."""
+    """A numeric address ("" for none) and a port (0 for the link's default)."""
 
     address: str
     port: int = 0
 
 
 class PeerAddresses:
-    """The places of one link's peers; only those of the link's own family can be sent to."""
+    """The endpoints of the peers on one link."""
 
     __slots__ = ("_by_port", "_counts", "_family", "_hosts", "_places", "_port")
 
@@ -37,9 +36,9 @@ class PeerAddresses:
         self._learn()
 
     def target(self, node: NodeId) -> SocketAddress | None:
-        """Where to send to; None when the node is not on this link, or in another family.
+        """Return a node's socket address, or None if it cannot be reached over this link.
 
-        Nor can anything be sent over an interface that is not there.
+        That is the case if it has no address, one of another family, or one on a missing interface.
         """
         place = self._places.get(node)
         if place is None or not place.address or family_of(place.address) != self._family:
@@ -49,25 +48,25 @@ class PeerAddresses:
         return None
 
     def move(self, node: NodeId, address: str, port: int | None = None) -> None:
-        """The node is to be found at this numeric address; with None at the port that it had."""
+        """Set a node's numeric address, keeping its port if `port` is None."""
         if port is None:
             port = self._places[node].port if node in self._places else 0
         self._places[node] = Place(address, port)
         self._learn()
 
     def forget(self, node: NodeId) -> bool:
-        """The node is not on this link any more; False if it was not."""
+        """Remove a node, and return False if it was not present."""
         if self._places.pop(node, None) is None:
             return False
         self._learn()
         return True
 
     def identify(self, source: tuple[str, int]) -> NodeId | None:
-        """The node that sends from there, None if that cannot be said."""
+        """Return the node that sends from `source`, or None if it is unknown."""
         return self._hosts.identify(source) or self._by_port.get((source[0], source[1]))
 
     def count_at(self, host: str) -> int:
-        """How many nodes have this address, which is as the kernel spells it."""
+        """Return the number of nodes at `host`, an address in the kernel's text form."""
         return self._counts[host.partition("%")[0]]
 
     def _learn(self) -> None:

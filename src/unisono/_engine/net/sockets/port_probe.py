@@ -1,12 +1,9 @@
-"""Port probe: does a process hold the peer's port? Empty datagrams, and the kernel's answer.
+"""Detection of a peer daemon's exit by sending empty datagrams to its port.
 
-Interface:   UDP without payload from sockets of its own, connected to the peers' ring ports; ICMP
-             port unreachable as ECONNREFUSED (udp(7)).
-Corosync:    none in Corosync, where a daemon that died is noticed when the token is lost.
-Invariants:  an ICMP message can be forged by anybody, and disturbs the socket that it names: so the
-             ring's own sockets are told of none, and here at most one is taken in each interval.
-             A port that is known to be closed is left in peace: its kernel answers each of us about
-             once a second (icmp(7), icmp_ratelimit), and that answer is for the next death.
+An ICMP port unreachable error appears as ECONNREFUSED; see udp(7). ICMP can be forged and disturbs
+the socket that it names, so probes use their own sockets and accept at most one error per interval.
+A port known to be closed is not probed, which saves the peer's rate-limited ICMP replies
+(icmp_ratelimit in icmp(7)) for the next exit. Corosync has no equivalent.
 """
 
 import asyncio
@@ -21,11 +18,11 @@ from unisono._linux.sockets import connect_from
 
 PROBE_SECONDS: Final = 0.05
 Hint = Callable[[NodeId], None]
-"""Hears that a node's port is said to be closed."""
+"""A callback for a hint that a node's port is closed."""
 
 
 class _ProbedPort:
-    """One peer's port."""
+    """A UDP socket connected to one peer's ring port."""
 
     __slots__ = ("_listens", "_loop", "_on_closed", "socket")
 
@@ -43,10 +40,10 @@ class _ProbedPort:
     def probe(self) -> None:
         try:
             self.socket.send(b"")
-        except ConnectionRefusedError:  # the answer to an earlier one
+        except ConnectionRefusedError:  # the error for an earlier probe
             self._on_closed()
         except OSError:
-            return  # no way there at the moment: that says nothing of the daemon
+            return  # a routing error says nothing about the daemon
         if not self._listens:
             self._listens = True
             self._loop.add_reader(self.socket.fileno(), self._on_answer)
@@ -67,7 +64,7 @@ class _ProbedPort:
 
 
 class PortProbe:
-    """Probes the ports of those peers of one link who are there, until it is closed."""
+    """Periodically probes the ports of the live peers on one link."""
 
     __slots__ = ("_hint", "_local", "_loop", "_peers", "_ports", "_present", "_timer")
 
@@ -79,7 +76,7 @@ class PortProbe:
         hint: Hint,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """`local` is a numeric address; `peers` are looked up when their ports are to be probed."""
+        """Prepare to probe from the numeric address `local`. `peers` is consulted on each connect."""
         self._local = local
         self._peers = peers
         self._hint = hint
@@ -89,7 +86,7 @@ class PortProbe:
         self._timer: asyncio.TimerHandle | None = None
 
     def readdress(self, node: NodeId) -> None:
-        """The node is to be found elsewhere from now on."""
+        """Reconnect to a node whose address has changed."""
         self.forget(node)
         if node in self._present:
             self._open(node)
@@ -100,18 +97,18 @@ class PortProbe:
             return
         try:
             sock = connect_from(self._local, target, socket.SOCK_DGRAM)
-        except OSError:  # no route or no descriptor now: the token's time-out remains
+        except OSError:  # no route or no descriptor; the token timeout still applies
             return
         self._ports[node] = _ProbedPort(sock, lambda: self._hint(node), self._loop)
 
     def forget(self, node: NodeId) -> None:
-        """The node is not here any more."""
+        """Close the socket for `node`, if any."""
         former = self._ports.pop(node, None)
         if former is not None:
             former.close()
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
-        """Probe the node's port from now on, or no more; at first nobody is watched."""
+        """Start or stop probing a node's port. Initially none is probed."""
         if is_present:
             self._present.add(node)
             if node not in self._ports:
@@ -133,12 +130,12 @@ class PortProbe:
                 port.probe()
 
     def disown(self) -> None:
-        """Close this process's copies of the sockets; the loop that watches them is another's."""
+        """Close the inherited sockets in a forked child, without touching the parent's event loop."""
         for port in self._ports.values():
             port.socket.close()
 
     def close(self) -> None:
-        """Probe no more. Twice is harmless."""
+        """Stop probing and close the sockets. Idempotent."""
         if self._timer is not None:
             self._timer.cancel()
         for port in self._ports.values():

@@ -1,9 +1,7 @@
-"""Reading datagrams: one callback per wake-up, many datagrams per callback.
+"""Batched datagram reception with recvmsg(2) and UDP_GRO.
 
-Interface:   recvmsg(2) with UDP_GRO (udp(7)).
-Corosync:    corosync exec/totemudpu.c, net_deliver_fn.
-Invariants:  each read gives fresh memory, so that the ring may keep views of it; at most
-             READS_PER_WAKE_UP_MAX reads, then the loop gets its turn.
+Each read returns fresh memory, so the ring may keep views of it. At most `READS_PER_WAKE_UP_MAX`
+reads happen per event-loop iteration. Compare net_deliver_fn in Corosync's exec/totemudpu.c.
 """
 
 import asyncio
@@ -27,13 +25,13 @@ from unisono._linux.sockets import (
 )
 
 _UNLISTED: Final = NodeId(-1)
-"""Stands for an address outside the nodelist; a real node id is never negative."""
+"""The sentinel for an address that is not in the nodelist; real node IDs are never negative."""
 _OWN: Final = NodeId(-2)
-"""Stands for this node's own copy of a multicast."""
+"""The sentinel for this node's own looped-back multicast."""
 
 
 class Sources:
-    """Who is behind a source address, by the nodelist."""
+    """Maps source addresses to node IDs according to the nodelist."""
 
     __slots__ = ("_block_unlisted", "_nodes", "_own")
 
@@ -44,18 +42,18 @@ class Sources:
         block_unlisted: bool,
         own: tuple[str, int] | None = None,
     ) -> None:
-        """As `learn`; `own` is the address and port of multicasts to ignore."""
+        """Create the map. `own` is the source address and port of our own multicasts."""
         self._nodes: dict[str, NodeId] = {}
         self.learn(nodes)
         self._block_unlisted = block_unlisted
         self._own = (kernel_text(own[0]), own[1]) if own else None
 
     def learn(self, nodes: Mapping[str, NodeId]) -> None:
-        """From now on these are the nodes, by numeric address; "" stands for none."""
+        """Replace the map of numeric addresses to nodes, skipping empty addresses."""
         self._nodes = {kernel_text(address): node for address, node in nodes.items() if address}
 
     def identify(self, address: tuple[str, int]) -> NodeId | None:
-        """The node that sent, None for an unlisted one that may pass, or a negative number."""
+        """Return the sender's ID, None if it is unlisted but allowed, or a negative sentinel."""
         host = address[0]
         if self._own is not None and address[1] == self._own[1]:
             if host.partition("%")[0] == self._own[0]:
@@ -69,14 +67,14 @@ class Sources:
 
 
 def kernel_text(address: str) -> str:
-    """`address` as recvmsg() spells it, without its zone."""
+    """Return `address` in the canonical form that recvmsg() uses, without its zone."""
     text = address.partition("%")[0]
     family = socket.AF_INET6 if ":" in text else socket.AF_INET
     return socket.inet_ntop(family, socket.inet_pton(family, text))
 
 
 class DatagramReader:
-    """Reads one bound, non-blocking UDP socket for as long as it is open."""
+    """Reads from one bound, non-blocking UDP socket until it is closed."""
 
     __slots__ = (
         "_counters", "_loop", "_on_log", "_receive", "_recvmsg", "_sources", "_strangers", "socket",
@@ -96,7 +94,7 @@ class DatagramReader:
         self._receive = receive
         self._sources = sources
         self._strangers: set[str] = set()
-        """Unlisted addresses that were named in the log."""
+        """The unlisted addresses that have already been logged."""
         self._counters = counters
         self._on_log = on_log
         self._loop = loop
@@ -106,14 +104,16 @@ class DatagramReader:
         loop.add_reader(sock.fileno(), self.read)
 
     def read(self) -> int:
-        """Read what waits, within the bound, and hand it on; how many reads gave a datagram."""
+        """Process a bounded number of reads, and return how many returned data."""
         for count in range(READS_PER_WAKE_UP_MAX):
             if not self.read_one(self._receive):
                 return count
         return READS_PER_WAKE_UP_MAX
 
     def read_one(self, receive: Receive) -> bool:
-        """One read, handed on unless its source is to be ignored; False: nothing waits."""
+        """Read once and pass on the data unless its source is ignored; return False if there is
+        none.
+        """
         try:
             data, ancillary, _, address = self._recvmsg(DATAGRAM_BYTES_MAX, GRO_ANCILLARY_BYTES)
         except BlockingIOError:
@@ -136,20 +136,20 @@ class DatagramReader:
     def _on_ignored(self, source: NodeId, address: tuple[str, int]) -> None:
         if source == _UNLISTED:
             self._counters.unlisted += 1
-            # Said once: whoever sends much would else fill the log and the blackbox.
+            # Log each address once, so that a flood cannot fill the log and the blackbox.
             if address[0] not in self._strangers and len(self._strangers) < COMPLAINTS_MAX:
                 self._strangers.add(address[0])
                 self._on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address[0]))
 
     def _on_error(self, error: OSError) -> None:
-        if self.socket.fileno() < 0:  # closed by what we handed on
+        if self.socket.fileno() < 0:  # closed by the receive callback
             return
         self._counters.receive_errors += 1
         number = error.errno or errno.EIO
         self._on_log(Log(LogEvent.RECEIVE_FAILED, number, text=error.strerror or ""))
 
     def discard(self) -> int:
-        """Read and drop what waits now; how many reads that took."""
+        """Discard the waiting datagrams, and return the number of reads."""
         for count in range(DISCARD_READS_MAX):
             try:
                 self._recvmsg(0)
@@ -167,6 +167,6 @@ class DatagramReader:
 
 
 def join_read(data: bytes, ancillary: list[Ancillary]) -> Sequence[bytes]:
-    """The datagrams of one read: a Run of those that the kernel joined, else the only one."""
+    """Return the datagrams of one read, as a `DatagramBatch` if the kernel coalesced several."""
     step = received_segment_bytes(ancillary) if ancillary else 0
     return DatagramBatch(data, step) if 0 < step < len(data) else [data]

@@ -1,4 +1,4 @@
-"""How the secure transport is put together: machine, keys and sockets."""
+"""Assembly of the secure transport from its state machine, keys and sockets."""
 
 import asyncio
 import time
@@ -16,20 +16,20 @@ from unisono._engine.net.ust.events import KeyReceived, LeftOut, SessionEstablis
 from unisono._engine.net.ust.machine import SecureTransport
 
 Told: TypeAlias = Callable[[SessionEstablished | KeyReceived], None]
-"""Takes what concerns keys."""
+"""A callback for the events that key rotation needs."""
 
 
 @dataclass(frozen=True, slots=True)
 class SecureOwner:
-    """What the secure transport needs besides: keys, and who hears what it finds out."""
+    """The keys, clock and callbacks that the secure transport needs from its owner."""
 
     context: Context
     gone: Callable[[NodeId], None]
-    """Hears of a node with which there can be no ring."""
+    """Called with a node that has exited or has been excluded."""
     told: Told
-    """Takes what concerns keys."""
+    """Called with the events that key rotation needs."""
     on_failure: Callable[[Exception], None]
-    """Hears of an error that the machine could not foresee; the transport is closed then."""
+    """Called with any unexpected exception, after the transport has been closed."""
     clock: Callable[[], int] = time.monotonic_ns
 
 
@@ -41,7 +41,7 @@ def open_secure_transport(
     loop: asyncio.AbstractEventLoop,
     owner: SecureOwner,
 ) -> LinkedTransport:
-    """Open it and start to read; ConfigError when that cannot be done."""
+    """Open the secure transport and start reading, or raise `ConfigError`."""
     transport = LinkedTransport(
         settings,
         receive,
@@ -57,10 +57,10 @@ def open_secure_transport(
 
 
 def connect(transport: LinkedTransport, gone: Callable[[NodeId], None], told: Told) -> None:
-    """Let the effects that only the secure transport has reach who is concerned."""
+    """Register handlers for the effects that are specific to the secure transport."""
 
     def on_session(effect: SessionEstablished) -> None:
-        if effect.is_new_life:  # the connection led to the former one
+        if effect.is_new_life:  # the TCP connection led to the previous incarnation
             transport.watch(effect.node, is_present=False)
         transport.watch(effect.node, is_present=True)
         told(effect)

@@ -1,9 +1,8 @@
-"""Sending datagrams: a run of equal sizes leaves in one system call.
+"""Batched datagram transmission with sendmsg(2) and UDP_SEGMENT.
 
-Interface:   sendmsg(2) with UDP_SEGMENT (udp(7)); on the wire these are ordinary datagrams.
-Corosync:    corosync exec/totemudpu.c, ucast_sendmsg.
-Invariants:  what the kernel will not take now is counted and dropped: it is a datagram network, and
-             the ring asks for it again.
+Equally sized datagrams are sent in one system call but are ordinary datagrams on the wire. Whatever
+the kernel rejects is counted and dropped; the ring retransmits it. Compare ucast_sendmsg in
+Corosync's exec/totemudpu.c.
 """
 
 import errno
@@ -22,17 +21,18 @@ _FULL: Final = frozenset({errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM})
 _NO_SEGMENTATION: Final = frozenset(
     {errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP, errno.EMSGSIZE}
 )
-"""What kernels answer to UDP_SEGMENT when device, path MTU or age do not allow it."""
+"""The errors for UDP_SEGMENT when the device, the path MTU or the kernel does not allow it."""
 _TOO_LARGE: Final = frozenset({errno.EMSGSIZE, errno.EINVAL})
-"""What kernels answer to segments above the device's MTU; older ones say EINVAL."""
+"""The errors for segments that exceed the interface's MTU; older kernels use EINVAL."""
 TooLarge: TypeAlias = Callable[[int], bool]
-"""Asked when a datagram of so many bytes was refused: is that more than the device takes?"""
+"""A callback that returns whether a rejected datagram's size exceeds the interface's MTU."""
 
 
 def make_runs(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
-    """Runs that one system call takes each: equal sizes, the last may be shorter; order kept.
+    """Group datagrams, in order, into batches that can each be sent in one system call.
 
-    An empty datagram is left out.
+    The datagrams in a batch have the same size, except that the last may be shorter. Empty
+    datagrams are skipped.
     """
     if isinstance(datagrams, DatagramBatch) and _is_sendable(datagrams):
         return [datagrams]
@@ -68,7 +68,7 @@ def _run_end(datagrams: Sequence[bytes], start: int) -> int:
 
 
 class Sender:
-    """Sends from one socket, in batches where the kernel can."""
+    """Sends from one socket, in batches if the kernel supports it."""
 
     __slots__ = ("_ancillary", "_counters", "_on_log", "_segmentation", "_socket", "_too_large")
 
@@ -79,7 +79,7 @@ class Sender:
         on_log: OnLog,
         too_large: TooLarge | None = None,
     ) -> None:
-        """`too_large` comes with a socket that never fragments."""
+        """Wrap `sock`. Pass `too_large` if the socket has IP fragmentation disabled."""
         self._too_large = too_large
         self._socket = sock
         self._counters = counters
@@ -88,7 +88,7 @@ class Sender:
         self._ancillary: dict[int, list[Ancillary]] = {}
 
     def send(self, datagram: bytes, address: SocketAddress) -> None:
-        """Send one datagram or drop it."""
+        """Send one datagram, counting and dropping it on error."""
         try:
             self._socket.sendto(datagram, address)
         except OSError as error:
@@ -137,13 +137,14 @@ class Sender:
             self.send(datagram, address)
 
     def _is_lost(self, error: OSError, run: DatagramBatch, address: SocketAddress) -> bool:
-        """Whether a refused run must be given up, else it is to be sent one by one."""
+        """Handle a rejected batch, and return False if its datagrams should be sent one by one."""
         ask = self._too_large
         if ask is not None and error.errno in _TOO_LARGE:
             if ask(min(run.step, len(run.data))):
                 self._counters.too_large += len(run)
                 return True
-            if error.errno == errno.EMSGSIZE:  # it leaves by a device that takes less
+            # it is routed through an interface with a smaller MTU
+            if error.errno == errno.EMSGSIZE:
                 return False
         if error.errno not in _NO_SEGMENTATION:
             self._on_error(error, len(run), address)
@@ -155,7 +156,7 @@ class Sender:
     def _segments_of(self, size: int) -> list[Ancillary]:
         ancillary = self._ancillary.get(size)
         if ancillary is None:
-            if len(self._ancillary) >= GSO_SEGMENTS_MAX:  # packed sizes vary: keep the table small
+            if len(self._ancillary) >= GSO_SEGMENTS_MAX:  # bound the cache, since packet sizes vary
                 self._ancillary.clear()
             ancillary = self._ancillary[size] = segment_ancillary(size)
         return ancillary

@@ -1,11 +1,9 @@
-"""udp: one multicast (or broadcast) copy of each datagram; tokens go by unicast.
+"""The udp transport: multicast or broadcast for messages, and unicast for tokens.
 
-Interface:   UDP, IPv4 or IPv6: multicasts are received at group:port and sent from local:port-1,
-             as tokens are; tokens are received at local:port.
-Corosync:    corosync exec/totemudp.c.
-Invariants:  multicasts loop back, so that several daemons of one host hear each other; the own copy
-             is known by its source address and port and ignored. A token is handed on only after
-             the multicasts that were there before it.
+As in Corosync's exec/totemudp.c, multicasts arrive at group:port and tokens at local:port, and both
+are sent from local:port-1. Multicasts loop back so that several daemons can share a host; our own
+are recognised by their source and ignored. A token is passed on only after the multicasts that
+arrived before it.
 """
 
 import asyncio
@@ -39,11 +37,11 @@ if TYPE_CHECKING:
 
 BROADCAST_ADDRESS = "255.255.255.255"
 LOOK_SECONDS: Final = 10.0
-"""How often it is seen whether the interface is still the same."""
+"""How often to check whether the interface has been recreated."""
 
 
 class UdpTransport:
-    """The Transport for `transport: udp`."""
+    """The `Transport` for `transport: udp`."""
 
     __slots__ = (
         "_addresses",
@@ -73,7 +71,7 @@ class UdpTransport:
         on_log: OnLog,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Bind, join and start to read; ConfigError when that cannot be done."""
+        """Bind the sockets, join the multicast group and start reading, or raise `ConfigError`."""
         how = settings.transport
         self.counters = TransportCounters()
         self._settings = settings
@@ -101,7 +99,7 @@ class UdpTransport:
         self._look_timer = loop.call_later(LOOK_SECONDS, self._look)
 
     def _open(self, interface_index: int) -> None:
-        """Open the sockets and read them; ConfigError."""
+        """Open the sockets and start reading, or raise `ConfigError`."""
         self._interface_index = 0
         opened = _open_sockets(self._settings, interface_index, self._on_log)
         self._interface_index = interface_index
@@ -118,10 +116,10 @@ class UdpTransport:
         self._tokens = reader(tokens, self._receive_token)
 
     def _look(self) -> None:
-        """Begin anew if the interface was made anew: the group was joined on the former one."""
+        """Reopen the sockets if the interface was recreated, which drops the group membership."""
         self._look_timer = self._loop.call_later(LOOK_SECONDS, self._look)
         entry = None
-        with suppress(OSError):  # no descriptor is left: next time
+        with suppress(OSError):  # out of descriptors; try again on the next poll
             entry = interface_of(self._settings.transport.bind_address)
         if entry is None or entry.interface_index == self._interface_index:
             return
@@ -132,14 +130,13 @@ class UdpTransport:
             self._on_log(Log(LogEvent.LINK_NOT_OPENED, 0, text=str(error)))
 
     def _receive_token(self, datagrams: Sequence[Buffer], source: NodeId | None) -> None:
-        """A token waits behind the multicasts that were sent before it, on the other socket."""
+        """Pass on a token after the multicasts that are waiting on the other socket."""
         for _ in range(READS_PER_WAKE_UP_MAX):
             if self._multicasts.read() < READS_PER_WAKE_UP_MAX:
                 break
         self._receive(datagrams, source)
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:
-        """Send to one node's address; see Transport."""
         address = self._targets.get(node)
         if address is None:
             self.counters.send_errors += 1
@@ -148,21 +145,18 @@ class UdpTransport:
         self._sender.send(datagram, address)
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
-        """One multicast copy, in order; see Transport."""
         self._sender.send_each(datagrams, (self._group,))
 
     def discard_unread(self) -> int:
-        """Drop what waits in both sockets; see Transport."""
         return self._multicasts.discard() + self._tokens.discard()
 
     def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """Link 0 is all there is; see Transport."""
+        """Change a peer's address. This transport has only link 0."""
         if link == 0 and node != self._me and node in self._addresses:
             self._addresses[node] = address
             self._learn()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other nodes; see Transport."""
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
         self._learn()
 
@@ -173,14 +167,12 @@ class UdpTransport:
         }
 
     def farewell(self) -> None:
-        """The ring's own goodbye is all there is; see Transport."""
+        """Do nothing; the ring's leave message is the only shutdown notification."""
 
     def status(self) -> "TransportStatus":
-        """Nothing; see Transport."""
         return {}
 
     def close(self) -> None:
-        """Close the sockets."""
         self._look_timer.cancel()
         self._close_sockets()
 
@@ -193,9 +185,9 @@ class UdpTransport:
 def _open_sockets(
     settings: Settings, index: int, on_log: OnLog
 ) -> tuple[SocketAddress, socket.socket, socket.socket, socket.socket]:
-    """Group address, sending, multicast and token socket, on the interface with this index.
+    """Return the group address and the send, multicast and token sockets for an interface.
 
-    What was opened is closed on failure.
+    If any step fails, the sockets opened so far are closed.
     """
     how = settings.transport
     local = own_address(how.bind_address, how.port)
@@ -203,7 +195,7 @@ def _open_sockets(
     opened: list[socket.socket] = []
     try:
         opened.append(bind_ring_socket(_with_port(local, how.port - 1), on_log=on_log))
-        # What is refused to one socket is refused to all: one log event is enough.
+        # All three sockets get the same buffer size, so log a refusal only once.
         opened.append(bind_ring_socket(group, on_log=None, shared=True))
         opened.append(bind_ring_socket(local, on_log=None))
         sending, multicasts, tokens = opened

@@ -1,8 +1,7 @@
-"""udpu: one unicast copy of each datagram to every other node of the nodelist.
+"""The udpu transport, which unicasts each datagram to every other node in the nodelist.
 
-Interface:   UDP, IPv4 or IPv6; one socket at local address:port receives and sends everything.
-Corosync:    corosync exec/totemudpu.c, which binds a further socket per member to send from;
-             peers look at the source address only, so one socket serves and keeps the order.
+Corosync's exec/totemudpu.c binds an extra send socket per member. Peers check only the source
+address, so we use one socket for everything, which also preserves the order.
 """
 
 import asyncio
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class UdpuTransport:
-    """The Transport for `transport: udpu`."""
+    """The `Transport` for `transport: udpu`."""
 
     __slots__ = (
         "_addresses",
@@ -47,7 +46,7 @@ class UdpuTransport:
         on_log: OnLog,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Bind and start to read; ConfigError when the address cannot be bound."""
+        """Bind the socket and start reading, or raise `ConfigError`."""
         how = settings.transport
         self.counters = TransportCounters()
         self._on_log = on_log
@@ -68,7 +67,6 @@ class UdpuTransport:
         self._sender = Sender(sock, self.counters, on_log)
 
     def send_to(self, node: NodeId, datagram: bytes) -> None:
-        """Send to one node's address; see Transport."""
         address = self._targets.get(node)
         if address is None:
             self.counters.send_errors += 1
@@ -77,7 +75,6 @@ class UdpuTransport:
         self._sender.send(datagram, address)
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
-        """One copy to each other node, in order; see Transport."""
         self._sender.send_each(datagrams, self._others)
 
     def _aim(self) -> None:
@@ -87,17 +84,15 @@ class UdpuTransport:
         self._others = [address for node, address in self._targets.items() if node != self._me]
 
     def discard_unread(self) -> int:
-        """Drop what waits in the socket; see Transport."""
         return self._reader.discard()
 
     def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """Link 0 is all there is; see Transport."""
+        """Change a peer's address. This transport has only link 0."""
         if link == 0 and node != self._me and node in self._addresses:
             self._addresses[node] = address
             self._learn()
 
     def reconfigure(self, settings: Settings) -> None:
-        """Other nodes; see Transport."""
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
         self._learn()
 
@@ -106,12 +101,10 @@ class UdpuTransport:
         self._aim()
 
     def farewell(self) -> None:
-        """The ring's own goodbye is all there is; see Transport."""
+        """Do nothing; the ring's leave message is the only shutdown notification."""
 
     def status(self) -> "TransportStatus":
-        """Nothing; see Transport."""
         return {}
 
     def close(self) -> None:
-        """Close the socket."""
         self._reader.close()

@@ -1,8 +1,7 @@
-"""The secure transport (UST): sessions, keys and links between the ring's datagrams and sockets.
+"""UST, Unisono's secure transport, as a sans-I/O state machine.
 
-Interface:   the machine's five verbs; UST/1 packets on one side, the ring's datagrams on the other.
-See also:    knet (libknet crypto, links, path MTU), WireGuard for sessions and timers.
-Invariants:  nothing unauthenticated goes up; whatever fails here is counted and dropped, and no
-             failed handshake takes anything from a peer that works.
-Must not:    I/O, clocks, randomness: time and entropy come in as arguments.
+It encrypts the ring's datagrams and manages sessions, keys and links. Links and path MTU discovery
+follow libknet; sessions and their timers follow WireGuard. Unauthenticated data never reaches the
+ring, invalid packets are counted and dropped, and a failed handshake never affects a working
+session. The caller supplies the time and all randomness.
 """

@@ -1,8 +1,7 @@
-"""Authkeys: the authkeys of one node by role, and what each order makes of them.
+"""A node's authkeys and their roles during key rotation, modelled on Serf's keyring.
 
-See also:    Serf's key ring (install, use, remove).
-Invariants:  each key has one role; a key that was removed never has one again; a new value is
-             made, so that what is on the disk and what is wanted can be told apart.
+Each key has exactly one role, and a removed key never gets one again. The values are immutable, so
+the stored state can be compared with the desired one.
 """
 
 from collections.abc import Iterable
@@ -17,35 +16,35 @@ from unisono._engine.net.ust.context import Keyring
 
 @dataclass(frozen=True, slots=True)
 class Authkey:
-    """One authkey; only `kid` may be shown."""
+    """A cluster authkey. Only its fingerprint, `kid`, may be logged or displayed."""
 
     raw: bytes = field(repr=False)
-    """The content of the key file."""
+    """The contents of the key file."""
     keys: ClusterKeys
 
     @classmethod
     def of(cls, raw: bytes, cluster: str) -> Self:
-        """The authkey with this content; UsageError for a wrong size."""
+        """Derive an authkey from a key file's contents; raise `UsageError` if the size is invalid."""
         return cls(raw, derive(raw, cluster))
 
     @property
     def kid(self) -> bytes:
-        """Its fingerprint."""
+        """The key's fingerprint."""
         return self.keys.kid
 
 
 @dataclass(frozen=True, slots=True)
 class Authkeys:
-    """The keys of a node: handshakes begin with `active`, and are accepted with any of them."""
+    """A node's authkeys. Handshakes are initiated with `active` and accepted with any of them."""
 
     active: Authkey
     next: Authkey | None = None
     previous: Authkey | None = None
     retired: tuple[bytes, ...] = ()
-    """Fingerprints of those that were removed, oldest first."""
+    """The fingerprints of removed keys, oldest first."""
 
     def settled(self) -> Self:
-        """The same without contradictions, which a crash between two files may have left."""
+        """Return a copy in which each key has one role; a crash between file writes can break that."""
         active = self.active.kid
         retired = tuple(kid for kid in self.retired if kid != active)
         following, previous = self.next, self.previous
@@ -58,32 +57,33 @@ class Authkeys:
         return replace(self, next=following, previous=previous, retired=retired)
 
     def find(self, kid: bytes) -> Authkey | None:
-        """The key with this fingerprint."""
+        """Return the key with fingerprint `kid`, or None."""
         for key in (self.active, self.next, self.previous):
             if key is not None and key.kid == kid:
                 return key
         return None
 
     def holding(self, key: Authkey) -> Self:
-        """With `key` as the next one."""
+        """Return a copy with `key` as the next key, unless it is already present."""
         return self if self.find(key.kid) else replace(self, next=key)
 
     def using(self, key: Authkey) -> Self:
-        """With `key` active; the one that was is the previous one."""
+        """Return a copy with `key` active and the currently active key as the previous one."""
         if key.kid == self.active.kid:
             return self
         return replace(self, active=key, previous=self.active).settled()
 
     def without(self, kids: Iterable[bytes]) -> Self:
-        """With these retired; the active one stays whatever is asked."""
+        """Return a copy with `kids` retired. The active key is never retired."""
         new = [kid for kid in kids if kid != self.active.kid and kid not in self.retired]
         retired = (*self.retired, *new)[-KEYS_RETIRED_MAX:]
         return replace(self, retired=retired).settled()
 
     def learning(self, kids: Iterable[bytes]) -> Self:
-        """With what others have retired retired too: what we hold, the rest while there is space.
+        """Return a copy that also retires the keys that other nodes have retired.
 
-        So lists of several nodes that are full grow to no agreement, and do not change for ever.
+        Keys that we hold are always retired, and others only while the list has space. Otherwise
+        nodes with full lists would keep evicting each other's entries.
         """
         unknown = [kid for kid in dict.fromkeys(kids) if kid not in self.retired]
         held = [kid for kid in unknown if self.find(kid) is not None]
@@ -92,7 +92,7 @@ class Authkeys:
         return self.without([*held, *rest[:max_payload]])
 
     def held(self, serial: int) -> Held:
-        """What the others may know of them."""
+        """Return the fingerprints to report to the other members."""
         return Held(
             serial,
             self.active.kid,
@@ -102,7 +102,7 @@ class Authkeys:
         )
 
     def put_into(self, ring: Keyring) -> None:
-        """Let handshakes go by these."""
+        """Install these keys in the keyring that handshakes use."""
         ring.active = self.active.keys
         ring.next = self.next.keys if self.next else None
         ring.previous = self.previous.keys if self.previous else None

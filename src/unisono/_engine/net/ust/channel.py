@@ -1,7 +1,6 @@
-"""Channel: one other node with its sessions, its links and its frames.
+"""The connection to one peer: its sessions, its links and its incoming frames.
 
-Interface:   packets of the peer in; effects for the owner in `take_effects`.
-Invariants:  whatever opened proves that the peer lives; nothing else does.
+Only a packet that authenticates counts as evidence that the peer is alive.
 """
 
 from collections.abc import Sequence
@@ -37,15 +36,15 @@ if TYPE_CHECKING:
     from unisono._base.status import PeerStatus
 
 SPOILED_NS: Final = 20 * MS
-"""Pause between two reports of spoiled frames."""
+"""The minimum interval between reports of corrupted frames."""
 UNANSWERED_TIMES: Final = 3
-"""Pings without an answer mean as much as silence after that many times its length."""
+"""How many silence timeouts pings may go unanswered before the peer counts as unreachable."""
 NEED_KEY_NS: Final = 20 * MS
-"""Pause between two questions for a sender key."""
+"""The minimum interval between requests for a sender key."""
 
 
 class Channel:
-    """Everything between this node and `node`."""
+    """All transport state for one peer."""
 
     def __init__(
         self, context: Context, node: NodeId, links: Links, reachability: Reachability, now: Nanos
@@ -56,13 +55,13 @@ class Channel:
         self.links = links
         self.opener = FrameOpener(self.peer.keys)
         self.is_gone = False
-        """The peer's daemon has ended, as far as we know."""
+        """Whether the peer's daemon is believed to have exited."""
         self.spoiled = 0
-        """Frames of ours that the peer could not open, as it told; the owner takes it."""
+        """The number of our frames that the peer reported as corrupted; reset by the transport."""
         self.is_stale = True
-        """Something but frames has happened since the deadline was worked out."""
+        """Whether the cached deadline must be recomputed."""
         self.has_started = False
-        """Nobody has taken note yet that the peer's daemon has been started."""
+        """Whether the peer has started or restarted since the last `take_started`."""
         self._reachability = reachability
         self._born = now
         self._due: Nanos | None = None
@@ -72,7 +71,7 @@ class Channel:
         self._asked_at = Nanos(-NEED_KEY_NS)
 
     def replan(self, links: Sequence[LinkSettings], mode: str, now: Nanos) -> None:
-        """Other links, priorities and times hold; the session goes on."""
+        """Apply new link settings without interrupting the session."""
         self.links.replan(links, mode)
         if self.peer.current is not None and not self.is_gone:
             self.links.resume(now)
@@ -81,39 +80,41 @@ class Channel:
     # -- sending -----------------------------------------------------------------------------------
 
     def has_key(self, generation: int) -> bool:
-        """Whether frames sealed under this generation are of any use to the peer."""
+        """Return True if the peer is alive and has our sender key of this generation."""
         return not self.is_gone and self.peer.has_key(generation)
 
     def tell(self, record: Record, link: int | None = None) -> None:
-        """Send a record in the session, if there is one; by default over the best links."""
+        """Send a record over `link`, or over the best links. Do nothing if there is no session."""
         packet = self.peer.tell([record])
         if packet is not None:
             links = self.links.chosen() if link is None else (link,)
             self._transmit(links, packet)
 
     def tell_who_is_unheard(self, now: Nanos) -> None:
-        """What the peer should know of who hears whom, without a heartbeat."""
+        """Send reachability reports to the peer now instead of with the next heartbeat."""
         packet = self.peer.tell(self._reachability.told_to(self.node, now))
         if packet is not None:
             self._transmit(self.links.chosen(), packet)
 
     def farewell(self) -> None:
-        """Say that this daemon ends."""
+        """Notify the peer that this daemon is shutting down."""
         self.tell(Bye())
 
     def take_effects(self) -> list[Effect]:
-        """What is to be done, in order."""
+        """Remove and return the pending effects, in order."""
         effects, self._effects = self._effects, []
         return effects
 
-    # -- what comes --------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     def on_frames(
         self, batch: Sequence[Buffer], at: int, frames: list[Buffer], link: int, now: Nanos
     ) -> int:
-        """GROUP packets, from `at` on, that claim to be the peer's: adds the frames that are.
+        """Decrypt consecutive GROUP packets starting at `offset`, appending valid frames to
+        `frames`.
 
-        Returns where they end.
+        Returns:
+            The index of the first packet that was not consumed.
         """
         end = self.opener.open_run(batch, at, frames, now)
         if frames:
@@ -125,7 +126,7 @@ class Channel:
         return end
 
     def on_plain(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
-        """The frame of a GROUP packet that holds a whole one; None: nothing happened."""
+        """Decrypt an unfragmented GROUP packet, or return None without side effects."""
         if self.is_gone or self._effects or self.opener.has_spoiled:
             return None
         frame = self.opener.open_plain(packet)
@@ -135,20 +136,20 @@ class Channel:
         return frame
 
     def on_whole(self, run: DatagramBatch, link: int, now: Nanos) -> bytes | None:
-        """The frame, if these packets are its pieces and no others; else nothing happened."""
+        """Decrypt a batch that holds exactly one frame, or return None without side effects."""
         frame = self.opener.open_whole(run, now)
         if frame is not None:
             self._heard(link, now)
         return frame
 
     def take_forged(self) -> bool:
-        """Whether frames were forged since the last call."""
+        """Return True if any frame has failed authentication since the last call."""
         counters = self.opener.counters
         before, self._forged = self._forged, counters["forged"] + counters["spoiled"]
         return self._forged > before
 
     def on_records(self, session: Session, records: list[Record], link: int, now: Nanos) -> None:
-        """Records that opened in one of the peer's sessions."""
+        """Handle the records that were decrypted in one of the peer's sessions."""
         others = self.peer.on_pair(session, records, now)
         if others is None:
             return
@@ -190,62 +191,67 @@ class Channel:
             self.links.resume(now)
 
     def _lose(self, now: Nanos) -> None:
-        """The daemon there has ended: whoever answers next is another one, or was slandered."""
+        """Mark the peer as gone and start a handshake, in case it restarts or the report was wrong."""
         self.is_gone = True
         self.links.lost(now)
         self.peer.greet(now)
         self._effects.append(PeerGone(self.node))
 
     def take_started(self) -> bool:
-        """Whether the peer's daemon was heard for the first time since the last call."""
+        """Return True if the peer has started or restarted since the last call."""
         started, self.has_started = self.has_started, False
         return started
 
     def is_silent(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
-        """Whether nothing of the peer was heard for so long, from `since` on."""
+        """Return True if the peer is gone or has been silent for `silence_ns`, counted from
+        `since`.
+        """
         heard_at = self.peer.heard_at or self._born
         return self.is_gone or now - max(heard_at, since) > silence_ns
 
     @property
     def was_heard(self) -> bool:
-        """Whether the peer has ever been heard in the life of this daemon."""
+        """Whether an authenticated packet has been received from the peer."""
         return bool(self.peer.heard_at)
 
     def is_one_way(self, silence_ns: int, since: Nanos, now: Nanos) -> bool:
-        """Whether the peer answers on no link, although it may be heard.
+        """Return True if our pings go unanswered on all links, even if the peer's packets arrive.
 
-        Where much is lost, that happens for a while to a link that is of use: it takes longer.
+        The timeout is longer than for silence, because a lossy but usable link can look like this
+        for a while.
         """
         answered_at = max(self.links.answered_at, self._born, since)
         return now - answered_at > UNANSWERED_TIMES * silence_ns
 
     def needs_care(self, now: Nanos) -> bool:
-        """Whether frames left something to say, or showed that the peer is there again."""
+        """Return True if receiving frames has left effects or state changes to process."""
         return (
             self.is_stale
             or bool(self._effects)
             or (self.opener.has_spoiled and now - self._spoiled_at >= SPOILED_NS)
         )
 
-    # -- time and order ----------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do; early, if frames came since it was worked out."""
+        """When `expire` must be called next; may be early if frames have arrived since it was
+        cached.
+        """
         if self.is_stale:
             self.is_stale = False
             self._due = _earlier(self.peer.deadline, self.links.deadline)
         return _earlier(self._due, self.opener.deadline)
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         self.opener.expire(now)
         self.links.expire(now)
         self.peer.expire(now)
         self.after(None, now)
 
     def after(self, link: int | None, now: Nanos) -> None:
-        """After anything that was not a frame: collect what came of it. `link`: where it came."""
+        """Collect the effects of a timer, a request or a control packet that arrived on `link`."""
         self.is_stale = True
         if link is not None:
             for new in self.peer.news:
@@ -263,7 +269,7 @@ class Channel:
             self.tell(Spoiled(spoiled))
         for asked in self.links.take_probes():
             records = probe_records(asked)
-            if not asked.size:  # a heartbeat; others have an exact size
+            if not asked.size:  # only a heartbeat may grow; MTU probes have an exact size
                 if news := self._reachability.told_to(self.node, now):
                     records += news
                     self.links.stay_awake(asked.link)
@@ -291,7 +297,7 @@ class Channel:
         self._effects.append(Transmit(ways, [packet]))
 
     def status(self) -> "PeerStatus":
-        """For people: plain values."""
+        """Return the session, link and frame statistics for this peer."""
         session = self.peer.current
         return {
             "node": self.node,

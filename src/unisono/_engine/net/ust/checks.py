@@ -1,6 +1,6 @@
-"""Checks: whether a command about authkeys may go to the ring now, and what to do if it may not.
+"""Precondition checks for keyring commands.
 
-Invariants:  an operator who follows the answers never locks a node out without being told which.
+An operator who follows the error messages never locks a node out without being told which one.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active
 
 
 class Refusal(UnisonoError):
-    """Why a command is not carried out, and what to do instead."""
+    """A keyring command was rejected; the message explains why and what to do instead."""
 
     def __init__(self, error: CsError, text: str, nodes: Sequence[NodeId] = ()) -> None:
         super().__init__(text)
@@ -23,7 +23,7 @@ class Refusal(UnisonoError):
 
 
 class Checks:
-    """The rules, for one node. All members have spoken when they are asked."""
+    """Validates keyring commands once all members have reported their keys."""
 
     __slots__ = ("_cluster", "_member_keys", "nodes")
 
@@ -31,12 +31,16 @@ class Checks:
         self._member_keys = member_keys
         self._cluster = cluster
         self.nodes = tuple(sorted(nodes))
-        """Those of the configuration."""
+        """The nodes in the configuration."""
 
     def check(
         self, order: Order, command: KeyringAsked, keys: Authkeys
     ) -> tuple[bytes, Authkey | None]:
-        """The fingerprint that the order is about, and the key if it is new; Refusal."""
+        """Return the fingerprint that the command refers to, and the key itself if it is new.
+
+        Raises:
+            CommandRejected: If a precondition does not hold.
+        """
         match order:
             case Order.INSTALL:
                 return self._install(command, keys)
@@ -46,11 +50,11 @@ class Checks:
                 return self._remove(command, keys), None
 
     def absent(self) -> list[NodeId]:
-        """Nodes of the configuration that are not here."""
+        """Return the configured nodes that are not members of the ring."""
         return [node for node in self.nodes if node not in self._member_keys.members]
 
     def by_hand(self) -> list[NodeId]:
-        """Absent nodes that are not known to have the present key: without it they stay out."""
+        """Return the absent nodes that may lack the active key and would then be locked out."""
         member_keys = self._member_keys
         active = agreed_active(member_keys.reports.values())
         return [
@@ -63,7 +67,9 @@ class Checks:
         member_keys = self._member_keys
         if not command.argument:
             if member_keys.wanted is None:
-                raise Refusal(CsError.NOT_EXIST, "no key is being installed: name a file with one")
+                raise Refusal(
+                    CsError.NOT_EXIST, "no key installation is in progress: specify a key file"
+                )
             return member_keys.wanted, None
         try:
             key = Authkey.of(command.argument, self._cluster)
@@ -73,8 +79,8 @@ class Checks:
             raise Refusal(CsError.EXIST, problem)
         if keys.previous is not None and not command.is_forced:
             text = (
-                f"the previous key {keys.previous.kid.hex()} is still accepted: "
-                "`unisono keyring remove` it first, or --force"
+                f"the previous key {keys.previous.kid.hex()} is still accepted: run `unisono "
+                "keyring remove` first, or use --force"
             )
             raise Refusal(CsError.BAD_OPERATION, text)
         return key.kid, key
@@ -84,19 +90,19 @@ class Checks:
         reports = member_keys.reports.values()
         kid = _given(command) or member_keys.wanted
         if kid is None:
-            text = "there is no next key: `unisono keyring install` one first"
+            text = "there is no next key: run `unisono keyring install` first"
             raise Refusal(CsError.NOT_EXIST, text)
         if kid != member_keys.wanted:
-            what = "is active already" if kid == agreed_active(reports) else "is not the next key"
-            raise Refusal(CsError.NOT_EXIST, f"{kid.hex()} {what}")
+            what = "is already active" if kid == agreed_active(reports) else "is not the next key"
+            raise Refusal(CsError.NOT_EXIST, f"key {kid.hex()} {what}")
         lacking = member_keys.lacking(kid)
         if len(lacking) == len(member_keys.members):
-            text = f"nobody holds {kid.hex()} yet: `unisono keyring install` it first"
+            text = f"no member has key {kid.hex()} yet: run `unisono keyring install` first"
             raise Refusal(CsError.NOT_EXIST, text)
         if lacking and not command.is_forced:
             text = (
-                "these nodes do not hold it yet: `unisono keyring install` without a file goes on "
-                "telling them; with --force they learn it later"
+                "these nodes do not have the key yet: run `unisono keyring install` without a "
+                "file to resume the transfer, or use --force to let them receive it later"
             )
             raise Refusal(CsError.BAD_OPERATION, text, lacking)
         return kid
@@ -109,32 +115,32 @@ class Checks:
             known = [keys.previous.kid] if keys.previous is not None else []
             known += [held.previous for held in reports.values() if held.previous is not None]
             if not known:
-                raise Refusal(CsError.NOT_EXIST, "there is no previous key")
+                raise Refusal(CsError.NOT_EXIST, "there is no previous key to remove")
             kid = known[0]
         if member_keys.is_active(kid):
             using = sorted(node for node, held in reports.items() if held.active == kid)
-            text = "these nodes still begin with it: `unisono keyring use` the next key first"
+            text = "the key is still active on these nodes: run `unisono keyring use` first"
             raise Refusal(CsError.BAD_OPERATION, text, using)
         if kid != member_keys.wanted and not any(kid in held.accepted for held in reports.values()):
-            raise Refusal(CsError.NOT_EXIST, f"nobody holds {kid.hex()}")
+            raise Refusal(CsError.NOT_EXIST, f"no member has key {kid.hex()}")
         return kid
 
 
 def install_problem(member_keys: MemberKeys, kid: bytes) -> str:
-    """Why the key may not become the next one; "" when it may. Alike at all members."""
+    """Return why `kid` cannot become the next key, or "" if it can; all members agree on this."""
     shown = kid.hex()
     if role := member_keys.role_elsewhere(kid):
-        return f"key {shown} {role}: make a new one with `unisono keygen` or --generate"
+        return f"key {shown} {role}: create a new one with `unisono keygen` or --generate"
     if member_keys.wanted not in (None, kid):
         return (
-            f"key {member_keys.wanted.hex() if member_keys.wanted else ''} is being installed: "
-            "`unisono keyring use` it, or `remove` it by its fingerprint"
+            f"key {member_keys.wanted.hex() if member_keys.wanted else ''} is already being "
+            "installed: activate it with `unisono keyring use`, or `remove` it by its fingerprint"
         )
     return ""
 
 
 def show(member_keys: MemberKeys, nodes: Sequence[NodeId], keys: Authkeys) -> dict[str, object]:
-    """Who holds what, as fingerprints: plain values only."""
+    """Return the key fingerprints of every node as a JSON-compatible dict."""
     listed = sorted({*nodes, *member_keys.members})
     return {
         **_row(keys.held(0)),
@@ -162,7 +168,11 @@ def _row(held: Held) -> dict[str, object]:
 
 
 def _given(command: KeyringAsked) -> bytes | None:
-    """The fingerprint that was named, if one was; Refusal."""
+    """Return the fingerprint given with the command, if any, after checking its length."""
     if command.argument and len(command.argument) != KID_BYTES:
-        raise Refusal(CsError.INVALID_PARAM, "a fingerprint has 8 hexadecimal digits")
+        raise Refusal(
+            CsError.INVALID_PARAM,
+            f"invalid fingerprint of {2 * len(command.argument)} digits: expected 8 "
+            "hexadecimal digits",
+        )
     return command.argument or None

@@ -1,8 +1,7 @@
-"""Cliques: who forms a ring with whom, when some pairs of nodes do not hear each other.
+"""Choosing which nodes form a ring when some pairs of nodes cannot communicate.
 
-Interface:   `clique_of(me, votes, broken)`.
-Corosync:    none.
-Invariants:  everybody who knows the same broken pairs has the same answer; the work is bounded.
+The result is deterministic, so all nodes that know the same broken pairs agree on it. The search
+effort is bounded. Corosync has no equivalent.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -12,18 +11,18 @@ from unisono._base.ids import NodeId
 from unisono._engine.limits import CLIQUE_STEPS_MAX
 
 Broken: TypeAlias = Mapping[NodeId, Collection[NodeId]]
-"""For each node those with which it cannot talk; it holds in both directions."""
+"""For each node, the nodes that it cannot communicate with. The relation is symmetric."""
 _Score: TypeAlias = tuple[int, int, tuple[int, ...]]
-"""Votes, nodes, and the ids, negated so that the lowest ones win."""
+"""A clique's total votes, its size, and its negated node IDs, so that lower IDs win ties."""
 _NOBODY: Final[_Score] = (-1, 0, ())
 
 
 def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozenset[NodeId]:
-    """The group of `me`, when all nodes of `votes` are parted into groups without a broken pair.
+    """Partition the nodes of `votes` into cliques, and return the one that contains `me`.
 
-    The group with the most votes is chosen first, then the next among the rest, and so on; equal
-    votes are decided by the number of nodes, then by the lowest ids. Nodes that `me` cannot reach
-    through others either have no influence.
+    Cliques are chosen greedily: the one with the most votes first, then the best of the remaining
+    nodes, and so on. Ties go to the larger clique, then to the lower IDs. Nodes that `me` cannot
+    reach even indirectly are ignored.
     """
     rest = within_reach(me, votes, broken)
     search = _Search(votes, broken)
@@ -35,7 +34,7 @@ def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozen
 
 
 def within_reach(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> frozenset[NodeId]:
-    """All that are connected with `me`, directly or through others."""
+    """Return `me` and all nodes that it can reach, directly or through other nodes."""
     left = {*nodes, me}
     reached: set[NodeId] = set()
     edge = {me}
@@ -47,10 +46,10 @@ def within_reach(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> frozens
 
 
 class _Search:
-    """The largest group without a broken pair, exactly unless that takes too many steps.
+    """A branch-and-bound search for the best clique, exact unless it exceeds the step limit.
 
-    Every node that has no broken pair belongs to it. Of the others the one with the most broken
-    pairs is left out first, then taken: so few broken pairs cost few steps, however many nodes.
+    It branches on the node with the most broken pairs, so the cost depends on the number of broken
+    pairs rather than on the number of nodes.
     """
 
     __slots__ = ("_best", "_broken", "_steps", "_votes")
@@ -62,16 +61,16 @@ class _Search:
         self._best: _Score = _NOBODY
 
     def best(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        """The best group among `nodes`."""
+        """Return the best clique among `nodes`."""
         self._best = _NOBODY
         self._look(nodes, frozenset())
         return frozenset(NodeId(-node) for node in self._best[2])
 
     def _look(self, open_: frozenset[NodeId], taken: frozenset[NodeId]) -> None:
-        """Decide about the nodes `open_`; none of them has a broken pair with one of `taken`."""
+        """Extend the clique `chosen` with nodes from `undecided`, all of which can reach it."""
         self._steps += 1
         if self._score(open_ | taken)[:2] < self._best[:2]:
-            return  # not even all of them together would be better
+            return  # even taking every remaining node cannot beat the best clique
         degree, last = max(((self._pairs(node, open_), -node) for node in open_), default=(0, 0))
         if degree <= 1:
             losers = {node for node in open_ if self._loses(node, open_)}
@@ -83,7 +82,7 @@ class _Search:
             self._look(open_.difference(self._broken.get(node, ()), {node}), taken | {node})
 
     def _loses(self, node: NodeId, among: frozenset[NodeId]) -> bool:
-        """Whether the only other one with which `node` has a broken pair is to be preferred."""
+        """Return True if the other node in the only broken pair of `node` ranks higher."""
         others = among.intersection(self._broken.get(node, ()))
         return any(self._rank(other) > self._rank(node) for other in others)
 

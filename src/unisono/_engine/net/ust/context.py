@@ -1,7 +1,6 @@
-"""Context: what all peers of one node share: who we are, our keys, and numbers for sessions.
+"""State shared by all peers of one node: its identity, keys and session table.
 
-Invariants:  session numbers are never used twice in one life of the daemon; the entropy is the
-             owner's (the kernel's in a daemon, a seed's in the simulator).
+The owner supplies the randomness: the kernel's in a daemon, a seeded generator in the simulator.
 """
 
 from collections.abc import Callable
@@ -16,28 +15,28 @@ from unisono._engine.net.ust.session import Session
 
 _PROLOGUE: Final = b"unisono/ust1"
 Entropy = Callable[[int], bytes]
-"""So many fresh random bytes."""
+"""A function that returns the given number of fresh random bytes."""
 
 
 def no_wall_clock() -> int:
-    """For a node that does not tell the others what time it has."""
+    """Return 0, for a node that does not report its wall clock time to peers."""
     return 0
 
 
 @dataclass(slots=True)
 class Keyring:
-    """The authkeys in use: handshakes begin with `active`, and are accepted with any of them."""
+    """The keys for handshakes, which are initiated with `active` and accepted with any of them."""
 
     active: ClusterKeys
     next: ClusterKeys | None = None
-    """Installed everywhere before anybody begins with it."""
+    """The key being installed; all nodes accept it before any node initiates with it."""
     previous: ClusterKeys | None = None
-    """Accepted until the operator removes it: nodes that were down begin with it."""
+    """The former active key, accepted until it is removed because absent nodes still use it."""
     retired: tuple[bytes, ...] = ()
-    """Fingerprints of removed keys."""
+    """The fingerprints of removed keys."""
 
     def find(self, kid: bytes) -> ClusterKeys | None:
-        """The key with this fingerprint."""
+        """Return the key with fingerprint `kid`, or None."""
         for keys in (self.active, *self.others):
             if keys.kid == kid:
                 return keys
@@ -45,13 +44,13 @@ class Keyring:
 
     @property
     def others(self) -> list[ClusterKeys]:
-        """Those that are accepted beside the active one."""
+        """The keys that are accepted in addition to the active one."""
         return [keys for keys in (self.next, self.previous) if keys is not None]
 
 
 @dataclass(slots=True)
 class Context:
-    """Shared by the peers of one node."""
+    """The identity, keys and sessions that all peers of one node share."""
 
     me: NodeId
     cluster: str
@@ -59,26 +58,25 @@ class Context:
     cipher: Cipher
     entropy: Entropy
     boot: bytes
-    """16 random bytes of this life of the daemon."""
+    """16 random bytes that identify this incarnation of the daemon."""
     config_version: int = 0
     welcomes_strangers: bool = False
-    """Whether the owner hears of nodes that have the key and are not in the configuration, and of
-    the places that peers tell."""
+    """Whether to report unlisted nodes that have the authkey, and addresses shared by peers."""
     wall_ms: Callable[[], int] = no_wall_clock
-    """Milliseconds since 1970: peers compare their clocks, for people only."""
+    """Returns milliseconds since the Unix epoch; used only to report clock skew."""
     static_keys: dict[NodeId, StaticKeys] = field(default_factory=dict)
-    """Level 2: the static keys by peer; empty on level 1."""
+    """The static keys for each peer at security level 2; empty at level 1."""
     sessions: dict[int, tuple[NodeId, Session]] = field(default_factory=dict)
-    """Sessions that may be addressed, by our number."""
+    """The sessions that can receive packets, by local session index."""
 
     def new_index(self) -> int:
-        """A random number (u32) for a session that no other has: its order tells nothing."""
+        """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""
         while True:
             index = int.from_bytes(self.entropy(4), "big")
             if index and index not in self.sessions:
                 return index
 
     def prologue(self, keys: ClusterKeys, initiator: NodeId, responder: NodeId) -> bytes:
-        """What both sides of a handshake must agree on without saying it."""
+        """Return the Noise prologue, which binds a handshake to the cluster, the nodes and the key."""
         ends = initiator.to_bytes(4, "big") + responder.to_bytes(4, "big")
         return _PROLOGUE + b"\0" + self.cluster.encode() + b"\0" + ends + keys.kid

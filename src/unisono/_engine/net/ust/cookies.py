@@ -1,9 +1,8 @@
-"""MACs and cookies: what a handshake message must show before anything costly is computed.
+"""Handshake MACs and cookies, which are checked before any expensive cryptography.
 
-Interface:   `first_mac`, `second_mac`; `CookieJar.issue`, `CookieJar.accepts`; `open_cookie`.
-See also:    WireGuard, sections 5.3 and 5.4.4 of its paper (MAC1, MAC2, cookie reply).
-Invariants:  the first MAC proves the authkey in microseconds; under load the second proves, too,
-             that the sender receives at the address it writes from. Comparisons take equal time.
+The first MAC cheaply proves knowledge of the authkey. Under load, the second also proves that the
+sender can receive at its source address. Comparisons are constant-time. See sections 5.3 and 5.4.4
+of the WireGuard paper.
 """
 
 from typing import Final
@@ -19,38 +18,38 @@ from unisono._base.ring_interface import Buffer
 from unisono._engine.net.ust.wire.handshake import MAC_BYTES, NO_MAC, Cookie
 
 COOKIE_LIFETIME_NS: Final = 120 * SECOND
-"""How long a secret makes cookies; they are accepted for as long again."""
+"""How long a secret is used to issue cookies; they stay valid for one further period."""
 NONCE_BYTES: Final = 12
 SECRET_BYTES: Final = 32
 
 
 def first_mac(keys: ClusterKeys, body: Buffer) -> bytes:
-    """16 bytes over everything before the MACs."""
+    """Compute the 16-byte MAC1 over everything that precedes it."""
     return hmac_sha256(keys.mac1, body)[:MAC_BYTES]
 
 
 def is_first_mac(keys: ClusterKeys, body: Buffer, mac: bytes) -> bool:
-    """Whether whoever wrote `body` holds the authkey, or recorded it from one who does."""
+    """Return True if `mac` was made with the authkey. This does not rule out a replay."""
     return is_equal(keys.mac1, first_mac(keys, body), mac)
 
 
 def second_mac(cookie: bytes | None, body_with_first: Buffer) -> bytes:
-    """16 bytes over everything before, the first MAC included; zeros without a cookie."""
+    """Compute the 16-byte MAC2 over the body and MAC1, or return zeros if there is no cookie."""
     if cookie is None:
         return NO_MAC
     return hmac_sha256(cookie, body_with_first)[:MAC_BYTES]
 
 
 def open_cookie(keys: ClusterKeys, reply: Cookie, answered_mac: bytes) -> bytes:
-    """The cookie in a reply to the message that bore `answered_mac`; WireError if it is none."""
+    """Decrypt the cookie sent in reply to `answered_mac`, or raise `WireError`."""
     try:
         return AESGCM(keys.cookie).decrypt(reply.nonce, reply.sealed, answered_mac)
     except InvalidTag:
-        raise WireError("cookie that does not open") from None
+        raise WireError("cookie failed authentication") from None
 
 
 class CookieJar:
-    """The responder's side: cookies are computed, never stored, one for each source address."""
+    """Issues and verifies cookies, which are derived from the source address and never stored."""
 
     __slots__ = ("_former", "_renew_at", "_secret")
 
@@ -59,23 +58,23 @@ class CookieJar:
         self._renew_at = Nanos(0)
 
     def is_due(self, now: Nanos) -> bool:
-        """Whether `renew` must be called before the jar is used."""
+        """Return True if `renew` must be called before the next use."""
         return now >= self._renew_at
 
     def renew(self, secret: bytes, now: Nanos) -> None:
-        """Begin with a new secret of 32 random bytes; the former is still accepted."""
+        """Switch to a new 32-byte secret, while still accepting cookies from the previous one."""
         is_long_ago = now >= self._renew_at + COOKIE_LIFETIME_NS
         self._former = b"" if is_long_ago else self._secret
         self._secret = secret
         self._renew_at = Nanos(now + COOKIE_LIFETIME_NS)
 
     def issue(self, keys: ClusterKeys, address: bytes, nonce: bytes, answered_mac: bytes) -> Cookie:
-        """The sealed cookie of `address`; `nonce` is 12 random bytes."""
+        """Return an encrypted cookie for `address`. `nonce` must be 12 random bytes."""
         cookie = _bake(self._secret, address)
         return Cookie(nonce, AESGCM(keys.cookie).encrypt(nonce, cookie, answered_mac))
 
     def accepts(self, address: bytes, body_with_first: Buffer, mac: bytes) -> bool:
-        """Whether the second MAC was made with a cookie that was issued to `address` lately."""
+        """Return True if `mac` was made with a cookie recently issued to `address`."""
         return any(
             is_equal(secret, second_mac(_bake(secret, address), body_with_first), mac)
             for secret in (self._secret, self._former)

@@ -1,8 +1,4 @@
-"""Events: what the secure transport takes and does besides what every transport does.
-
-Interface:   requests for `SecureTransport.submit`, effects from `SecureTransport.drain`; those of
-             all transports are in links.events.
-"""
+"""Requests and effects specific to the secure transport; `links.events` has the common ones."""
 
 from typing import TypeAlias
 
@@ -16,7 +12,7 @@ from unisono._engine.net.ust.wire.records import Peers, Record, Rotate
 
 @event
 class Tell:
-    """Send this record to the node in its session; without a session it is dropped."""
+    """Request to send a record to a peer. It is dropped if there is no session."""
 
     node: NodeId
     record: Record
@@ -24,7 +20,7 @@ class Tell:
 
 @event
 class KeysChanged:
-    """The keyring of the context was changed: greet with the active key from now on."""
+    """Notification that the context's keyring has changed and new handshakes use its active key."""
 
 
 Request: TypeAlias = CommonRequest | Tell | KeysChanged
@@ -34,24 +30,24 @@ Request: TypeAlias = CommonRequest | Tell | KeysChanged
 
 @event
 class LeftOut:
-    """The node is heard, but not by all with whom this one forms a ring: its frames are dropped."""
+    """A peer's frames are now dropped, because it cannot communicate with our whole clique."""
 
     node: NodeId
 
 
 @event
 class SessionEstablished:
-    """A new session with the node is in use; its handshake was made with the authkey `kid`."""
+    """A new session with a peer is in use, authenticated with the authkey `kid`."""
 
     node: NodeId
     kid: bytes
     is_new_life: bool
-    """Whether the peer's daemon was started since the last session."""
+    """Whether the peer's daemon has started or restarted since the previous session."""
 
 
 @event
 class KeyReceived:
-    """A peer tells of an authkey, in its session."""
+    """A peer has sent a chunk of an authkey over its session."""
 
     node: NodeId
     record: Rotate
@@ -59,7 +55,7 @@ class KeyReceived:
 
 @event
 class PeersReceived:
-    """A peer tells whom else it hears, in its session."""
+    """A peer has sent the addresses of the other nodes that it can reach."""
 
     node: NodeId
     record: Peers
@@ -67,11 +63,11 @@ class PeersReceived:
 
 @event
 class StrangerGreeted:
-    """A node that is not in the configuration greets, and has the authkey."""
+    """A node that has the authkey but is not in the configuration has sent a HELLO."""
 
     node: NodeId
     source: str
-    """Its address with the port."""
+    """The sender's address and port."""
 
 
 Effect: TypeAlias = (

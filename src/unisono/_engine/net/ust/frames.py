@@ -1,11 +1,9 @@
-"""Frames: what the ring sends becomes packets of one size, and packets become the frames again.
+"""Encryption and fragmentation of ring datagrams (frames), and the reverse.
 
-Interface:   `FrameSealer.seal(frame, max_payload) -> packets`, `FrameOpener.open(packets)`.
-See also:    IP fragments.
-Invariants:  a frame is sealed as a whole and then cut, until a receiver says that pieces that were
-             forged spoil it; then each piece is sealed by itself for a while. Nothing that is not
-             authentic, and nothing twice, leaves an opener; nothing that comes in raises.
-Must not:    keys and their generations (crypto.sender_keys), where packets go (secure.links).
+A frame is normally encrypted as a whole and then fragmented. If a receiver reports that forged
+fragments are corrupting frames, each fragment is encrypted separately for a while. The receiving
+side yields only authentic frames, never yields one twice, and never raises on bad input. Key
+management is in `sender_keys`.
 """
 
 from collections.abc import Sequence
@@ -36,40 +34,42 @@ from unisono._engine.net.ust.wire.pieces import (
 )
 
 EACH_NS: Final = 60 * SECOND
-"""How long each piece is sealed by itself after the last report of a spoiled frame."""
+"""How long fragments are encrypted separately after the last report of a corrupted frame."""
 PATIENCE_NS: Final = 100 * MS
-"""Pieces of one frame travel together: a partial frame of this age has lost one on its way, and is
-nobody's victim if it must make space for another."""
+"""The age after which an evicted partial frame is attributed to packet loss, not to an attack."""
 Key: TypeAlias = tuple[bytes, int, int, int, int]
-"""Pieces of one frame agree in it: header or generation, frame, pieces, total, step."""
+"""Identifies a frame's fragments: header or generation, frame ID, count, total size and step."""
 SEAL_BYTES: Final = HEADER_BYTES + TAG_BYTES
-"""What a packet has besides its frame."""
+"""The bytes that a packet adds to its frame."""
 _LEAD_BYTES: Final = HEADER_BYTES + PIECE_HEADER_BYTES
 _SALT_BYTES: Final = 4
 _FRAME_BYTES: Final = 8
-# As numbers: operations on flags of an enumeration cost more than the rest of a header.
+# Plain integers, because IntFlag operations cost more than building the rest of the header.
 _PIECE: Final = int(Flag.PIECE)
 _SEALED_PIECE: Final = int(Flag.SEALED_PIECE)
 
 
 class FrameSealer:
-    """Makes packets of one node's frames."""
+    """Encrypts and fragments this node's frames."""
 
     __slots__ = ("_entropy", "each_until")
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy
         self.each_until = Nanos(0)
-        """Until then each piece is sealed by itself."""
+        """The time until which each fragment is encrypted separately."""
 
     def seal(
         self, own: OwnKey, frame: Buffer, max_payload: int, now: Nanos, to: NodeId | None = None
     ) -> Sequence[bytes]:
-        """GROUP packets of at most `max_payload` bytes; several as a DatagramBatch. UsageError.
+        """Encrypt `frame` into GROUP packets of at most `max_payload` bytes.
 
-        With `to`, nobody but that node can open them.
+        If `to` is given, only that node accepts them.
+
+        Raises:
+            UsageError: If the frame is too large to fragment.
         """
-        # Never drawn in advance: what is drawn may come again when a machine is rolled back.
+        # Never pre-generate these: a VM restored from a snapshot would reuse them.
         drawn = self._entropy(_SALT_BYTES + _FRAME_BYTES)
         salt = int.from_bytes(drawn[:_SALT_BYTES], "big")
         if len(frame) + SEAL_BYTES <= max_payload:
@@ -82,14 +82,14 @@ class FrameSealer:
         return encode_pieces(number, sealed, max_payload, header)
 
     def on_spoiled(self, now: Nanos) -> bool:
-        """A receiver told that frames were spoiled; whether they were sealed as a whole so far."""
+        """Switch to per-fragment encryption, and return True if it was not already in use."""
         was_whole = now >= self.each_until
         self.each_until = Nanos(now + EACH_NS)
         return was_whole
 
 
 class FrameOpener:
-    """Makes frames of one peer's packets."""
+    """Reassembles and decrypts one peer's frames."""
 
     __slots__ = ("_claimed", "_foreign", "_frames", "_keys", "_lost", "_malformed",
                  "_pieces", "_replayed", "_sealed", "_spoiled", "_spoiled_untold", "_unknown",
@@ -98,9 +98,9 @@ class FrameOpener:
     def __init__(self, keys: PeerKeys) -> None:
         self._keys = keys
         self._claimed: Assembly[Header] = Assembly()
-        """Pieces that prove nothing."""
+        """Fragments that cannot be authenticated until their frame is complete."""
         self._sealed: Assembly[Header] = Assembly()
-        """Pieces that were sealed by themselves: nobody who forges can fill this one."""
+        """Individually authenticated fragments, kept apart so that forgeries cannot evict them."""
         self._frames = 0
         self._malformed = 0
         self._foreign = 0
@@ -112,14 +112,15 @@ class FrameOpener:
         self._spoiled_untold = 0
         self._unknown_untold: int | None = None
 
-    # -- what the owner asks -----------------------------------------------------------------------
+    # -- status and timers -------------------------------------------------------------------------
 
     @property
     def counters(self) -> dict[str, int]:
-        """Frames: `delivered`, `spoiled` by forged pieces, `lost` with a piece on its way.
+        """Frame and packet counters, by name.
 
-        Packets that were dropped: `pieces` of such frames, `malformed`, `foreign` (they name
-        another sender), `unknown` (generation), `forged`, `replayed` (opened before, or too old).
+        `delivered`, `spoiled` (by forged fragments) and `lost` count frames. The others count
+        dropped packets: `pieces` (of spoiled or lost frames), `malformed`, `foreign` (wrong
+        sender), `unknown` (key generation), `forged` and `replayed` (duplicate or too old).
         """
         kept = self._claimed, self._sealed
         return {
@@ -137,36 +138,36 @@ class FrameOpener:
         }
 
     def take_unknown(self) -> int | None:
-        """A generation that packets named and that is not known, once."""
+        """Return and clear the most recent unknown key generation seen in a packet."""
         unknown, self._unknown_untold = self._unknown_untold, None
         return unknown
 
     def take_spoiled(self) -> int:
-        """Frames that forged pieces cost since the last call."""
+        """Return the number of frames corrupted by forged fragments since the last call."""
         spoiled, self._spoiled_untold = self._spoiled_untold, 0
         return spoiled
 
     @property
     def has_spoiled(self) -> bool:
-        """Whether there are spoiled frames to tell of."""
+        """Whether there are corrupted frames that have not been reported."""
         return bool(self._spoiled_untold)
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to drop."""
+        """When the oldest partial frame expires, or None."""
         if not self._claimed and not self._sealed:
             return None
         dues = self._claimed.deadline, self._sealed.deadline
         return min((due for due in dues if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
-        """Give up the frames whose pieces did not come in time."""
+        """Discard the partial frames that have timed out."""
         self._lost += self._claimed.expire(now) + self._sealed.expire(now)
 
     # -- packets -----------------------------------------------------------------------------------
 
     def open(self, batch: Sequence[Buffer], now: Nanos) -> list[Buffer]:
-        """The new and authentic frames in these packets of the peer, in order; never raises."""
+        """Return the new, authentic frames in `batch`, in order. Bad packets are only counted."""
         if isinstance(batch, DatagramBatch):
             whole = self.open_whole(batch, now)
             if whole is not None:
@@ -182,9 +183,10 @@ class FrameOpener:
         return frames
 
     def open_whole(self, run: DatagramBatch, now: Nanos) -> bytes | None:
-        """The frame, if `run` is all its pieces in order and no other packet; never raises.
+        """Decrypt a batch that consists of exactly one frame's fragments, in order.
 
-        So one read brings it as a rule. None has changed nothing: look at each packet then.
+        This is the usual result of one read. Otherwise return None without side effects; the caller
+        must then process each packet separately.
         """
         keys = self._keys
         try:
@@ -209,14 +211,14 @@ class FrameOpener:
         return opened
 
     def open_plain(self, packet: bytes) -> bytes | None:
-        """The frame of a packet that holds a whole one; None has changed nothing: `open_run`."""
+        """Decrypt an unfragmented packet, or return None without side effects."""
         frame = self._keys.open_plain(packet)
         if frame is not None:
             self._frames += 1
         return frame
 
     def open_run(self, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos) -> int:
-        """Add to `frames` what opens from `at` on; where that ends: at a packet of another type."""
+        """Append the frames of consecutive GROUP packets to `frames`, and return the next index."""
         before = len(frames)
         while at < len(batch) and is_group(batch[at]):
             try:
@@ -228,7 +230,7 @@ class FrameOpener:
         return at
 
     def _take(self, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos) -> int:
-        """Take one packet, or several that are pieces in a row; how many. WireError."""
+        """Process one packet or a run of fragments, and return the number of packets consumed."""
         packet = batch[at]
         header = decode_header(packet)
         keys = self._keys
@@ -249,7 +251,7 @@ class FrameOpener:
         return 1
 
     def _add_sealed(self, header: Header, piece: Piece, now: Nanos) -> bytes | None:
-        """A piece that was sealed by itself; the frame if it is whole."""
+        """Add an individually authenticated fragment, and return the frame if it is complete."""
         frame, _, pieces, total, step, data = piece
         key = header.key.to_bytes(4, "big"), frame, pieces, total, step
         whole = self._sealed.add(key, header, _sizes(piece), piece.number, (data,), now)
@@ -259,11 +261,13 @@ class FrameOpener:
     def _take_pieces(
         self, header: Header, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos
     ) -> int:
-        """Pieces in a row, of a frame that was sealed as a whole; how many. WireError."""
+        """Process consecutive fragments of a frame that was encrypted whole, and return their
+        count.
+        """
         lead = bytes(batch[at][:HEADER_BYTES])
         piece = decode_piece(memoryview(batch[at])[HEADER_BYTES:])
         frame, _, pieces, total, step, _ = piece
-        # A number that was opened before opens nothing, whether these are its true pieces or not.
+        # This counter has been used, so it does not matter whether the fragments are genuine.
         if self._keys.has_seen(header):
             count = count_run(batch, at, piece, HEADER_BYTES)
             self._replayed += count
@@ -285,10 +289,10 @@ class FrameOpener:
     def _add_claimed(
         self, key: Key, header: Header, piece: Piece, bodies: list[Buffer], now: Nanos
     ) -> bytes | None:
-        """Pieces that prove nothing; the frame if it is whole and authentic."""
+        """Add unauthenticated fragments, and return the frame if it is complete and authentic."""
         whole = self._claimed.add(key, header, _sizes(piece), piece.number, bodies, now)
         for partial in self._claimed.shed():
-            # One that was opened meanwhile, from other copies of its pieces, is no loss.
+            # A frame that was since completed from duplicate fragments is not lost.
             if now - partial.born >= PATIENCE_NS:
                 self._lost += 1
             elif not (self._keys.knows(partial.tag.key) and self._keys.has_seen(partial.tag)):

@@ -1,9 +1,7 @@
-"""Handshake limiter: which handshake packets are worth a key agreement.
+"""Rate limiting of handshakes, to protect the expensive key agreement.
 
-Interface:   `HandshakeLimiter` with `keys_of`, `is_busy`, `cookie`, `shows_cookie`.
-See also:    WireGuard's MAC1, MAC2 and cookies (section 5.3 and 5.4.4 of its paper).
-Invariants:  whoever does not hold the authkey costs us one MAC; whoever recorded genuine HELLOs
-             costs us one more, because it cannot receive the cookie.
+An attacker without the authkey costs us one MAC per packet. One that replays genuine HELLOs costs
+one more, because it cannot receive the cookie. See sections 5.3 and 5.4.4 of the WireGuard paper.
 """
 
 from typing import Final
@@ -19,15 +17,15 @@ from unisono._engine.net.ust.wire.handshake import MAC_BYTES, Hello, encode_cook
 from unisono._engine.net.ust.wire.header import Header, PacketType
 
 HELLOS_PER_WAY: Final = 8
-"""HELLOs a second, for each node and link of the configuration, above which cookies are asked."""
+"""HELLOs per second, per configured peer and link, above which cookies are required."""
 COOKIES_PER_WAY: Final = 64
-"""Cookies sent in a second: they go to an address that anybody could have written."""
+"""Cookies sent per second, per peer and link; limited because source addresses can be spoofed."""
 REPEATED_MAX: Final = 1_024
-"""HELLOs of this second that are remembered, so that the same recording costs no second MAC."""
+"""HELLOs remembered per second, so that a replay is dropped without computing a MAC."""
 
 
 class Refused(WireError):
-    """A handshake packet that was made with another key, or by nobody who has one."""
+    """A handshake packet was made with a different authkey, or with none."""
 
     def __init__(self, reason: Reason, theirs: str) -> None:
         super().__init__(reason.value)
@@ -36,7 +34,7 @@ class Refused(WireError):
 
 
 class HandshakeLimiter:
-    """One for a node; it counts the HELLOs of all."""
+    """Checks the MACs of handshake packets and limits the rate of HELLOs from all sources."""
 
     __slots__ = ("_answered", "_context", "_cookies", "_count", "_jar", "_second", "_ways")
 
@@ -48,14 +46,14 @@ class HandshakeLimiter:
         self._count = 0
         self._cookies = 0
         self._answered: set[bytes] = set()
-        """First MACs of the HELLOs that were given no more than a cookie in this second."""
+        """The MAC1 of each HELLO in this second that was answered with at most a cookie."""
 
     def set_ways(self, ways: int) -> None:
-        """How many pairs of node and link there are."""
+        """Scale the limits to the number of (peer, link) pairs."""
         self._ways = max(ways, 1)
 
     def keys_of(self, header: Header, packet: Buffer) -> ClusterKeys:
-        """The authkey that the packet was made with; Refused when it is not one of ours."""
+        """Return the authkey that the packet was made with, or raise `HandshakeRejected`."""
         kid = header.key.to_bytes(4, "big")
         keys = self._context.keyring.find(kid)
         if keys is None:
@@ -75,12 +73,12 @@ class HandshakeLimiter:
         return Reason.CLUSTER_DIFFERS if is_ours else Reason.KEY_DIFFERS
 
     def is_busy(self) -> bool:
-        """Count a HELLO with a good first MAC; whether there were too many of late."""
+        """Count a HELLO with a valid MAC1, and return True if the rate limit is exceeded."""
         self._count += 1
         return self._count > HELLOS_PER_WAY * self._ways
 
     def is_repeated(self, hello: Hello, now: Nanos) -> bool:
-        """Whether this very HELLO came within the second: who really greets, greets anew."""
+        """Return True if this HELLO was already seen in this second; real peers never reuse one."""
         if now - self._second >= SECOND:
             self._second = now
             self._count = self._cookies = 0
@@ -88,20 +86,20 @@ class HandshakeLimiter:
         return hello.mac1 in self._answered
 
     def may_answer(self, hello: Hello) -> bool:
-        """Whether a cookie may still be sent in this second; asked once for each HELLO."""
+        """Record `hello`, and return True if this second's cookie budget allows a reply."""
         if len(self._answered) < REPEATED_MAX:
             self._answered.add(hello.mac1)
         self._cookies += 1
         return self._cookies <= COOKIES_PER_WAY * self._ways
 
     def shows_cookie(self, source: str, packet: Buffer, now: Nanos) -> bool:
-        """Whether the sender has received a cookie at the address it writes from."""
+        """Return True if the packet's MAC2 proves that its sender can receive at `source`."""
         self._renew(now)
         mac2 = bytes(packet[-MAC_BYTES:])
         return self._jar.accepts(source.encode(), packet[:-MAC_BYTES], mac2)
 
     def cookie(self, keys: ClusterKeys, hello: Hello, source: str, now: Nanos) -> bytes:
-        """A COOKIE that answers the HELLO."""
+        """Return a COOKIE packet in reply to `hello`."""
         self._renew(now)
         context = self._context
         nonce = context.entropy(NONCE_BYTES)

@@ -1,9 +1,7 @@
-"""Handshakes: those with one peer that are under way, as the one who greets and as the one greeted.
+"""The handshakes in progress with one peer, as initiator and as responder.
 
-Interface:   HELLO and ANSWER packets out; sessions that work once the peer has confirmed them.
-Invariants:  nothing that fails, is replayed or comes too late changes what was there before; at
-             most PENDING_MAX sessions wait for their confirmation.
-Must not:    decides which session is used (peer), computes a key agreement (crypto.noise).
+A failed, replayed or late handshake never changes existing state, and at most `PENDING_MAX`
+sessions await confirmation. `peer` decides which session is used.
 """
 
 from collections.abc import Callable
@@ -32,15 +30,15 @@ from unisono._engine.net.ust.wire.handshake import (
 from unisono._engine.net.ust.wire.header import Header, PacketType
 
 OWN_HELLO_NS: Final = SECOND
-"""For so long the lower node id stands by its own HELLO when both have sent one."""
+"""When both sides initiate, how long the lower node ID gives precedence to its own HELLO."""
 PENDING_MAX: Final = 4
-"""Handshakes with one peer that wait for their confirmation."""
+"""The most handshakes per peer that may await confirmation."""
 _EPHEMERAL_BYTES: Final = 32
 
 
 @dataclass(slots=True)
 class Greeting:
-    """A HELLO on its way, and the handshake that waits for its answer."""
+    """A HELLO that we have sent, with the handshake state needed to read its ANSWER."""
 
     handshake: Handshake
     keys: ClusterKeys
@@ -51,16 +49,16 @@ class Greeting:
 
 @dataclass(slots=True)
 class Pending:
-    """A HELLO that was answered and not yet confirmed."""
+    """A handshake that we have answered and the initiator has not yet confirmed."""
 
     noise: bytes
     answer: bytes
-    """Said again when the same HELLO comes over another link."""
+    """The ANSWER, which is resent if the same HELLO arrives over another link."""
     session: Session
 
 
 class Handshakes:
-    """All with `node`."""
+    """The handshakes in progress with one peer."""
 
     __slots__ = ("_context", "_cookie", "_greeting", "_node", "_pending")
 
@@ -68,19 +66,19 @@ class Handshakes:
         self._context = context
         self._node = node
         self._pending: dict[int, Pending] = {}
-        """By our number for the session: a replayed HELLO fills one place only."""
+        """Answered handshakes by local session index; a replayed HELLO reuses its entry."""
         self._greeting: Greeting | None = None
         self._cookie: tuple[bytes, Nanos] | None = None
 
-    # -- as the one who greets ---------------------------------------------------------------------
+    # -- initiator ---------------------------------------------------------------------------------
 
     @property
     def begun(self) -> Nanos:
-        """When the HELLO was sent that waits for its answer."""
+        """When the outstanding HELLO was sent, or 0 if there is none."""
         return self._greeting.begun if self._greeting is not None else Nanos(0)
 
     def begin(self, now: Nanos) -> bytes:
-        """A new HELLO; an answer to an earlier one comes too late from now on."""
+        """Return a new HELLO, superseding any earlier one."""
         context = self._context
         keys = context.keyring.active
         handshake = self._handshake(keys, initiator=True)
@@ -93,39 +91,47 @@ class Handshakes:
         return packet
 
     def read(self, answer: Answer, now: Nanos) -> tuple[Session, KeyGrant]:
-        """What an ANSWER to our HELLO offers; nothing changes before `accept`. WireError."""
+        """Return the session and key offered by an ANSWER, without changing any state.
+
+        Raises:
+            WireError: If it is not an authentic reply to our outstanding HELLO.
+        """
         greeting = self._greeting
         if greeting is None or answer.session != greeting.index:
-            raise WireError("ANSWER to nothing that was asked")
-        # A forged answer must not spoil the handshake for the genuine one.
+            raise WireError(f"ANSWER for session {answer.session} matches no outstanding HELLO")
+        # Work on a copy, so that a forged ANSWER cannot corrupt the handshake state.
         handshake = greeting.handshake.copy()
         peer, grant = decode_payload(handshake.read(answer.noise))
         if grant is None:
-            raise WireError("ANSWER without a key")
+            raise WireError("ANSWER does not contain a sender key")
         return self._session(greeting.index, peer, handshake, greeting.keys, now), grant
 
     def accept(self, session: Session) -> None:
-        """The session of an ANSWER is to be used: it may be addressed from now on."""
+        """Complete our handshake and register its session for incoming packets."""
         self._greeting = None
         self._context.sessions[session.index] = self._node, session
 
     def on_cookie(self, cookie: Cookie, now: Nanos) -> None:
-        """The peer is under load: show its cookie with the next HELLO. WireError."""
+        """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
         greeting = self._greeting
         if greeting is None:
-            raise WireError("COOKIE for nothing that was asked")
+            raise WireError("received a COOKIE, but no HELLO is outstanding")
         opened = open_cookie(greeting.keys, cookie, greeting.mac1)
         self._cookie = opened, Nanos(now + COOKIE_LIFETIME_NS)
 
-    # -- as the one who is greeted -----------------------------------------------------------------
+    # -- responder ---------------------------------------------------------------------------------
 
     def respond(self, hello: Hello, keys: ClusterKeys, own: OwnKey, now: Nanos) -> bytes | None:
-        """The ANSWER to a HELLO whose MACs were checked, None if ours has precedence. WireError.
+        """Return the ANSWER to a HELLO with verified MACs, or None if our own HELLO takes
+        precedence.
 
-        It grants `own`, our sender key.
+        The ANSWER carries our sender key, `own`.
+
+        Raises:
+            WireError: If the HELLO is invalid.
         """
         greeting = self._greeting
-        # A peer that was down while keys changed may not have the one that ours was made with.
+        # A peer that was down during a key rotation may not have the key that our HELLO used.
         is_common = keys.kid == self._context.keyring.active.kid
         if greeting is not None and is_common and self._context.me < self._node:
             if now - greeting.begun < OWN_HELLO_NS:
@@ -142,7 +148,7 @@ class Handshakes:
         handshake = self._handshake(keys, initiator=False)
         peer, grant = decode_payload(handshake.read(hello.noise))
         if grant is not None:
-            raise WireError("HELLO with a key")
+            raise WireError("HELLO must not contain a sender key")
         index = context.new_index()
         payload = encode_payload(
             self._payload(index), KeyGrant(own.generation, own.secret, own.next_counter)
@@ -159,15 +165,15 @@ class Handshakes:
         return answer
 
     def is_pending(self, session: Session) -> bool:
-        """Whether the session waits for its confirmation, which is anything that opens in it."""
+        """Return True if the session is unconfirmed; any authentic packet in it confirms it."""
         return session.index in self._pending
 
     def confirm(self, session: Session) -> None:
-        """The peer has confirmed this one: it is to be used."""
+        """Remove a confirmed session from the pending set."""
         del self._pending[session.index]
 
     def drop(self, is_obsolete: Callable[[Session], bool]) -> None:
-        """Forget those that wait for their confirmation in vain."""
+        """Discard the pending sessions for which `is_obsolete` returns True."""
         for index, pending in list(self._pending.items()):
             if is_obsolete(pending.session):
                 self._drop(index)
@@ -176,7 +182,7 @@ class Handshakes:
         del self._pending[index]
         self._context.sessions.pop(index, None)
 
-    # -- both --------------------------------------------------------------------------------------
+    # -- both roles --------------------------------------------------------------------------------
 
     def _handshake(self, keys: ClusterKeys, *, initiator: bool) -> Handshake:
         context = self._context
@@ -206,7 +212,7 @@ class Handshakes:
         return Header(kind, 0, kid, self._context.me, authkey, 0)
 
     def _finished(self, packet: bytes, keys: ClusterKeys, now: Nanos) -> tuple[bytes, bytes]:
-        """A handshake packet with its MACs; and the first of them."""
+        """Append both MACs to a handshake packet, and return it together with MAC1."""
         cookie = self._cookie
         if cookie is not None and cookie[1] <= now:
             cookie = self._cookie = None

@@ -1,7 +1,4 @@
-"""Key distribution: which of our sender keys one peer has, and which it must be told.
-
-Invariants:  a key is told again until the peer has said that it has it.
-"""
+"""Distribution of our sender keys to one peer, repeated until each is acknowledged."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,7 +12,7 @@ KEY_LIFETIME_MS: Final = 3_600_000
 
 
 class KeyDistribution:
-    """Seen from the sender; the keys themselves are shared by all peers."""
+    """Tracks which of our sender keys one peer has acknowledged."""
 
     __slots__ = ("_has", "_keys", "again_at")
 
@@ -23,39 +20,43 @@ class KeyDistribution:
         self._keys: Sequence[OwnKey] = ()
         self._has: set[int] = set()
         self.again_at: Nanos | None = None
-        """When to tell again what was not acknowledged."""
+        """When to resend the unacknowledged keys, or None."""
 
     def share(self, keys: Sequence[OwnKey]) -> None:
-        """These are in use, or will be; others are forgotten."""
+        """Set the keys that the peer needs, and forget acknowledgements of any others."""
         self._keys = keys
         self._has &= {key.generation for key in keys}
 
     def has(self, generation: int) -> bool:
-        """Whether the peer said that it has our key of this generation."""
+        """Return True if the peer has acknowledged the key of this generation."""
         return generation in self._has
 
     def on_ack(self, generation: int) -> None:
-        """The peer has this one."""
+        """Record the peer's acknowledgement of a key."""
         if any(key.generation == generation for key in self._keys):
             self._has.add(generation)
         if not self._lacking():
             self.again_at = None
 
     def again(self, generation: int) -> list[Key]:
-        """The peer asks for this one; it may have been asked to by a forger, so nothing changes."""
+        """Return a requested key without changing state, since a forged frame can provoke a
+        request.
+        """
         asked = [key for key in self._keys if key.generation == generation and key.is_told]
         return [_key(key) for key in asked]
 
     def forget(self) -> None:
-        """The peer has nothing: it was started anew."""
+        """Forget all acknowledgements, because the peer has exited or restarted."""
         self._has.clear()
 
     def resume(self, now: Nanos) -> None:
-        """The peer is heard again after a silence: what it lacks is due."""
+        """Schedule the unacknowledged keys for immediate resending once the peer is reachable
+        again.
+        """
         self.again_at = now if self._lacking() else None
 
     def tell(self, now: Nanos) -> list[Key]:
-        """What the peer lacks."""
+        """Return the unacknowledged keys as records, and schedule the next retry."""
         lacking = self._lacking()
         self.again_at = Nanos(now + KEY_RETRY_NS) if lacking else None
         return [_key(key) for key in lacking]

@@ -1,8 +1,7 @@
-"""Key epochs: the key under which this node seals, and the next one on its way to the peers.
+"""Renewal of this node's sender key.
 
-See also:    Signal's sender keys; the renewal of keys in WireGuard.
-Invariants:  a new key is used when all who are there have it, or two seconds later; what was used
-             is erased.
+A new key takes over once all live peers have acknowledged it, or after two seconds. The old key is
+then erased. Compare Signal's sender keys and WireGuard's rekeying.
 """
 
 from collections.abc import Callable
@@ -13,13 +12,13 @@ from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._engine.net.ust.sender_keys import Cipher, OwnKey
 
 LIFETIME_NS: Final = 3_600 * SECOND
-"""Age at which a sender key is renewed: what is recorded stays closed from then on."""
+"""The age at which a sender key is replaced, which provides forward secrecy."""
 SWITCH_NS: Final = 2 * SECOND
-"""How long the old key is used while peers have not acknowledged the new one."""
+"""The longest time that the old key stays in use while acknowledgements are missing."""
 
 
 class KeyEpochs:
-    """This node's sender keys: `current`, and at most one that is coming."""
+    """This node's current sender key and at most one successor."""
 
     __slots__ = (
         "_cipher",
@@ -41,24 +40,24 @@ class KeyEpochs:
         self.current = OwnKey(cipher, me, 1, entropy(KEY_BYTES))
         self._coming: OwnKey | None = None
         self._made = 1
-        """The newest generation: none is made twice."""
+        """The highest generation created so far; generations are never reused."""
         self._renew_at = Nanos(now + LIFETIME_NS)
         self._switch_at = Nanos(0)
 
     @property
     def shared(self) -> list[OwnKey]:
-        """The keys that peers must have."""
+        """The keys that peers need."""
         return [self.current] if self._coming is None else [self.current, self._coming]
 
     @property
     def granted(self) -> OwnKey:
-        """The key for a peer that has none yet."""
+        """The key to send to a peer in a handshake."""
         return self.current if self.current.is_told or self._coming is None else self._coming
 
     def distrust(self, now: Nanos) -> None:
-        """This machine may have been rolled back: a fresh key, and nobody new gets the present one.
+        """Start replacing the key and stop sharing it, because this VM may have been rolled back.
 
-        A key that was coming may have been used in the life that is undone.
+        A pending successor is discarded too, since it may have been used before the rollback.
         """
         self._coming = None
         self.renew(now)
@@ -66,17 +65,17 @@ class KeyEpochs:
 
     @property
     def deadline(self) -> Nanos:
-        """When `renew` or `settle` is due; at once when the key is worn."""
+        """When `renew` or `try_switch` is due; 0 if the current key has reached its usage limit."""
         if self._coming is not None:
             return self._switch_at
         return Nanos(0) if self.current.is_worn else self._renew_at
 
     def is_due(self, now: Nanos) -> bool:
-        """Whether `renew` should be called."""
+        """Return True if `renew` should be called."""
         return self._coming is None and self.deadline <= now
 
     def renew(self, now: Nanos) -> bool:
-        """Make the next key, unless one is coming already; whether it was made."""
+        """Create the next key, or return False if one is already pending."""
         if self._coming is not None:
             return False
         self._made += 1
@@ -85,7 +84,7 @@ class KeyEpochs:
         return True
 
     def settle(self, now: Nanos, has_all: Callable[[int], bool]) -> bool:
-        """Use the coming key if everybody has it or time is up; whether it was taken up."""
+        """Switch to the pending key and return True if all peers have it or the wait has timed out."""
         coming = self._coming
         if coming is None or not (has_all(coming.generation) or now >= self._switch_at):
             return False

@@ -1,7 +1,7 @@
-"""Key transfer: authkeys on their way from node to node, in pieces, until they have arrived.
+"""Transfer of authkeys between nodes, in chunks.
 
-Invariants:  a key is told until its holder says so in the ring's order, a bounded number of times;
-             of each peer one key is put together at a time.
+A key is resent a bounded number of times, until the recipient reports over the ring that it has it.
+Only one key per peer is reassembled at a time.
 """
 
 from dataclasses import dataclass
@@ -17,17 +17,17 @@ TRANSFER_AGAIN_NS: Final = 200 * MS
 
 @dataclass(slots=True)
 class KeyTransfer:
-    """A key that one node is told."""
+    """The state of sending one authkey to one node."""
 
     kid: bytes
     is_active: bool
     due: Nanos
     left: int
-    """How often yet."""
+    """The number of attempts remaining."""
 
 
 class KeyTransfers:
-    """The keys that this node tells others, one to each."""
+    """The outgoing authkey transfers, at most one per node."""
 
     __slots__ = ("_of",)
 
@@ -35,7 +35,7 @@ class KeyTransfers:
         self._of: dict[NodeId, KeyTransfer] = {}
 
     def want(self, node: NodeId, transfer: KeyTransfer) -> None:
-        """Tell it, unless the node is being told this already."""
+        """Start `transfer`, unless the same one is already in progress for `node`."""
         present = self._of.get(node)
         if present is None or (present.kid, present.is_active) != (
             transfer.kid,
@@ -44,18 +44,18 @@ class KeyTransfers:
             self._of[node] = transfer
 
     def drop(self, node: NodeId) -> None:
-        """It has the key, or another tells it."""
+        """Cancel the transfer to `node`, if any."""
         self._of.pop(node, None)
 
     @property
     def deadline(self) -> Nanos | None:
-        """When the next one is due."""
+        """When the next attempt is due, or None."""
         return min((transfer.due for transfer in self._of.values() if transfer.left), default=None)
 
     def take(self, now: Nanos) -> list[tuple[NodeId, KeyTransfer]]:
-        """Those that are due; the next time is set. With `left` 0 it was the last time.
+        """Return the transfers that are due, and schedule their next attempt.
 
-        One that was told for the last time stays, so that it does not begin anew.
+        An exhausted transfer is kept, so that `start` does not begin it again.
         """
         taken = []
         for node, transfer in self._of.items():
@@ -67,7 +67,7 @@ class KeyTransfers:
 
 
 class KeyAssembly:
-    """One authkey that a peer tells in pieces."""
+    """Reassembles an authkey from the chunks that one peer sends."""
 
     __slots__ = ("_pieces", "_what")
 
@@ -76,9 +76,12 @@ class KeyAssembly:
         self._pieces: dict[int, bytes] = {}
 
     def add(self, record: Rotate) -> bytes | None:
-        """Take a piece; the key when it is whole. WireError."""
+        """Add a chunk and return the key if it is complete; raise `WireError` for an invalid size."""
         if not AUTHKEY_BYTES_MIN <= record.size <= AUTHKEY_BYTES_MAX:
-            raise WireError(f"authkey of {record.size} bytes")
+            raise WireError(
+                f"invalid authkey size {record.size}: expected {AUTHKEY_BYTES_MIN} to "
+                f"{AUTHKEY_BYTES_MAX} bytes"
+            )
         what = record.kid, record.is_active, record.size
         if what != self._what:
             self._what = what

@@ -1,8 +1,8 @@
-"""Keyring commands: they wait for the ring, from the question to the last acknowledgement.
+"""Tracks operators' keyring commands from submission to the last acknowledgement.
 
-Invariants:  an order is sent when every member has spoken, and again when it was delivered before
-             that; what is answered is what the members have on their disks.
-Must not:    changes a key: orders do, at their place in the ring's order (rotation).
+A command is multicast once every member has reported its keys, and again if it was delivered before
+that point. Responses reflect what the members have on disk. Keys are changed only by `rotation`,
+when the command is delivered.
 """
 
 from enum import Enum
@@ -32,14 +32,14 @@ _ORDERS: Final[dict[int, Order]] = {
 
 class _Phase(Enum):
     READY = "ready"
-    """To be checked and sent as soon as every member has spoken."""
+    """Waiting for all members to report their keys."""
     SENT = "sent"
     RUNNING = "running"
-    """Ordered: the members do it."""
+    """Delivered, and being applied by the members."""
 
 
 class _Pending:
-    """One command on its way."""
+    """A keyring command in progress."""
 
     __slots__ = ("command", "deadline", "done", "key", "kid", "order", "phase")
 
@@ -51,11 +51,11 @@ class _Pending:
         self.kid = b""
         self.key: Authkey | None = None
         self.done: list[NodeId] | None = None
-        """The members that were last told to have done it."""
+        """The members that the last progress report listed as done."""
 
 
 class KeyringCommands:
-    """The commands of one node's operators."""
+    """The keyring commands submitted on this node that have not finished yet."""
 
     __slots__ = ("_checks", "_pending", "_member_keys", "effects")
 
@@ -65,27 +65,34 @@ class KeyringCommands:
         self._pending: list[_Pending] = []
         self.effects: list[Effect] = []
 
-    # -- from the rotation -------------------------------------------------------------------------
+    # -- called by Rotation ------------------------------------------------------------------------
 
     def submit(self, command: KeyringAsked, keys: Authkeys, now: Nanos) -> None:
-        """Take a command; its answer comes now or later."""
+        """Accept a command. Its response is emitted as an effect, now or later."""
         order = _ORDERS.get(command.verb)
         if command.verb == Verb.SHOW:
             self._answer(command, CsError.OK, show(self._member_keys, self._checks.nodes, keys))
         elif order is None:
-            self._answer(command, CsError.NOT_SUPPORTED, {"text": "this daemon cannot do that"})
+            self._answer(
+                command,
+                CsError.NOT_SUPPORTED,
+                {"text": f"keyring operation {command.verb} is not supported by this daemon"},
+            )
         elif len(self._pending) >= KEYRING_COMMANDS_MAX:
-            text = "too many commands wait for other nodes: try again later"
+            text = (
+                f"too many pending keyring commands (maximum {KEYRING_COMMANDS_MAX}): try "
+                "again later"
+            )
             self._answer(command, CsError.TRY_AGAIN, {"text": text})
         else:
             self._pending.append(_Pending(command, order, now))
             self.step(keys)
 
     def ordered(self, message: Ordered, refusal: str | None) -> Authkey | None:
-        """An own order has its place; returns the key when it was the order to install one.
+        """Handle the delivery of one of our commands, and return the key if it installs one.
 
-        `refusal` says why the order is without effect, "" if it has one; None: it came before every
-        member had spoken, and is sent again.
+        `rejection` is the reason why the command has no effect, or "" if it has one. None means
+        that it was delivered before all members had reported, and must be resent.
         """
         for pending in self._pending:
             if pending.phase is not _Phase.SENT:
@@ -103,7 +110,7 @@ class KeyringCommands:
         return None
 
     def step(self, keys: Authkeys) -> None:
-        """Something changed: send what can be sent, tell how far it is, end what is done."""
+        """Send the commands that are ready, report progress and complete the finished ones."""
         if not self._member_keys.is_complete:
             return
         for pending in list(self._pending):
@@ -114,16 +121,16 @@ class KeyringCommands:
 
     @property
     def deadline(self) -> Nanos | None:
-        """When the first of them has waited for long enough."""
+        """When the next command times out, or None."""
         return min((pending.deadline for pending in self._pending), default=None)
 
     def expire(self, now: Nanos) -> None:
-        """End those that have waited for long enough."""
+        """Fail the commands that have timed out."""
         for pending in list(self._pending):
             if pending.deadline <= now:
                 self._end(pending, CsError.TIMEOUT, self._overdue(pending))
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _send(self, pending: _Pending, keys: Authkeys) -> None:
         try:
@@ -156,7 +163,9 @@ class KeyringCommands:
             self.effects.append(Progress(command.client, command.request, body))
 
     def _is_forgotten(self, kid: bytes) -> bool:
-        """Whether the ring changed before anybody had the key: its installation begins anew."""
+        """Return True if a membership change interrupted the installation before any node had the
+        key.
+        """
         member_keys = self._member_keys
         return member_keys.wanted != kid and not any(
             kid in held.accepted for held in member_keys.reports.values()
@@ -188,10 +197,13 @@ class KeyringCommands:
         body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._checks.absent()}
         silent = [node for node in member_keys.members if node not in member_keys.reports]
         if silent or not member_keys.members:
-            body |= {"text": "these nodes did not say what they hold", "missing": silent}
+            body |= {
+                "text": "timed out waiting for these nodes to report their keys",
+                "missing": silent,
+            }
         else:
             missing = self._missing(pending)
-            text = "these nodes did not acknowledge in time; their logs tell why"
+            text = "timed out waiting for these nodes to acknowledge: check their logs"
             body |= {"text": text, "missing": missing}
             body["done"] = [node for node in member_keys.members if node not in missing]
         return body

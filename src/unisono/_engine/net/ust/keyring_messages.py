@@ -1,4 +1,4 @@
-"""Keyring messages: what an operator asks of the rotation, its answers, and what it wants done."""
+"""The requests and effects of the key rotation state machine."""
 
 from typing import TypeAlias
 
@@ -15,7 +15,7 @@ from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SessionEsta
 
 @event
 class Stored:
-    """What became of a StoreKeys: `problem` is empty, or why the files are not written."""
+    """The result of a `StoreKeys`; `problem` is empty on success, or describes the failure."""
 
     keys: Authkeys
     problem: str = ""
@@ -29,14 +29,14 @@ Event: TypeAlias = KeyringView | KeyringDelivered
 
 @event
 class StoreKeys:
-    """Write these to the disk before any later effect is carried out, and answer with `Stored`."""
+    """Request to write the keys to disk before executing later effects, and to reply with `Stored`."""
 
     keys: Authkeys
 
 
 @event
 class Progress:
-    """How far a command has come."""
+    """A progress report for a keyring command."""
 
     client: ClientId
     request: int
@@ -45,7 +45,7 @@ class Progress:
 
 @event
 class Answered:
-    """The end of a command; `body["text"]` is for people and says what to do about an error."""
+    """The final response to a keyring command; on error, `body["text"]` explains the remedy."""
 
     client: ClientId
     request: int

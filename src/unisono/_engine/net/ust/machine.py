@@ -1,9 +1,8 @@
-"""The machine of the secure transport: the ring's datagrams in and out, packets on the other side.
+"""The secure transport's state machine, which converts between ring datagrams and packets.
 
-Interface:   `receive`, `submit`, `expire`, `deadline`, `drain`.
-See also:    libknet, between totemknet.c and the sockets.
-Invariants:  nothing unauthenticated becomes a frame; every packet that is dropped is counted by
-             its reason; no failed handshake takes anything from a peer that works.
+It fills the role that libknet has between Corosync's totemknet.c and the sockets. Only
+authenticated data becomes a frame, every dropped packet is counted by reason, and a failed
+handshake never affects a working session.
 """
 
 from collections.abc import Iterator, Sequence
@@ -43,11 +42,11 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 LOOKS_PER_SILENCE: Final = 8
-"""How often it is seen who is heard, within the time after which somebody is not."""
+"""The number of reachability checks per silence timeout."""
 
 
 class Recipients(NamedTuple):
-    """Who gets a frame, and the largest UDP payload that all their links carry."""
+    """The paths over which a frame is sent, and the largest UDP payload that all of them carry."""
 
     ways: tuple[Path, ...]
     max_payload: int
@@ -55,7 +54,7 @@ class Recipients(NamedTuple):
 
 
 class SecureTransport:
-    """One node's secure transport."""
+    """One node's endpoint of the secure transport."""
 
     __slots__ = (
         "_channels", "_context", "_deadline", "_effects", "_is_stale", "_keys", "_limits",
@@ -66,7 +65,7 @@ class SecureTransport:
     def __init__(self, plan: LinkConfig, context: Context, now: Nanos) -> None:
         self._context = context
         self._limits: dict[int, int] = {}
-        """UDP payloads that the interfaces take, by link."""
+        """The largest UDP payload that each link's interface accepts."""
         self._reachability = Reachability(context.me, now, is_open=context.welcomes_strangers)
         self._reachability.replan(plan.links.keys(), plan.votes, plan.silence_ns)
         self._silence_ns = plan.silence_ns
@@ -78,21 +77,21 @@ class SecureTransport:
         self._effects: list[Effect] = []
         self._speaks = False
         self._takes_turns = plan.link_mode == "rr"
-        """Whether each frame chooses its link."""
+        """Whether the link is chosen separately for each frame."""
         self._deadline: Nanos | None = None
         self._is_stale = True
-        """Whether `_deadline` must be worked out anew."""
+        """Whether `_deadline` must be recomputed."""
         self._recipients: dict[NodeId, Recipients] = {}
-        """Who gets a frame for a node, or for all, until anything but a frame happens."""
+        """Cached recipients by target, cleared by any event other than a frame."""
         self._unheard = 0
-        """Frames for which nobody had the key."""
+        """The number of frames dropped because no peer had our key."""
         for channel in self._channels.values():
             channel.peer.share(self._keys.shared, now)
 
-    # -- the verbs ---------------------------------------------------------------------------------
+    # -- driver interface --------------------------------------------------------------------------
 
     def submit(self, request: Request, now: Nanos) -> None:
-        """Take a request; none is ever refused: what cannot be sent is dropped as a network may."""
+        """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
         match request:
             case SendAll():
                 self._send(request.datagrams, EVERYBODY, now)
@@ -132,10 +131,10 @@ class SecureTransport:
     def receive(
         self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
     ) -> None:
-        """Take the packets of one read, all from one address (`source`, as text with its port).
+        """Process the packets of one read, which must not be modified afterwards.
 
-        `node` is who has that address by the configuration, None if nobody has. The packets'
-        memory must not change. Never raises for what they contain.
+        `source` is the sender's address and port, and `node` the node configured for it, if any.
+        Invalid packets are counted and dropped.
         """
         if not self._speaks:
             return
@@ -154,7 +153,7 @@ class SecureTransport:
                 at += 1
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         self._changed()
         if not self._speaks:
             return
@@ -170,7 +169,7 @@ class SecureTransport:
             self._look_who_is_there(now)
 
     def deadline(self) -> Nanos | None:
-        """When `expire` wants to be called next."""
+        """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
             self._deadline = None
@@ -184,12 +183,12 @@ class SecureTransport:
         return self._deadline
 
     def drain(self) -> list[Effect]:
-        """Hand over the effects so far, in order."""
+        """Remove and return the pending effects, in order."""
         effects, self._effects = self._effects, []
         return effects
 
     def status(self, now: Nanos) -> "TransportStatus":
-        """What people want to know: plain values, no secrets."""
+        """Return the transport's status, which contains no secrets."""
         ring = self._context.keyring
         return {
             "key": ring.active.fingerprint,
@@ -207,12 +206,12 @@ class SecureTransport:
             "complaints": self._reception.status(now),
         }
 
-    # -- a datagram that is alone ------------------------------------------------------------------
+    # -- fast paths --------------------------------------------------------------------------------
 
     def send_alone(
         self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
     ) -> Transmit | None:
-        """`submit` and `drain` of one small datagram for all, or one node; None changed nothing."""
+        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
         recipients = self._recipients.get(target)
         if recipients is None or self._effects:
             return None
@@ -225,13 +224,15 @@ class SecureTransport:
         return Transmit(ways, packets)
 
     def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
-        """`receive` and `drain` of one packet that holds a whole frame; None changed nothing."""
+        """Decrypt one unfragmented packet directly, or return None if the caller must use
+        `receive`.
+        """
         channel = self._channels.get(node)
         if channel is None or not self._speaks or self._effects or self._reachability.apart:
             return None
         return channel.on_plain(packet, link, now)
 
-    # -- whom to reach -----------------------------------------------------------------------------
+    # -- peers -------------------------------------------------------------------------------------
 
     def _open_channel(self, node: NodeId, plan: LinkConfig, now: Nanos) -> Channel:
         links = Links(
@@ -267,7 +268,7 @@ class SecureTransport:
         self._reception.replan()
 
     def _close_channel(self, channel: Channel) -> None:
-        """A node that is out of the list from now on."""
+        """Send BYE to a node that was removed from the configuration, and discard its sessions."""
         channel.farewell()
         self._effects += channel.take_effects()
         del self._channels[channel.node]
@@ -280,13 +281,13 @@ class SecureTransport:
         return Nanos(self._looked_at + self._silence_ns // LOOKS_PER_SILENCE)
 
     def _changed(self) -> None:
-        """Something but a frame: see anew who can be sent to, and when something is due."""
+        """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._recipients.clear()
 
     def _look_who_is_there(self, now: Nanos) -> None:
         silence = self._silence_ns
-        if now - self._looked_at > silence // 2:  # this process stood still
+        if now - self._looked_at > silence // 2:  # this process was paused
             self._listens_since = now
         self._looked_at = now
         since = self._listens_since
@@ -314,7 +315,7 @@ class SecureTransport:
     # -- sending -----------------------------------------------------------------------------------
 
     def _find_recipients(self, target: NodeId) -> Recipients | None:
-        """Those that can open what we seal now; None if nobody can."""
+        """Return the reachable targets that have our current key, or None if there are none."""
         known = self._recipients.get(target)
         if known is not None or not self._speaks:
             return known
@@ -353,7 +354,7 @@ class SecureTransport:
     def _batches(
         self, own: OwnKey, frames: Sequence[bytes], max_payload: int, to: NodeId | None, now: Nanos
     ) -> Iterator[Sequence[bytes]]:
-        """Packets that leave together: those of one large frame, or several small frames."""
+        """Yield batches of packets: the fragments of one large frame, or several small frames."""
         small: list[bytes] = []
         for frame in frames:
             packets = self._sealer.seal(own, frame, max_payload, now, to)
@@ -383,7 +384,7 @@ class SecureTransport:
             self._after(channel, None, now)
 
     def _settle(self, now: Nanos) -> None:
-        """Use the coming key once all have it who are there."""
+        """Switch to the pending sender key once all live peers have it."""
 
         def has_all(generation: int) -> bool:
             present = [c for c in self._channels.values() if c.links.any_up and not c.is_gone]
@@ -407,14 +408,14 @@ class SecureTransport:
     # -- receiving ---------------------------------------------------------------------------------
 
     def _channel_of(self, packet: Buffer, origin: Origin) -> Channel | None:
-        """That of the node at this address; where none is known, of the node that is named."""
+        """Return the channel for the source address, or else for the sender named in the header."""
         node = origin.node
         if node is None:
             node = NodeId(int.from_bytes(packet[8:12], "big"))
         return self._channels.get(node)
 
     def _on_whole(self, run: DatagramBatch, origin: Origin, now: Nanos) -> bool:
-        """Whether these packets were one frame; if not, nothing has happened."""
+        """Process a batch that holds exactly one frame, or return False without side effects."""
         if not is_group(run.data):
             return False
         channel = self._channel_of(run.data, origin)
@@ -426,7 +427,7 @@ class SecureTransport:
         return True
 
     def _on_group(self, batch: Sequence[Buffer], at: int, origin: Origin, now: Nanos) -> int:
-        """Frames from `at` on; where they end."""
+        """Process consecutive GROUP packets from `offset`, and return the next index."""
         channel = self._channel_of(batch[at], origin)
         if channel is None:
             self._reception.counters["stranger"] += 1
@@ -442,7 +443,7 @@ class SecureTransport:
         return end
 
     def _arrived(self, node: NodeId, frames: list[Buffer]) -> None:
-        """What one node sends in a row is handed on in one effect."""
+        """Emit received frames, merging consecutive ones from the same node into one effect."""
         if node in self._reachability.apart:
             return
         last = self._effects[-1] if self._effects else None
@@ -452,13 +453,13 @@ class SecureTransport:
             self._effects.append(FramesReceived(node, frames))
 
     def _care(self, channel: Channel, link: int, now: Nanos) -> None:
-        """After frames: what they left to say, and when the next deadline is."""
+        """Collect the effects of receiving frames, and update the deadline."""
         if channel.needs_care(now):
             self._changed()
             self._after(channel, link, now)
         due = channel.opener.deadline
         if due is not None and (self._deadline is None or due < self._deadline):
-            self._deadline = due  # the rest is as it was
+            self._deadline = due  # no other timer has changed
 
     def _on_other(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
         channel = self._reception.receive(packet, origin, now)

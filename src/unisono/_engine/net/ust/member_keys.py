@@ -1,7 +1,7 @@
-"""Member keys: what every member of the ring holds, by what it said in the ring's order.
+"""The replicated view of which authkeys each member holds.
 
-Invariants:  nothing is decided before every member has spoken since the last change of the ring, so
-             all decide alike, and two operators' orders meet in one order.
+No decision is made until every member has reported since the last membership change. All members
+therefore decide alike, and concurrent commands are serialised by the ring.
 """
 
 from collections import Counter
@@ -13,19 +13,19 @@ from unisono._engine.agreement import Agreement, prevailing
 
 
 def retired_of(reports: Iterable[Held]) -> list[bytes]:
-    """All that anybody has retired, without repetitions."""
+    """Return the fingerprints that any member has retired, without duplicates."""
     return list(dict.fromkeys(kid for held in reports for kid in held.retired))
 
 
 def agreed_active(reports: Iterable[Held]) -> bytes:
-    """The key with which all shall begin, although rings that were apart may differ."""
+    """Return the key that all members should make active, even after partitions have diverged."""
     reports = list(reports)
     kid: bytes = prevailing(reports, retired_of(reports))
     return kid
 
 
 def agreed_next(reports: Iterable[Held]) -> bytes | None:
-    """The key that all shall hold as the next one, by the same rule."""
+    """Return the next key that is most common among the members and has no other role, or None."""
     reports = list(reports)
     taken = {held.active for held in reports} | {held.previous for held in reports}
     taken.update(retired_of(reports))
@@ -35,29 +35,29 @@ def agreed_next(reports: Iterable[Held]) -> bytes | None:
 
 
 class MemberKeys(Agreement[Held]):
-    """What the present members hold, and the key that is being installed."""
+    """The keys that the current members have reported, and the rotation in progress."""
 
     __slots__ = ("begun", "known", "removed", "wanted")
 
     def __init__(self) -> None:
         super().__init__()
         self.known: dict[NodeId, Held] = {}
-        """The last word of everybody that was ever a member in this life of the daemon."""
+        """The last report from every node that has been a member since this daemon started."""
         self.wanted: bytes | None = None
-        """The next key: the one whose installation was ordered first."""
+        """The next key, which is the one whose INSTALL was delivered first."""
         self.begun: bytes | None = None
-        """The key of the last USE since the ring changed: the reports follow a little later."""
+        """The key of the last USE on this ring, which the members' reports may not show yet."""
         self.removed: set[bytes] = set()
-        """The keys of each REMOVE since then."""
+        """The keys of every REMOVE on this ring."""
 
     def begin(self, members: Collection[NodeId]) -> None:
-        """The ring changed: everybody speaks anew."""
+        """Start collecting reports again after a membership change."""
         super().begin(members)
         self.wanted = self.begun = None
         self.removed.clear()
 
     def take(self, message: Ordered) -> None:
-        """An order that has an effect, at its place."""
+        """Apply a valid command at its position in the total order."""
         if message.order is Order.INSTALL:
             self.wanted = message.kid
             return
@@ -69,7 +69,7 @@ class MemberKeys(Agreement[Held]):
             self.wanted = None
 
     def report(self, origin: NodeId, report: Held) -> bool:
-        """Take what a member says; whether it is news."""
+        """Record a member's report, and return True if it is new."""
         former, was_complete = self.reports.get(origin), self.is_complete
         if former is not None and report.serial <= former.serial:
             return False
@@ -83,33 +83,33 @@ class MemberKeys(Agreement[Held]):
         return True
 
     def role_elsewhere(self, kid: bytes) -> str:
-        """The role that the key has or had and that keeps it from being the next one, or ""."""
+        """Describe the role that prevents `kid` from becoming the next key, or return ""."""
         if self.is_removed(kid):
             return "was removed"
         if self.is_active(kid):
-            return "is active"
+            return "is already active"
         if any(kid == held.previous for held in self.reports.values()):
-            return "is the previous one"
+            return "is the previous key"
         return ""
 
     def is_active(self, kid: bytes) -> bool:
-        """Whether somebody begins with the key, or will as soon as it reads the order."""
+        """Return True if the key is active on any member, or is about to be."""
         return kid == self.begun or any(held.active == kid for held in self.reports.values())
 
     def is_removed(self, kid: bytes) -> bool:
-        """Whether somebody has retired the key, or will."""
+        """Return True if any member has retired the key, or is about to."""
         return kid in self.removed or any(kid in held.retired for held in self.reports.values())
 
     def lacking(self, kid: bytes) -> list[NodeId]:
-        """Members that do not accept the key."""
+        """Return the members that do not accept the key."""
         return sorted(node for node, held in self.reports.items() if kid not in held.accepted)
 
     def not_using(self, kid: bytes) -> list[NodeId]:
-        """Members that begin with another key."""
+        """Return the members on which a different key is active."""
         return sorted(node for node, held in self.reports.items() if held.active != kid)
 
     def keeping(self, kid: bytes) -> list[NodeId]:
-        """Members that have not retired the key."""
+        """Return the members that have not retired the key."""
         return sorted(
             node
             for node, held in self.reports.items()
@@ -117,6 +117,6 @@ class MemberKeys(Agreement[Held]):
         )
 
     def teller(self, kid: bytes) -> NodeId | None:
-        """Who tells the key to those that lack it: one, so that they hear it once."""
+        """Return the single member that sends the key to those that lack it, or None."""
         holders = [node for node, held in self.reports.items() if kid in held.accepted]
         return min(holders, default=None)

@@ -1,7 +1,7 @@
-"""Packet input: every packet that is no frame: handshakes, sessions, and what is not ours.
+"""Validation and dispatch of all packets other than frames.
 
-Invariants:  address, sender, MAC and cookie are looked at before a key agreement is computed; each
-             packet that is dropped is counted by its reason, and other keys are named in the log.
+The address, sender, MAC and cookie are checked before any key agreement is computed. Every dropped
+packet is counted by reason, and key mismatches are logged.
 """
 
 from collections.abc import Callable, Mapping
@@ -31,11 +31,11 @@ REASONS: Final = (
     "handshake_failed", "cookies_sent", "hellos_repeated", "hellos_dropped", "session_unknown",
     "pair_forged", "pair_replayed",
 )  # fmt: skip
-"""Why a packet was dropped (a cookie sent is a HELLO dropped)."""
+"""The reasons for dropping a packet. A HELLO that is answered with a cookie counts as dropped."""
 
 
 class Origin(NamedTuple):
-    """Where a packet came from: address with port, who that is by the configuration, link."""
+    """A packet's source address and port, the node configured for it, and the link it arrived on."""
 
     source: str
     node: NodeId | None
@@ -43,7 +43,7 @@ class Origin(NamedTuple):
 
 
 class PacketInput:
-    """One for a node; it lets packets through to the channels."""
+    """Validates handshake and session packets and passes them to the peers' channels."""
 
     __slots__ = (
         "_channels", "_complaints", "_context", "_gate", "_keys", "_strangers", "counters",
@@ -58,24 +58,24 @@ class PacketInput:
         self._keys = keys
         self._gate = HandshakeLimiter(context)
         self._strangers: set[str] = set()
-        """Addresses of nodes that greet and are not in the nodelist, as was said in the log."""
+        """The addresses of unlisted nodes that have already been logged."""
         self.replan()
         self._complaints = RejectedPackets()
         self.counters = dict.fromkeys(REASONS, 0)
         self.effects: list[Transmit | Log | StrangerGreeted] = []
-        """What came of it besides the channels' own effects; the owner takes it."""
+        """Effects that do not belong to a channel; drained by the transport."""
 
     def replan(self) -> None:
-        """There are other channels, or other links."""
+        """Adapt to a change in the set of peers or links."""
         self._strangers.clear()
         self._gate.set_ways(sum(len(one.links.numbers) for one in self._channels.values()))
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
-        """The complaints of the last minute."""
+        """Return a summary of the packets rejected in the last minute."""
         return self._complaints.status(now)
 
     def receive(self, packet: Buffer, origin: Origin, now: Nanos) -> Channel | None:
-        """Take one packet; the channel that has something to say now, if any. Never raises."""
+        """Process one packet, and return the channel that now has effects, if any. Never raises."""
         if len(packet) < 1 or packet[0] != MAGIC or (len(packet) > 1 and packet[1] >> 4 != VERSION):
             self.counters["not_ust"] += 1
             reason = classify(packet)
@@ -107,7 +107,7 @@ class PacketInput:
         return channel
 
     def complain(self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "") -> None:
-        """A packet whose sender seems to have another key, or none; a line if one is due."""
+        """Record a packet with a wrong or missing key, and log it unless rate-limited."""
         ours = ""
         if theirs:
             is_version = reason is Reason.PROTOCOL_VERSION
@@ -118,7 +118,7 @@ class PacketInput:
             self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
 
     def _channel_of(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
-        """Who sent it, if the packet and the address agree."""
+        """Return the sender's channel, or None if it is unknown or does not match the address."""
         if header.sender == self._context.me or origin.node not in {None, header.sender}:
             self.counters["impostor"] += 1
             if origin.node is not None and header.sender in self._channels:
@@ -130,10 +130,10 @@ class PacketInput:
         return channel
 
     def _on_stranger(self, header: Header, packet: Buffer, origin: Origin) -> None:
-        """Let the owner decide, or say so once: it greets for ever. Refused."""
+        """Report a HELLO from an unlisted node, or log its address once."""
         is_known = header.sender == self._context.me or header.sender in self._channels
         if is_known or origin.node not in {None, header.sender}:
-            return  # it only says so
+            return  # the claimed sender does not match the address
         if self._context.welcomes_strangers:
             self._gate.keys_of(header, packet)
             self.effects.append(StrangerGreeted(header.sender, origin.source))
@@ -165,7 +165,7 @@ class PacketInput:
     def _on_handshake(
         self, channel: Channel, header: Header, packet: Buffer, origin: Origin, now: Nanos
     ) -> bool:
-        """Whether it was a step of a handshake."""
+        """Process a HELLO, ANSWER or COOKIE, and return True if it was accepted."""
         match header.type:
             case PacketType.HELLO:
                 return self._on_hello(channel, header, packet, origin, now)
@@ -202,7 +202,7 @@ class PacketInput:
         return False
 
     def _try(self, act: Callable[[], None]) -> bool:
-        """A step of a handshake: when it fails, nothing has changed but a counter."""
+        """Run a handshake step and return True on success. A failure only increments a counter."""
         try:
             act()
         except WireError:

@@ -1,10 +1,7 @@
-"""Peer: the sessions with one other node, from the first greeting to the renewal two minutes later.
+"""The session lifecycle for one peer: handshake, key exchange and renewal.
 
-Interface:   `on_hello`, `on_answer`, `on_cookie`, `on_pair`; packets for the peer in `packets`,
-             what is noteworthy in `news`.
-See also:    WireGuard, section 6 of its paper (timers); Noise for the handshake itself.
-Invariants:  a session that works is replaced by a confirmed one only; a handshake that fails, is
-             replayed or is never answered changes nothing but a counter.
+A working session is replaced only by a confirmed one. A handshake that fails, is replayed or goes
+unanswered changes nothing but a counter. The timers follow section 6 of the WireGuard paper.
 """
 
 from collections.abc import Iterable, Sequence
@@ -34,44 +31,47 @@ from unisono._engine.net.ust.wire.records import Key, KeyAck, Record
 HELLO_RETRY_NS_MIN: Final = 100 * MS
 HELLO_RETRY_NS_MAX: Final = SECOND
 HELLO_GONE_NS: Final = 2 * SECOND
-"""To a daemon that has ended: the next one greets us, and its kernel's few ICMP answers a second
-are worth more when that one ends."""
+"""The HELLO interval for a peer that has exited.
+
+Its successor will initiate a handshake anyway, and the host's rate-limited ICMP errors are better
+saved for detecting the next exit.
+"""
 SILENCE_NS: Final = 3 * SECOND
-"""A peer that was not heard for so long is greeted anew."""
+"""The period of silence after which a new handshake is started."""
 ALIVE_NS: Final = 300 * MS
-"""A peer that was heard within this time has not been started anew meanwhile."""
+"""A peer that was heard from this recently cannot have restarted in the meantime."""
 NO_ANSWER_NS: Final = 10 * SECOND
-"""A peer that has never answered for so long is named in the log, once."""
+"""The time after which a peer that has never answered is logged, once."""
 TWICE_NS: Final = 60 * SECOND
-"""Between two complaints about two daemons with one node id."""
+"""The minimum interval between warnings about a duplicate node ID."""
 KEY_LINGER_NS: Final = 10 * SECOND
-"""How long frames of an older sender key are read after the first of a newer one."""
+"""How long an old sender key stays valid after the first frame under a newer one."""
 
 
 class Reach(Enum):
-    """Over which links a packet goes."""
+    """Selects the links over which a packet is sent."""
 
     EVERY = "every"
     BACK = "back"
-    """The one over which the packet came that it answers."""
+    """The link on which the request arrived."""
     BEST = "best"
 
 
 class Peer:
-    """One other node of the configuration."""
+    """The sessions and sender keys shared with one configured node."""
 
     def __init__(self, context: Context, node: NodeId, now: Nanos) -> None:
         self.node = node
         self.keys = PeerKeys(context.cipher, context.me, node, KEY_LINGER_NS)
         self.packets: list[tuple[Reach, bytes]] = []
-        """What is to be sent to the peer; the owner takes it."""
+        """Packets to send to the peer; drained by the channel."""
         self.news: list[SessionEstablished | Log] = []
-        """What the owner should know; it takes it."""
+        """Session events and log entries; drained by the channel."""
         self.current: Session | None = None
         self.distribution = KeyDistribution()
         self.heard_at: Nanos | None = None
         self.boot = b""
-        """Which life of the peer's daemon the current session is with."""
+        """The boot ID of the peer incarnation that the current session belongs to."""
         self._context = context
         self._former: Session | None = None
         self._handshakes = Handshakes(context, node)
@@ -82,39 +82,39 @@ class Peer:
         self._missed_at: Nanos | None = Nanos(now + NO_ANSWER_NS)
         self._twice_at = Nanos(0)
 
-    # -- the owner's wishes ------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def share(self, keys: Sequence[OwnKey], now: Nanos) -> None:
-        """Tell these sender keys to the peer, now and until it says that it has them."""
+        """Send our sender keys to the peer, and repeat until it acknowledges them."""
         self.distribution.share(keys)
         self._tell_keys(now)
 
     def has_key(self, generation: int) -> bool:
-        """Whether the peer can open our frames of this generation."""
+        """Return True if the peer has acknowledged our sender key of this generation."""
         return self.distribution.has(generation)
 
     def greet(self, now: Nanos) -> None:
-        """The daemon there has ended. Greet at the next `expire`, lest it has not; then rarely."""
+        """Handle the peer's apparent exit: send one HELLO at once, then retry slowly."""
         self.heard_at = None
         self.distribution.forget()
         self._greet_at = now
         self._retry_ns = HELLO_GONE_NS
 
     def renew(self, now: Nanos) -> None:
-        """Make a new session at the next `expire`."""
+        """Schedule a new handshake for the next `expire`."""
         self._renew_at = now
 
     def tell(self, records: Iterable[Record]) -> bytes | None:
-        """A packet with these records, None while there is no session."""
+        """Encrypt `records` in the current session, or return None if there is none."""
         return None if self.current is None else self.seal(self.current, records)
 
     def seal(self, session: Session, records: Iterable[Record]) -> bytes:
-        """A packet with these records in that session."""
+        """Encrypt `records` into a packet of `session`."""
         return session.seal(records, self._context.entropy(SALT_BYTES))
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """When `expire` must be called next, or None."""
         former = self._former.read_until if self._former is not None else None
         dues = (
             self._greet_at,
@@ -130,13 +130,13 @@ class Peer:
 
     @property
     def _silent_at(self) -> Nanos | None:
-        """When a peer with a session must be greeted anew if nothing is heard until then."""
+        """When continued silence triggers a new handshake, or None."""
         if self.heard_at is None or self._greet_at is not None:
             return None
         return Nanos(self.heard_at + SILENCE_NS)
 
     def expire(self, now: Nanos) -> None:
-        """Do what is due."""
+        """Handle all timers that are due."""
         silent_at = self._silent_at
         if silent_at is not None and silent_at <= now:
             self._greet_at = now
@@ -145,7 +145,7 @@ class Peer:
         if self._renew_at is not None and self._renew_at <= now:
             if self._greet_at is None:
                 self._begin(now)
-            # Again, until there is a newer session: who is heard is greeted for no other reason.
+            # Retry until a new session exists; nothing else starts a handshake with a live peer.
             self._renew_at = max(Nanos(now + HELLO_RETRY_NS_MAX), self._greet_at or now)
         if self._alarm_at is not None and self._alarm_at <= now:
             self._alarm_at = None
@@ -164,15 +164,15 @@ class Peer:
     # -- handshakes --------------------------------------------------------------------------------
 
     def on_hello(self, hello: Hello, keys: ClusterKeys, own: OwnKey, now: Nanos) -> None:
-        """A HELLO whose MACs were checked: answer, unless ours has precedence. WireError."""
+        """Answer a HELLO with verified MACs unless ours takes precedence; may raise `WireError`."""
         answer = self._handshakes.respond(hello, keys, own, now)
         if answer is not None:
             self.packets.append((Reach.BACK, answer))
         elif self._handshakes.begun <= now - HELLO_RETRY_NS_MIN:
-            self._greet_at = now  # ours may have come before the daemon there was ready
+            self._greet_at = now  # our HELLO may have arrived before the peer was listening
 
     def _is_second_life(self, peer: Payload, now: Nanos) -> bool:
-        """Whether another daemon has this node id: of two, the one that is there stays."""
+        """Return True if a second daemon is using the live peer's node ID. The first one is kept."""
         if not self.boot or peer.boot == self.boot or self.heard_at is None:
             return False
         if now - self.heard_at >= ALIVE_NS:
@@ -183,10 +183,10 @@ class Peer:
         return True
 
     def on_answer(self, answer: Answer, now: Nanos) -> None:
-        """An ANSWER whose first MAC was checked; WireError unless it answers our HELLO."""
+        """Complete our handshake with an ANSWER whose MAC1 is verified, or raise `WireError`."""
         session, grant = self._handshakes.read(answer, now)
         if self._is_second_life(session.peer, now):
-            raise WireError(f"node id {self.node} is in use by another life")
+            raise WireError(f"node ID {self.node} is already in use by another running daemon")
         self._handshakes.accept(session)
         self._adopt(session, now)
         self.keys.learn(grant.generation, grant.key, grant.next_counter)
@@ -194,11 +194,11 @@ class Peer:
         self._tell_keys(now)
 
     def on_cookie(self, cookie: Cookie, now: Nanos) -> None:
-        """The peer is under load: show its cookie with the next HELLO. WireError."""
+        """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
         self._handshakes.on_cookie(cookie, now)
 
     def heard(self, now: Nanos) -> None:
-        """Something of the peer opened: its present session is good."""
+        """Record an authenticated packet from the peer, which makes a new handshake unnecessary."""
         self.heard_at = now
         if self._greet_at is not None and self.current is not None:
             self._greet_at = None
@@ -206,9 +206,9 @@ class Peer:
             self.distribution.resume(now)
 
     def on_pair(self, session: Session, records: list[Record], now: Nanos) -> list[Record] | None:
-        """Records that opened in `session`: handles those about keys, returns the others.
+        """Handle the key records of a decrypted packet, and return the other records.
 
-        None when they are not to be believed: another daemon of this node id is there.
+        Return None if the packet comes from a second daemon with the same node ID.
         """
         if self._handshakes.is_pending(session):
             if self._is_second_life(session.peer, now):
@@ -220,7 +220,7 @@ class Peer:
         others: list[Record] = []
         for record in records:
             if isinstance(record, Key):
-                if session is not self.current:  # it may have been held back
+                if session is not self.current:  # an attacker may have delayed it
                     continue
                 self.keys.learn(record.generation, record.key, record.next_counter)
                 self.packets.append((Reach.BEST, self.seal(session, [KeyAck(record.generation)])))
@@ -231,14 +231,14 @@ class Peer:
         return others
 
     def need_key(self, generation: int) -> None:
-        """The peer lacks a key that somebody named: tell it again if it is one of ours."""
+        """Resend a sender key that the peer has requested, if it is one of ours."""
         if self.current is not None and (keys := self.distribution.again(generation)):
             self.packets.append((Reach.BEST, self.seal(self.current, keys)))
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _greet(self, now: Nanos) -> None:
-        """A new HELLO, and the time of the next one: for ever, while nobody answers."""
+        """Send a HELLO and schedule the next one with jittered exponential back-off."""
         self._begin(now)
         spread = self._context.entropy(1)[0] * self._retry_ns // 1024
         self._greet_at = Nanos(now + self._retry_ns + spread)
@@ -250,14 +250,14 @@ class Peer:
             self._greet_at = Nanos(now + self._retry_ns)
 
     def _adopt(self, session: Session, now: Nanos) -> None:
-        """A confirmed session takes over."""
+        """Make a confirmed session the current one."""
         context = self._context
         is_new_life = session.peer.boot != self.boot
         if is_new_life:
             self.boot = session.peer.boot
             self._forget_life()
         self.keys.trust_anew()
-        # A late confirmation must not bring an older one back.
+        # A late confirmation must not revive an older session.
         self._handshakes.drop(lambda pending: pending.born <= session.born)
         if self._former is not None:
             self._forget(self._former)
@@ -275,7 +275,7 @@ class Peer:
         self.news.append(SessionEstablished(self.node, session.kid, is_new_life))
 
     def _forget_life(self) -> None:
-        """Nothing of the daemon before is believed any more."""
+        """Discard all keys and sessions of the peer's previous incarnation."""
         self.keys.forget()
         self.distribution.forget()
         if self.current is not None:
@@ -284,7 +284,7 @@ class Peer:
         self._handshakes.drop(lambda pending: pending.peer.boot != self.boot)
 
     def _tell_keys(self, now: Nanos) -> None:
-        if self.current is None or self._greet_at is not None:  # it is told as soon as it is heard
+        if self.current is None or self._greet_at is not None:  # resumed on the next contact
             self.distribution.again_at = None
             return
         if lacking := self.distribution.tell(now):

@@ -1,7 +1,4 @@
-"""Probes: the questions of the links as records of the secure transport.
-
-Interface:   `probe_records`, `padding`.
-"""
+"""Conversion of link probes into records of the secure transport."""
 
 from typing import Final
 
@@ -13,11 +10,11 @@ _PROBE_BYTES_MIN: Final = HEADER_BYTES + len(encode_records([Ping(0, 0), Pad(0)]
 
 
 def padding(size: int) -> int:
-    """Bytes of the Pad beside a Ping in a PAIR packet of `size` bytes; none below 57."""
+    """Return the padding that makes a ping packet `size` bytes long; the minimum size is 57."""
     return max(0, size - _PROBE_BYTES_MIN)
 
 
 def probe_records(probe: Probe) -> list[Record]:
-    """A ping; one that fills a UDP payload, if the probe has a size."""
+    """Return the records for a ping, padded to the probe's size if it has one."""
     ping = Ping(probe.link, probe.time_ns)
     return [ping, Pad(padding(probe.size))] if probe.size else [ping]

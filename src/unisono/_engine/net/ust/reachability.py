@@ -1,12 +1,9 @@
-"""Reachability: who hears whom, as the nodes tell each other, and which of them form a ring.
+"""Handling of partial partitions, in which some pairs of nodes cannot communicate.
 
-Interface:   `look` with the nodes that are not heard here; `learn` what others tell; `told_to` is
-             what goes to a peer beside a heartbeat; `apart` are the nodes to be left out.
-Corosync:    none.
-Invariants:  a pair that hears each other in one direction only does not hear each other; nobody is
-             left out for a loss that does not last; who has just started is taken in when all hear
-             it, not before; where all hear all, nothing is told.
-Must not:    packets, sessions, links.
+Nodes exchange reports of the peers that they cannot reach, and each excludes the peers outside its
+own clique. A one-way path counts as broken. A transient loss excludes no node, and a newly started
+node is admitted only once all members can reach it. Nothing is sent while the cluster is fully
+connected. Corosync has no equivalent.
 """
 
 from collections.abc import Collection
@@ -27,36 +24,40 @@ from unisono._engine.net.ust.wire.records import (
 )
 
 SETTLE_PARTS: Final = 2
-"""A broken pair must last for this part of the time-out before anybody is left out: when a node
-dies, the others find out one after the other."""
+"""The timeout divided by this is how long a pair must be broken before a node is excluded.
+
+The delay is needed because nodes notice a crash at slightly different times.
+"""
 NEWCOMER_TIMES: Final = 5
-"""For so many time-outs a newcomer waits until all hear it whom it finds. Handshakes that are
-delayed or lost take long, and no ring has it yet. Then it counts like all others."""
+"""How many timeouts a new node waits for full connectivity before it counts like any other.
+
+Delayed or lost handshakes take a while, and the node is not yet part of any ring.
+"""
 START_TIMES: Final = 2
-"""After so many time-outs a node that has just started knows who was there before it."""
+"""How many timeouts after start-up a node is assumed to have found all running peers."""
 RENEW_TIMES: Final = 3
-"""What still holds is told with a new version after so many time-outs ..."""
+"""How many timeouts pass before an unchanged report is reissued with a new version."""
 FORGET_TIMES: Final = 10
-"""... and what was not renewed is forgotten after so many: its node has ended, or is cut off."""
+"""How many timeouts pass before a report that was not reissued expires."""
 _TURN_NS: Final = 100 * MS
-"""When there is too much for one heartbeat, each begins at another place."""
+"""How often the starting point rotates when the reports do not fit in one heartbeat."""
 
 
 @dataclass(slots=True)
 class _Row:
-    """What one other node says."""
+    """The latest reachability report from another node."""
 
     said: Unheard
     since: Nanos
-    """When this version was heard first."""
+    """When this version was first received."""
     is_direct: bool
-    """The node itself has told it, nobody else."""
+    """Whether this version came from the node itself rather than through a relay."""
     is_doubted: bool = False
-    """The node itself says something else with a version that is no higher: it was started anew."""
+    """Whether the node has restarted since, so that this report may be out of date."""
 
 
 class Reachability:
-    """One for a node. A pair is broken if one of the two says that it does not hear the other."""
+    """One node's view of connectivity. A pair is broken if either side reports the other."""
 
     __slots__ = (
         "_born",
@@ -79,17 +80,21 @@ class Reachability:
     )  # fmt: skip
 
     def __init__(self, me: NodeId, now: Nanos, *, is_open: bool = False) -> None:
-        """`is_open`: nodes come and go for good, and the others have different lists of them."""
+        """Create the view for node `me`.
+
+        Set `is_open` if membership is dynamic, so that nodes may have different nodelists.
+        """
         self.apart: frozenset[NodeId] = frozenset()
-        """Nodes that are heard, and with which this node forms no ring."""
+        """The peers with which this node does not form a ring."""
         self.log_events: list[Log] = []
-        """What people should know; the owner takes it."""
+        """Pending log entries; drained by the transport."""
         self.has_news = False
-        """Whether this node says something else since the last look: the owner tells every peer at
-        once. Beside the next heartbeat it comes too late, if somebody is about to be left out for
-        what was said before."""
+        """Whether our own report has changed and must be sent to all peers immediately.
+
+        The next heartbeat could be too late to prevent an exclusion based on the old report.
+        """
         self.is_stale = False
-        """Whether to look at once: somebody waits to be taken in, and something else is said."""
+        """Whether to update immediately, because a report changed while a node is excluded."""
         self._is_open = is_open
         self._own = Unheard(me, 1, 0, ())
         self._changed_at = self._born = now
@@ -97,18 +102,18 @@ class Reachability:
         self._timeout_ns = 0
         self._rows: dict[NodeId, _Row] = {}
         self._newcomers: dict[NodeId, Nanos] = {}
-        """Nodes that are not on the ring yet, and since when they are there."""
+        """Nodes that have not been admitted yet, with the time at which they appeared."""
         self._reached_at: dict[NodeId, Nanos] = {}
-        """When each node was there last, heard by this one or by others."""
+        """When each node was last reachable, directly or through others."""
         self._looked_at = now
         self._silent: frozenset[NodeId] = frozenset()
         self._settled: frozenset[NodeId] = frozenset()
-        """Who is left out for so long that the log says so."""
+        """The excluded nodes as last logged."""
         self._unlike_since: Nanos | None = None
-        """Since when that should be others."""
+        """Since when the computed exclusions have differed from the logged ones."""
 
     def replan(self, nodes: Collection[NodeId], votes: int, timeout_ns: int) -> None:
-        """The other nodes of the configuration, this node's votes, and the token time-out."""
+        """Set the other configured nodes, this node's votes and the token timeout."""
         for node in self._nodes.difference(nodes):
             self._rows.pop(node, None)
             self._reached_at.pop(node, None)
@@ -117,20 +122,20 @@ class Reachability:
         self._own = self._own._replace(votes=votes)
 
     def may_hear(self, node: NodeId) -> bool:
-        """Whether frames are for that node as well.
+        """Return True if frames should be sent to `node`.
 
-        Who is in another group shall not hear whom this one takes for failed: it would believe it,
-        and so would those who still believe it. This may be somebody who is not heard here.
+        Nodes of another clique must not see our failed list, because they would adopt and spread
+        it. That includes silent nodes, which may still be able to receive.
         """
         return not self.apart or (node not in self.apart and node not in self._silent)
 
-    # -- what is known -----------------------------------------------------------------------------
+    # -- reports -----------------------------------------------------------------------------------
 
     def learn(self, said: Unheard, teller: NodeId, now: Nanos) -> None:
-        """Something that `teller` says of itself or of another node."""
+        """Record a report received from `sender`, which may be relaying it for another node."""
         node = NodeId(said.node)
         if node == self._own.node:
-            if said.version >= self._own.version and said != self._own:  # of a former life
+            if said.version >= self._own.version and said != self._own:  # from before a restart
                 self._say(self._own.nodes, said.version, now)
             return
         row = self._rows.get(node)
@@ -150,7 +155,7 @@ class Reachability:
         self._changed_at = now
 
     def told_to(self, peer: NodeId, now: Nanos) -> list[Record]:
-        """What `peer` should know now: about this node, and about those that it cannot hear."""
+        """Return the reports to send to `peer`: ours, and those of nodes that it cannot reach."""
         if not self._rows and not self._own.version:
             return []
         is_new = self._own.version and now - self._changed_at < FORGET_TIMES * self._timeout_ns
@@ -166,7 +171,7 @@ class Reachability:
         return _within(records, now)
 
     def _is_concerned(self, now: Nanos) -> bool:
-        """Whether this node lacks somebody, or somebody lacks it."""
+        """Return True if this node is part of any broken pair."""
         own = self._own
         return bool(own.nodes) or any(
             own.node in row.said.nodes and not self._is_past(row, now)
@@ -174,17 +179,17 @@ class Reachability:
         )
 
     def _is_past(self, row: _Row, now: Nanos) -> bool:
-        """Whether that node has probably ended since.
+        """Return True if the report's author has probably exited.
 
-        Who has come after its end does not know it, so cannot say that it does not hear it. Several
-        such nodes would form the largest group with the newcomers. So whoever is silent here must
-        have said something through others.
+        Nodes that joined after it exited do not know it and cannot report it as unreachable, so
+        several dead nodes could form the largest clique with them. With dynamic membership, a
+        silent node therefore counts only if its report was relayed.
         """
         if self._is_open and row.is_direct and row.said.node in self._silent:
             return True
         return now - row.since > FORGET_TIMES * self._timeout_ns
 
-    # -- who is left out ---------------------------------------------------------------------------
+    # -- exclusion ---------------------------------------------------------------------------------
 
     def look(
         self,
@@ -194,13 +199,15 @@ class Reachability:
         unheard: Collection[NodeId] = (),
         started: Collection[NodeId] = (),
     ) -> frozenset[NodeId]:
-        """Who is not heard here, and who is heard and does not answer.
+        """Recompute the excluded nodes, and return those that are newly excluded.
 
-        `unheard` are those of whom nobody knows yet whether they are there, since this node has
-        just started: they are not told to others, and count for no group. `started` are those whose
-        daemon was heard for the first time since the last look.
-
-        Returns the nodes to be left out from now on, besides those that already are.
+        Args:
+            silent: Peers from which nothing has been received for a timeout.
+            one_way: Peers whose packets arrive but that do not answer pings.
+            now: The current time.
+            unheard: Peers not yet seen since this node started. They are not reported and belong to
+                no clique.
+            started: Peers that have started or restarted since the last call.
         """
         was_away = now - self._looked_at > self._timeout_ns // SETTLE_PARTS
         self._looked_at = now
@@ -225,20 +232,20 @@ class Reachability:
         for node in self._newcomers:
             votes.pop(node, None)
         group = clique_of(me, votes, broken)
-        # Who was left out and is silent now may come back to the same place.
+        # Keep silent nodes excluded, since they may return with the same broken pairs.
         wanted = self._nodes.difference(self._silent, group) | self.apart & self._silent
-        # Nobody loses anything by that.
+        # Excluding a newcomer disturbs no ring, so do it immediately.
         self.apart |= wanted.intersection(self._newcomers)
-        # Who stays out falls silent first: what it thinks of the others must not spread among them.
+        # The minority goes silent first, so that its failed list cannot spread to the majority.
         is_majority = 2 * sum(votes[node] for node in group) > sum(votes.values())
         wait_ns = self._timeout_ns // SETTLE_PARTS + is_majority * self._timeout_ns // 4
         return self._settle(wanted, broken, now, 0 if was_away else wait_ns)
 
     def _note_newcomers(self, reached: Collection[NodeId], broken: Broken, now: Nanos) -> None:
-        """See who has come, and who of them lacks none of those that were there before.
+        """Track new nodes until they can reach all nodes that were there before them.
 
-        Whom this node finds soon after its own start was there before it, or has started with it.
-        Who is out of reach for all has probably ended, perhaps with the word that it lacks one.
+        Nodes found soon after our own start are not newcomers. A node that no other can reach has
+        probably exited, and its reports are disregarded.
         """
         here = {NodeId(self._own.node), *reached}
         new, last, timeout_ns = self._newcomers, self._reached_at, self._timeout_ns
@@ -255,9 +262,9 @@ class Reachability:
         }
 
     def _picture(self, now: Nanos) -> tuple[dict[NodeId, int], dict[NodeId, set[NodeId]]]:
-        """The votes of all nodes that are there, and the broken pairs, from both ends.
+        """Return the votes of all live nodes and the symmetric map of broken pairs.
 
-        Who is not heard here is there if others pass on what it says: it has something to say then.
+        A node that we cannot reach is live if other nodes relay its report.
         """
         me = NodeId(self._own.node)
         rows = [row for row in self._rows.values() if not self._is_past(row, now)]
@@ -276,9 +283,9 @@ class Reachability:
     def _settle(
         self, wanted: frozenset[NodeId], broken: Broken, now: Nanos, wait_ns: int
     ) -> frozenset[NodeId]:
-        """Take back at once whom all others hear; leave out others only if that lasts.
+        """Readmit nodes immediately, but exclude them only after `wait_ns` without change.
 
-        `wait_ns` is for how long; 0 begins anew: this process stood still.
+        A `wait_ns` of 0 restarts the wait, for use after this process was paused.
         """
         if wanted < self.apart:
             self.apart = wanted
@@ -297,19 +304,21 @@ class Reachability:
         return new
 
     def _why(self, broken: Broken) -> str:
-        """For the log: who is left out, and one pair that is the cause."""
+        """Return a log message that names the excluded nodes and one broken pair."""
         if not self.apart:
-            return "All nodes that are here hear each other again"
+            return "All live nodes can reach each other again"
         me = NodeId(self._own.node)
         near = self.apart | within_reach(me, broken, broken)
         pairs = ((one, other) for one in near for other in near.intersection(broken.get(one, ())))
         one, other = min(pairs, default=(me, min(self.apart)))
         left = " ".join(map(str, sorted(self.apart)))
-        return f"Nodes {one} and {other} do not hear each other: no ring with node {left}"
+        return (
+            f"Nodes {one} and {other} cannot reach each other: excluding node {left} from the ring"
+        )
 
 
 def _within(records: list[Record], now: Nanos) -> list[Record]:
-    """As many as fit beside a heartbeat; the others have their turn at the next ones."""
+    """Return as many records as fit in a heartbeat, rotating so that all are eventually sent."""
     start = now // _TURN_NS % len(records) if records else 0
     max_payload, chosen = HEARING_BYTES_MAX, []
     for record in records[start:] + records[:start]:

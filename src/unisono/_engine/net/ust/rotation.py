@@ -1,12 +1,9 @@
-"""Rotation: the authkeys change while the ring turns, in the ring's order, and all nodes follow.
+"""Online rotation of the cluster's authkey, modelled on Serf's install, use and remove.
 
-Interface:   the machine's five verbs (requests and effects: orders); messages of
-             wire.service.keyring on the ring, ROTATE records in sessions.
-See also:    Serf's key ring (install, use, remove).
-Invariants:  an order takes effect at its place in the ring's order; what a node says that it holds
-             is on its disk; every node accepts a key before any begins with it; whoever missed an
-             order is told. Sessions and sender keys never change.
-Must not:    a byte of a key on the ring.
+Commands take effect at their position in the ring's total order. A node reports only keys that it
+has stored on disk, every node accepts a key before any node activates it, and a node that missed a
+command is brought up to date. Key material travels only in ROTATE records of pairwise sessions,
+never on the ring. Existing sessions and sender keys are unaffected.
 """
 
 from collections.abc import Sequence
@@ -40,7 +37,7 @@ STORE_AGAIN_NS: Final = 5 * SECOND
 
 
 class Rotation:
-    """The authkeys of one node."""
+    """The state machine that rotates one node's authkeys."""
 
     __slots__ = (
         "_assemblies", "_checks", "_context", "_early", "_effects", "_installs", "_keys",
@@ -48,7 +45,7 @@ class Rotation:
     )  # fmt: skip
 
     def __init__(self, context: Context, keys: Authkeys, nodes: Sequence[NodeId]) -> None:
-        """`keys` are on the disk; `nodes` those of the configuration."""
+        """Start from the `keys` stored on disk and the configured `nodes`."""
         self._context = context
         self._keys = self._stored = keys
         self._member_keys = MemberKeys()
@@ -59,23 +56,23 @@ class Rotation:
         self._effects: list[Effect] = []
         self._serial = 0
         self._installs = b""
-        """The key that an operator of this node installs: nobody else has it yet."""
+        """The fingerprint of the key that a local operator is installing."""
         self._early: Authkey | None = None
-        """A key that was told before the order to install it was read here."""
+        """A key that arrived before its INSTALL command was delivered here."""
         self._store_at: Nanos | None = None
         keys.put_into(context.keyring)
 
     def reconfigure(self, nodes: Sequence[NodeId]) -> None:
-        """Other nodes are in the configuration."""
+        """Apply a change in the set of configured nodes."""
         self._checks.nodes = tuple(sorted(nodes))
         known = self._assemblies
         others = (node for node in nodes if node != self._context.me)
         self._assemblies = {node: known.get(node, KeyAssembly()) for node in others}
 
-    # -- the verbs ---------------------------------------------------------------------------------
+    # -- driver interface --------------------------------------------------------------------------
 
     def receive(self, event: Event, now: Nanos) -> None:
-        """A message or a change of the ring, in its order."""
+        """Process a keyring message or membership change delivered by the ring."""
         if isinstance(event, KeyringView):
             self._transfers = KeyTransfers()
             self._installs = b""
@@ -96,7 +93,7 @@ class Rotation:
         self._follow(now)
 
     def submit(self, request: Request, now: Nanos) -> None:
-        """A command of an operator, or news from the disk and the sessions."""
+        """Process an operator's command, the result of a disk write, or a session event."""
         match request:
             case KeyringAsked():
                 self._operators.submit(request, self._keys, now)
@@ -112,7 +109,7 @@ class Rotation:
         self._follow(now)
 
     def expire(self, now: Nanos) -> None:
-        """Tell again, store again, end commands that have waited for long enough."""
+        """Retry key transfers and disk writes, and fail the commands that have timed out."""
         if self._store_at is not None and self._store_at <= now:
             self._store_at = None
             self._effects.append(StoreKeys(self._keys))
@@ -121,25 +118,25 @@ class Rotation:
         self._operators.expire(now)
 
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to do."""
+        """Return when `expire` must be called next, or None."""
         dues = self._store_at, self._transfers.deadline, self._operators.deadline
         return min((due for due in dues if due is not None), default=None)
 
     def drain(self) -> list[Effect]:
-        """Everything to be done since the last call, in order."""
+        """Remove and return the pending effects, in order."""
         effects = self._effects + self._operators.effects
         self._effects, self._operators.effects = [], []
         return effects
 
     @property
     def keys(self) -> Authkeys:
-        """The keys by role."""
+        """This node's current keys, which may not have been stored yet."""
         return self._keys
 
-    # -- orders ------------------------------------------------------------------------------------
+    # -- commands ----------------------------------------------------------------------------------
 
     def _on_order(self, origin: NodeId, message: Ordered, now: Nanos) -> None:
-        """Orders that came before every member had spoken are void, at all members alike."""
+        """Apply a delivered command. All members ignore it if their reports are incomplete."""
         refusal = self._refusal(message) if self._member_keys.is_complete else None
         is_own = origin == self._context.me
         key = self._operators.ordered(message, refusal) if is_own else None
@@ -148,17 +145,23 @@ class Rotation:
             self._settle(now)
 
     def _refusal(self, message: Ordered) -> str:
-        """Why the order has no effect, by what all members know; "" when it has one."""
+        """Return why the command is invalid, or "" if it is valid; all members agree on this."""
         member_keys, kid = self._member_keys, message.kid
         match message.order:
             case Order.INSTALL:
                 return install_problem(member_keys, kid)
             case Order.USE:
                 return (
-                    "" if kid == member_keys.wanted else f"{kid.hex()} is not the next key any more"
+                    ""
+                    if kid == member_keys.wanted
+                    else f"key {kid.hex()} is no longer the next key"
                 )
             case Order.REMOVE:
-                return f"{kid.hex()} is active" if member_keys.is_active(kid) else ""
+                return (
+                    f"key {kid.hex()} is active and cannot be removed"
+                    if member_keys.is_active(kid)
+                    else ""
+                )
 
     def _carry_out(self, message: Ordered, key: Authkey | None) -> None:
         keys = self._keys
@@ -180,7 +183,7 @@ class Rotation:
             case Order.REMOVE:
                 self._change(keys.without([message.kid]))
 
-    # -- what this node holds ----------------------------------------------------------------------
+    # -- local keys --------------------------------------------------------------------------------
 
     def _change(self, keys: Authkeys) -> None:
         former = self._keys
@@ -212,13 +215,13 @@ class Rotation:
         self._effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body)))
 
     def _rows(self) -> list[Held]:
-        """What all hold, as far as it is known: of this node the truth, which may be on its way."""
+        """Return all members' reports, with our current keys in place of our last report."""
         rows = dict(self._member_keys.reports)
         rows[self._context.me] = self._keys.held(0)
         return list(rows.values())
 
     def _settle(self, now: Nanos) -> None:
-        """Follow the others where this node has missed something, and tell those that have."""
+        """Catch up on commands that this node missed, and send keys to members that missed them."""
         if not self._member_keys.is_complete:
             return
         rows = self._rows()
@@ -230,7 +233,7 @@ class Rotation:
         self._plan(active, now)
 
     def _plan(self, active: bytes, now: Nanos) -> None:
-        """Whom this node must tell which key."""
+        """Start or cancel the key transfers that this node is responsible for."""
         member_keys, me = self._member_keys, self._context.me
         for node, held in member_keys.reports.items():
             kid, is_active = (
@@ -239,13 +242,14 @@ class Rotation:
             if node == me or kid is None or member_keys.teller(kid) != me:
                 self._transfers.drop(node)
             elif is_active or kid not in held.accepted:
-                # What the others have is perhaps on its way to us: only the installer is sure.
+                # Only the installing node knows that the recipient lacks the key; others wait
+                # first.
                 due = now if kid == self._installs else Nanos(now + TRANSFER_AGAIN_NS)
                 self._transfers.want(node, KeyTransfer(kid, is_active, due, KEY_TRANSFERS_MAX))
             else:
                 self._transfers.drop(node)
 
-    # -- keys in sessions --------------------------------------------------------------------------
+    # -- key transfer ------------------------------------------------------------------------------
 
     def _tell(self, node: NodeId, transfer: KeyTransfer) -> None:
         key = self._keys.find(transfer.kid)
@@ -257,7 +261,7 @@ class Rotation:
             self._on_log(LogEvent.KEY_NOT_TAKEN, node, key.kid.hex())
 
     def _on_adopted(self, adopted: SessionEstablished, now: Nanos) -> None:
-        """A node that begins with the former key has slept through its replacement."""
+        """Send the active key to a non-member that is still using the previous one."""
         previous = self._keys.previous
         if (
             previous is None
@@ -270,14 +274,17 @@ class Rotation:
         self._transfers.want(adopted.node, KeyTransfer(kid, True, now, KEY_TRANSFERS_OUTSIDE_MAX))
 
     def _on_told(self, told: KeyReceived) -> None:
-        """A piece of a key. WireError, UsageError when what it makes is none."""
+        """Process a chunk of an authkey; raise `WireError` or `UsageError` if the key is invalid."""
         assembly = self._assemblies.get(told.node)
         raw = assembly.add(told.record) if assembly is not None else None
         if raw is None:
             return
         key = Authkey.of(raw, self._context.cluster)
         if key.kid != told.record.kid:
-            raise WireError(f"authkey {key.kid.hex()} told as {told.record.kid.hex()}")
+            raise WireError(
+                f"received authkey has fingerprint {key.kid.hex()}, expected "
+                f"{told.record.kid.hex()}"
+            )
         if told.record.is_active:
             if self._may_use(told.node, key.kid):
                 self._change(self._keys.using(key))
@@ -287,7 +294,7 @@ class Rotation:
             self._early = key
 
     def _may_use(self, teller: NodeId, kid: bytes) -> bool:
-        """Whether a key is newer than ours, as the members agree, or as a node beside us says."""
+        """Return True if a key that `sender` calls active should replace ours."""
         keys, member_keys = self._keys, self._member_keys
         if kid in keys.retired:
             return False
@@ -295,10 +302,10 @@ class Rotation:
             return member_keys.is_complete and kid == agreed_active(self._rows())
         return keys.previous is None or kid != keys.previous.kid
 
-    # -- both --------------------------------------------------------------------------------------
+    # -- helpers -----------------------------------------------------------------------------------
 
     def _follow(self, now: Nanos) -> None:
-        """After anything: the operators hear of it, and what became due is told."""
+        """Advance the pending commands and send the key transfers that are due."""
         self._operators.step(self._keys)
         for node, transfer in self._transfers.take(now):
             self._tell(node, transfer)

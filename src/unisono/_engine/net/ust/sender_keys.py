@@ -1,11 +1,8 @@
-"""Sender keys: each node seals its frames once, with a key of its own that all others hold.
+"""Sender keys: each node encrypts a frame once, with its own key that all peers hold.
 
-Interface:   `OwnKey.seal(frame) -> packet`, `PeerKeys.learn`, `PeerKeys.open(packet) -> frame`;
-             `seal_parts`, `unseal` and `accept` for frames that travel in pieces.
-See also:    Signal's sender keys; no group key exists, so no membership change needs an agreement.
-Invariants:  one writer for each key, and no counter twice under it; a frame opens once; of each
-             peer at most two generations are kept.
-Must not:    decides when a key is made, told or dropped.
+As in Signal, there is no group key, so a membership change needs no key agreement. Each key has a
+single writer and never reuses a counter, each frame is accepted once, and at most two generations
+are kept per peer. `key_epochs` and `key_distribution` decide when keys are created and sent.
 """
 
 from collections.abc import Callable
@@ -29,49 +26,48 @@ from unisono._engine.net.ust.wire.header import (
 )
 
 GROUP_WINDOW: Final = 8_192
-"""Counters of one sender that may be late: several rotations of the widest window."""
+"""The size of the replay window, which covers several rotations at the largest Totem window."""
 GENERATIONS_MAX: Final = 2
 FRAMES_PER_KEY_MAX: Final = 1 << 28
 BYTES_PER_KEY_MAX: Final = 1 << 38
 
 
 class Aead(Protocol):
-    """A cipher that also authenticates."""
+    """An authenticated cipher with associated data."""
 
     def encrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
-        """Seal."""
+        """Encrypt and authenticate `data`."""
 
     def decrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
-        """Open, or raise InvalidTag."""
+        """Verify and decrypt `data`, or raise `InvalidTag`."""
 
 
 Cipher = Callable[[bytes], Aead]
 CIPHERS: Final[dict[str, Cipher]] = {"aes256": AESGCM, "chacha20": ChaCha20Poly1305}
-"""By the name in the configuration (`totem.crypto_cipher`)."""
+"""The supported ciphers, by their name in `totem.crypto_cipher`."""
 
 
 _ADDRESSED: Final = int(Flag.ADDRESSED)
 
 
 def _address(node: NodeId) -> bytes:
-    """What the seal of an addressed frame covers besides its header."""
+    """Return the additional associated data that binds a frame to its recipient."""
     return node.to_bytes(4, "big")
 
 
 class OwnKey:
-    """The key under which this node seals, of one generation."""
+    """One generation of the key with which this node encrypts its frames."""
 
     __slots__ = ("_aead", "_counter", "_sealed_bytes", "_secret", "_sender", "generation",
                  "is_told")  # fmt: skip
 
     def __init__(self, cipher: Cipher, sender: NodeId, generation: int, secret: bytes) -> None:
-        """`secret` is 32 random bytes that were never used before."""
+        """Create a key from `secret`, which must be 32 fresh random bytes."""
         if len(secret) != KEY_BYTES:
-            raise UsageError(f"a sender key has {KEY_BYTES} bytes")
+            raise UsageError(f"invalid sender key size {len(secret)}: expected {KEY_BYTES} bytes")
         self.generation = generation
         self.is_told = True
-        """Whether peers that lack it should get it; one that may have been used by a machine that
-        was rolled back is kept by those who have it."""
+        """Whether the key may be sent to further peers; False after a possible VM rollback."""
         self._secret = bytearray(secret)
         self._aead = cipher(group_key(secret, sender, generation))
         self._sender = sender
@@ -80,23 +76,23 @@ class OwnKey:
 
     @property
     def secret(self) -> bytes:
-        """What peers must be told, in a session."""
+        """The key material, which may only be sent inside a session."""
         return bytes(self._secret)
 
     @property
     def next_counter(self) -> int:
-        """The counter of the next frame: whoever learns the key now must accept nothing older."""
+        """The next frame's counter; a peer that receives the key now must reject anything older."""
         return self._counter
 
     @property
     def is_worn(self) -> bool:
-        """Whether so much was sealed that a new generation is due."""
+        """Whether the key has reached its usage limit and should be replaced."""
         return self._counter >= FRAMES_PER_KEY_MAX or self._sealed_bytes >= BYTES_PER_KEY_MAX
 
     def seal(self, frame: Buffer, salt: int, flags: int = 0, to: NodeId | None = None) -> bytes:
-        """A GROUP packet: header, sealed frame, tag. `salt` is fresh and random for each batch.
+        """Encrypt `frame` into a GROUP packet. `salt` must be freshly random for each batch.
 
-        With `to`, only that node can open it, although others hold the key, too.
+        If `to` is given, only that node accepts the packet, although others have the key too.
         """
         header, sealed = self.seal_parts(frame, salt, flags, to)
         return header + sealed
@@ -104,7 +100,7 @@ class OwnKey:
     def seal_parts(
         self, frame: Buffer, salt: int, flags: int = 0, to: NodeId | None = None
     ) -> tuple[bytes, bytes]:
-        """A GROUP packet in two parts: its header, and the sealed frame with its tag."""
+        """Encrypt `frame`, and return the GROUP header and the ciphertext separately."""
         counter = self._counter
         self._counter = counter + 1
         self._sealed_bytes += len(frame)
@@ -115,12 +111,12 @@ class OwnKey:
         return header, self._aead.encrypt(header[-NONCE_BYTES:], frame, bound)
 
     def erase(self) -> None:
-        """Overwrite the secret; copies that Python made may live until their memory is reused."""
+        """Overwrite the secret. Copies made by Python may survive until their memory is reused."""
         self._secret[:] = bytes(len(self._secret))
 
 
 class _Generation:
-    """One key of one peer."""
+    """One of a peer's sender keys, with its replay window."""
 
     __slots__ = ("aead", "drop_at", "secret", "window")
 
@@ -129,11 +125,11 @@ class _Generation:
         self.secret = bytearray(secret)
         self.window = Window(GROUP_WINDOW, next_counter)
         self.drop_at: Nanos | None = None
-        """Set by the first frame of a newer generation."""
+        """When the key expires; set on the first frame under a newer generation."""
 
 
 class PeerKeys:
-    """What is known of one peer's sender keys."""
+    """One peer's sender keys."""
 
     __slots__ = (
         "_cipher",
@@ -147,37 +143,37 @@ class PeerKeys:
     )
 
     def __init__(self, cipher: Cipher, me: NodeId, sender: NodeId, linger_ns: int) -> None:
-        """An older generation stays readable for `linger_ns` after the first newer frame."""
+        """Create an empty set, whose keys expire `linger_ns` after a newer one is first used."""
         self._cipher = cipher
         self._me = _address(me)
         self._sender = sender
         self._linger_ns = linger_ns
         self._generations: dict[int, _Generation] = {}
         self._dropped = 0
-        """The newest generation that was dropped: told again, it would open its frames again."""
+        """The highest discarded generation; accepting it again would allow replays."""
         self.forged = 0
-        """Packets that did not open."""
+        """The number of packets that failed authentication."""
         self.replayed = 0
-        """Packets that opened, but not for the first time."""
+        """The number of authentic packets rejected as replays."""
 
     @property
     def sender(self) -> NodeId:
-        """The peer."""
+        """The node that the keys belong to."""
         return self._sender
 
     def knows(self, generation: int) -> bool:
-        """Whether frames of this generation can be opened."""
+        """Return True if the key of this generation is known."""
         return generation in self._generations
 
     def learn(self, generation: int, secret: bytes, next_counter: int) -> None:
-        """The peer told its key in a session. Told again, it does not reopen what has passed.
+        """Store a key received from the peer. Receiving it again does not reset the replay window.
 
-        A key of the same number with another secret takes the place of the former: the peer is a
-        machine that was rolled back. Only the session in use may say so.
+        A different secret for a known generation replaces the old one, as happens after a VM
+        rollback. The caller must accept keys only from the current session.
         """
         known = self._generations.get(generation)
         if known is not None and known.secret == secret:
-            return  # in its place: it is no newer than those that were learned since
+            return  # keep its position, since newer keys may have arrived in the meantime
         if known is None and generation <= self._dropped:
             return
         self._generations.pop(generation, None)
@@ -187,7 +183,7 @@ class PeerKeys:
             self._drop(next(iter(self._generations)))
 
     def open(self, header: Header, packet: Buffer, now: Nanos) -> bytes | None:
-        """The frame in a whole GROUP packet of a known generation; None if forged or replayed."""
+        """Decrypt a GROUP packet of a known generation; return None if it is forged or replayed."""
         view = memoryview(packet)
         frame = self.unseal(header, bytes(view[:HEADER_BYTES]), view[HEADER_BYTES:])
         if frame is None:
@@ -199,9 +195,9 @@ class PeerKeys:
         return frame
 
     def open_plain(self, packet: bytes) -> bytes | None:
-        """`open` of a packet that holds one whole frame for all, under the only key there is.
+        """Decrypt an unfragmented multicast packet when only one generation is known.
 
-        None: it is anything else, or forged, or a replay; nothing was counted.
+        Return None without side effects in any other case, including forgeries and replays.
         """
         fields = decode_plain_group(packet)
         if fields is None or len(self._generations) != 1:
@@ -219,9 +215,9 @@ class PeerKeys:
         return frame
 
     def unseal(self, header: Header, lead: bytes, sealed: Buffer) -> bytes | None:
-        """What was sealed under this header, whose bytes are `lead`; None when it is forged.
+        """Decrypt `sealed` with a known generation, or return None if it fails authentication.
 
-        Of a known generation; counts nothing: `accept` must still say that it is new.
+        `prefix` is the encoded header. The caller must still check for a replay with `accept`.
         """
         aead = self._generations[header.key].aead
         bound = lead + self._me if header.flags & _ADDRESSED else lead
@@ -231,7 +227,7 @@ class PeerKeys:
             return None
 
     def accept(self, header: Header, now: Nanos) -> bool:
-        """Whether the authentic frame of this header is new; it is not new any more afterwards."""
+        """Record an authentic frame in the replay window, and return False if it is a replay."""
         if not self._generations[header.key].window.accept(header.counter):
             return False
         if len(self._generations) > 1:
@@ -239,11 +235,11 @@ class PeerKeys:
         return True
 
     def has_seen(self, header: Header) -> bool:
-        """Whether a frame of this header, if it were authentic, would be a replay."""
+        """Return True if a frame with this header would be rejected as a replay."""
         return self._generations[header.key].window.has_seen(header.counter)
 
     def _retire_older(self, generation: int, now: Nanos) -> None:
-        """Those that were learned before it."""
+        """Schedule the expiry of all keys that were received before `generation`."""
         for number, known in self._generations.items():
             if number == generation:
                 return
@@ -252,26 +248,26 @@ class PeerKeys:
 
     @property
     def deadline(self) -> Nanos | None:
-        """When `expire` has something to drop."""
+        """When the next key expires, or None."""
         return min(
             (known.drop_at for known in self._generations.values() if known.drop_at is not None),
             default=None,
         )
 
     def expire(self, now: Nanos) -> None:
-        """Drop and erase what is due."""
+        """Erase the keys that have expired."""
         for number, known in list(self._generations.items()):
             if known.drop_at is not None and known.drop_at <= now:
                 self._drop(number)
 
     def forget(self) -> None:
-        """Drop everything: the peer's daemon was started anew, or left the configuration."""
+        """Erase all keys, because the peer has restarted or left the configuration."""
         for number in list(self._generations):
             self._drop(number)
         self._dropped = 0
 
     def trust_anew(self) -> None:
-        """There is a new session: what it tells was not withheld from an earlier time."""
+        """Accept discarded generations again, since keys from a new session cannot be replays."""
         self._dropped = 0
 
     def _drop(self, generation: int) -> None:

@@ -1,9 +1,4 @@
-"""Session: the keys that one handshake gave to two nodes, and what travels under them.
-
-Interface:   `seal(records) -> packet`, `open(header, packet) -> records`.
-See also:    a WireGuard key pair.
-Invariants:  each packet opens once.
-"""
+"""A pairwise session, comparable to a WireGuard keypair. Each packet is accepted only once."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -22,26 +17,26 @@ from unisono._engine.net.ust.wire.records import Record, decode_records, encode_
 
 PAIR_WINDOW: Final = 1_024
 SESSION_RENEW_NS: Final = 120 * SECOND
-"""Age at which the lower node id makes a new session."""
+"""The session age at which the node with the lower ID starts a new handshake."""
 SESSION_OLD_NS: Final = 180 * SECOND
-"""Age at which somebody should look why no newer one could be made."""
+"""The session age at which a warning is logged because renewal keeps failing."""
 SESSION_PACKETS_MAX: Final = 1 << 20
-"""Packets sent in one session before a new one is due."""
+"""The number of packets after which a session is due for renewal."""
 SALT_BYTES: Final = 4
 SESSION_LINGER_NS: Final = 10 * SECOND
-"""How long a session is still read after its successor was confirmed."""
+"""How long a session still accepts packets after its successor is confirmed."""
 
 
 class Forged(WireError):
-    """A packet that nobody sealed who holds the session's keys."""
+    """A packet failed authentication with the session's keys."""
 
 
 class Replayed(WireError):
-    """A genuine packet that has come before."""
+    """An authentic packet was rejected by the replay window."""
 
 
 class Session:
-    """One session with one peer, seen from one side."""
+    """The local end of an encrypted session with one peer."""
 
     __slots__ = (
         "_counter", "_me", "_receive", "_send", "_window", "born", "clock_ahead_ms", "index", "kid",
@@ -58,7 +53,11 @@ class Session:
         kid: bytes,
         now: Nanos,
     ) -> None:
-        """`index` is our number; `peer` what the peer told of itself; `kid` names the authkey."""
+        """Create a session from a completed handshake.
+
+        `index` is our session index, `peer` the peer's handshake payload, and `kid` the fingerprint
+        of the authkey.
+        """
         self._me = me
         self._send = cipher(secrets.send)
         self._receive = cipher(secrets.receive)
@@ -67,23 +66,23 @@ class Session:
         self.index = index
         self.peer = peer
         self.name = secrets.hash[:8].hex()
-        """For logs: the same at both ends, and no secret."""
+        """A non-secret identifier for logs, identical at both ends."""
         self.born = now
         self.kid = kid
         self.read_until: Nanos | None = None
-        """Set when a successor took over."""
+        """When the session expires; set once it has been replaced."""
         self.clock_ahead_ms: int | None = None
-        """By how much the peer's wall clock is ahead of ours, but for the time on the way."""
+        """How far the peer's wall clock is ahead of ours, ignoring network delay."""
 
     @property
     def is_worn(self) -> bool:
-        """Whether so much was sent that a new session is due."""
+        """Whether the session has reached its packet limit."""
         return self._counter >= SESSION_PACKETS_MAX
 
     def seal(self, records: Iterable[Record], salt: bytes) -> bytes:
-        """A PAIR packet; `salt` is 4 fresh random bytes.
+        """Encrypt `records` into a PAIR packet. `salt` must be 4 fresh random bytes.
 
-        A machine that is rolled back to a snapshot counts anew; the salt keeps its nonces apart.
+        The salt keeps nonces unique if a VM snapshot is restored and the counter repeats.
         """
         counter = self._counter
         self._counter = counter + 1
@@ -93,13 +92,19 @@ class Session:
         return header + self._send.encrypt(nonce, encode_records(records), header)
 
     def open(self, header: Header, packet: Buffer) -> list[Record]:
-        """The records of a PAIR packet; Forged, Replayed, or WireError for nonsense within."""
+        """Decrypt a PAIR packet and return its records.
+
+        Raises:
+            Forged: If the packet fails authentication.
+            Replayed: If the packet is a duplicate or too old.
+            WireError: If the records are malformed.
+        """
         view = memoryview(packet)
         nonce = encode_nonce(header.salt, header.counter)
         try:
             body = self._receive.decrypt(nonce, view[HEADER_BYTES:], view[:HEADER_BYTES])
         except InvalidTag:
-            raise Forged("packet that does not open") from None
+            raise Forged("session packet failed authentication") from None
         if not self._window.accept(header.counter):
-            raise Replayed(f"packet {header.counter} again")
+            raise Replayed(f"session packet with counter {header.counter} is a replay")
         return decode_records(body)

@@ -1,7 +1,7 @@
-"""The datagram of one whole message for one process group: the headers of `srp` and `pg` at once.
+"""A combined layout for a datagram that holds one complete message for one group.
 
-Corosync:    corosync exec/totemsrp.c, totempg.c: what most datagrams of an idle ring look like.
-Invariants:  the same bytes as the two codecs make one after the other.
+Most datagrams on a lightly loaded ring have this form. The bytes are identical to those that `srp`
+and `pg` produce together.
 """
 
 from struct import Struct
@@ -11,8 +11,12 @@ from unisono._engine.totem.wire.pg import LENGTH_BYTES, PACKET_LAYOUT
 from unisono._engine.totem.wire.srp import MAGIC, MCAST_HEADER_BYTES, PLAIN, TYPE_MCAST, VERSION
 
 SINGLE_LAYOUT: Final = Struct("<5sIIIIIIQII8sHHH")
-"""`MCAST_START`, origin, target, system_from, seq, this_seqno, ring (2), node_id, guarantee,
-`ONE_PART`, the part's length, 1 for one group, the length of its name; name and payload follow."""
+"""The header, which is followed by the group name and the payload.
+
+Its fields are `MCAST_START`, origin, target, system_from, seq, this_seqno, the ring ID (two
+fields), node_id, guarantee, `ONE_PART`, the part's length, the group count 1 and the group name's
+length.
+"""
 SINGLE_HEADER_BYTES: Final = SINGLE_LAYOUT.size
 PART_START: Final = MCAST_HEADER_BYTES + PACKET_LAYOUT.size + LENGTH_BYTES
 assert SINGLE_HEADER_BYTES == PART_START + 2 * LENGTH_BYTES

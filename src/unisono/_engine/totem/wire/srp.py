@@ -1,9 +1,8 @@
-"""The six messages of the Totem single ring protocol, and a seventh among Unisono members.
+"""Encoding and decoding of the Totem single ring protocol's messages.
 
-Interface:   orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token, token_hold_cancel;
-             ours is the receipt.
-Corosync:    corosync exec/totemsrp.c, exec/totem.h (struct totem_message_header).
-Invariants:  packed, little-endian; a big-endian sender is refused (mixed rings never worked).
+Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
+token_hold_cancel (exec/totemsrp.c, exec/totem.h); the acknowledgement is our extension. All are
+packed and little-endian. Big-endian senders are rejected, since mixed rings never worked.
 """
 
 from collections.abc import Callable
@@ -28,10 +27,10 @@ TYPE_JOIN: Final = 3
 TYPE_COMMIT: Final = 4
 TYPE_HOLD_CANCEL: Final = 5
 TYPE_RECEIPT: Final = 6
-"""Only on rings without Corosync members, which do not know it."""
+"""The acknowledgement's message type, which is never used on rings with Corosync members."""
 
 ASKS_RECEIPTS: Final = 2
-"""The guarantee of a safe message whose sender keeps the token until all say that they have it."""
+"""The guarantee value of a safe message whose sender requests acknowledgements."""
 
 ENCAPSULATED: Final = 1
 PLAIN: Final = 2
@@ -40,7 +39,7 @@ _HEADER_FORMAT: Final = "<HBBBII"
 HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
 assert HEADER_LAYOUT.size == 13
 _TARGET_LAYOUT: Final = Struct("<H7xI")
-"""Magic number and target of the same header."""
+"""The magic number and target fields of the common header."""
 assert _TARGET_LAYOUT.size == HEADER_LAYOUT.size
 TOKEN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIIQIIIi")
 assert TOKEN_LAYOUT.size == 57
@@ -65,7 +64,7 @@ assert COMMIT_ENTRY_LAYOUT.size == 24
 
 @event
 class Rtr:
-    """One retransmit request: message `seq` of `ring`."""
+    """A request to retransmit message `seq` of `ring`."""
 
     ring: RingId
     seq: int
@@ -73,7 +72,7 @@ class Rtr:
 
 @event
 class Token:
-    """The regular token (orf_token). Mutable: the holder works on it in place."""
+    """The regular token (orf_token), which its holder updates in place."""
 
     sender: NodeId
     ring: RingId
@@ -90,9 +89,10 @@ class Token:
 
 @event
 class Mcast:
-    """One multicast datagram. `datagram` is the whole of it, its body begins at byte 45.
+    """A multicast message.
 
-    `complete` is for the node that sent it: the (group, payload) of the messages that end in it.
+    `datagram` is the complete datagram, whose body starts at byte 45. On the sending node,
+    `complete` lists the (group, payload) of each message that ends in this packet.
     """
 
     origin: NodeId
@@ -110,7 +110,7 @@ class Mcast:
 
 @event
 class MergeDetect:
-    """The representative of `ring` says that it exists."""
+    """The representative's announcement that `ring` exists."""
 
     system_from: NodeId
     ring: RingId
@@ -120,7 +120,7 @@ class MergeDetect:
 
 @event
 class Join:
-    """A membership proposal; `leave` (header nodeid 0) announces that `system_from` goes."""
+    """A membership proposal, or a leave announcement if the header's node ID is 0."""
 
     system_from: NodeId
     proc: list[NodeId]
@@ -132,7 +132,7 @@ class Join:
 
 @event
 class CommitEntry:
-    """What one member says of the ring it comes from; all zero until the member has filled it."""
+    """One member's state on its previous ring; all zeros until that member fills it in."""
 
     ring: RingId
     aru: int
@@ -142,7 +142,7 @@ class CommitEntry:
 
 @event
 class CommitToken:
-    """The token that forms `ring`; `addr` ascends and gives the token's way round."""
+    """The token that forms `ring`, visiting the members of `addr` in ascending order."""
 
     sender: NodeId
     token_seq: int
@@ -156,7 +156,7 @@ class CommitToken:
 
 @event
 class HoldCancel:
-    """A member has something to send: the token must not be held."""
+    """A member's request that the token be released, because it has something to send."""
 
     ring: RingId
     sender: NodeId = NodeId(0)
@@ -165,7 +165,7 @@ class HoldCancel:
 
 @event
 class Receipt:
-    """A member has all messages up to `seq`."""
+    """A member's acknowledgement of all messages up to `seq`."""
 
     ring: RingId
     sender: NodeId
@@ -177,7 +177,7 @@ RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | Hold
 
 
 def target_of(datagram: Buffer) -> int:
-    """The node that a datagram is for, 0 for all; Corosync says so over knet only."""
+    """Return a datagram's target node, or 0 for all. Corosync sets it only over knet."""
     if len(datagram) < HEADER_LAYOUT.size:
         return 0
     magic, target = _TARGET_LAYOUT.unpack_from(datagram)
@@ -185,19 +185,24 @@ def target_of(datagram: Buffer) -> int:
 
 
 def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
-    """Decode one UDP payload; longer than needed is tolerated, as Corosync does.
+    """Decode a UDP payload, ignoring trailing bytes as Corosync does.
 
-    `ring` is the one that is probably meant: a multicast on it carries that very object.
-    Raises WireError for anything that is not a well-formed message of protocol version 3.
+    A multicast on the expected `ring` refers to that same object, so that the caller can compare by
+    identity.
+
+    Raises:
+        WireError: If the datagram is not a well-formed message of protocol version 3.
     """
     if len(datagram) < HEADER_LAYOUT.size:
-        raise WireError(f"datagram of {len(datagram)} bytes has no header")
+        raise WireError(
+            f"datagram too short: {len(datagram)} bytes, expected at least {HEADER_LAYOUT.size}"
+        )
     magic, version, kind, encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(datagram)
     if magic != MAGIC:
-        what = "a big-endian sender" if magic == MAGIC_SWAPPED else f"magic {magic:#06x}"
-        raise WireError(f"{what} is not supported")
+        what = "big-endian byte order" if magic == MAGIC_SWAPPED else f"magic number {magic:#06x}"
+        raise WireError(f"unsupported {what}: expected little-endian magic {MAGIC:#06x}")
     if version != VERSION:
-        raise WireError(f"header version {version} is not {VERSION}")
+        raise WireError(f"unsupported protocol version {version}: expected {VERSION}")
     if kind == TYPE_MCAST:
         return _decode_mcast(datagram, encapsulated, ring)
     if kind == TYPE_TOKEN:
@@ -205,20 +210,24 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
     try:
         decoder = _DECODERS[kind]
     except KeyError:
-        raise WireError(f"message type {kind} is unknown") from None
+        raise WireError(f"unknown message type {kind}: expected 0 to {TYPE_RECEIPT}") from None
     return decoder(datagram)
 
 
 def _need(datagram: Buffer, size: int, what: str) -> None:
     if len(datagram) < size:
-        raise WireError(f"{what} of {len(datagram)} bytes, at least {size} needed")
+        raise WireError(f"truncated {what}: {len(datagram)} bytes, expected at least {size}")
 
 
 def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
     if len(datagram) < MCAST_HEADER_BYTES:
-        raise WireError(f"mcast of {len(datagram)} bytes has no header")
+        raise WireError(
+            f"truncated mcast: {len(datagram)} bytes, expected at least {MCAST_HEADER_BYTES}"
+        )
     if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
-        raise WireError(f"mcast with encapsulation {encapsulated}")
+        raise WireError(
+            f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
+        )
     (
         _magic,
         _version,
@@ -254,7 +263,7 @@ def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
 def _decode_token(datagram: Buffer) -> Token:
     _need(datagram, TOKEN_LAYOUT.size, "token")
     if len(datagram) > TOKEN_BYTES_MAX:
-        raise WireError(f"token of {len(datagram)} bytes, at most {TOKEN_BYTES_MAX} allowed")
+        raise WireError(f"token too large: {len(datagram)} bytes (maximum {TOKEN_BYTES_MAX})")
     (
         *_head,
         sender,
@@ -271,7 +280,10 @@ def _decode_token(datagram: Buffer) -> Token:
         entries,
     ) = TOKEN_LAYOUT.unpack_from(datagram)
     if not 0 <= entries <= RTR_ENTRIES_MAX:
-        raise WireError(f"token with {entries} retransmit requests")
+        raise WireError(
+            f"invalid number of retransmit requests in token: {entries}, expected 0 to "
+            f"{RTR_ENTRIES_MAX}"
+        )
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
     _need(datagram, end, "token with retransmit requests")
     rtr = [
@@ -317,7 +329,10 @@ def _decode_join(datagram: Buffer) -> Join:
         datagram
     )
     if procs > NODES_MAX or faileds > NODES_MAX:
-        raise WireError(f"join with {procs} and {faileds} nodes, at most {NODES_MAX} allowed")
+        raise WireError(
+            f"too many nodes in join: {procs} proposed and {faileds} failed (maximum "
+            f"{NODES_MAX} each)"
+        )
     _need(datagram, JOIN_LAYOUT.size + 4 * (procs + faileds), "join with its lists")
     nodes = Struct(f"<{procs + faileds}I").unpack_from(datagram, JOIN_LAYOUT.size)
     return Join(
@@ -331,7 +346,10 @@ def _decode_commit(datagram: Buffer) -> CommitToken:
         COMMIT_LAYOUT.unpack_from(datagram)
     )
     if not 0 < count <= NODES_MAX or index > count:
-        raise WireError(f"commit token with {count} members and index {index}")
+        raise WireError(
+            f"invalid commit token with {count} members and index {index}: expected 1 to "
+            f"{NODES_MAX} members and an index no larger than that"
+        )
     start = COMMIT_LAYOUT.size + 4 * count
     end = start + COMMIT_ENTRY_LAYOUT.size * count
     _need(datagram, end, "commit token with its lists")
@@ -357,7 +375,7 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
 
 
 def encode_token(token: Token) -> bytes:
-    """The token's datagram: 57 bytes and 16 per retransmit request."""
+    """Encode a token as 57 bytes plus 16 per retransmit request."""
     ring = token.ring
     head = TOKEN_LAYOUT.pack(
         MAGIC,
@@ -383,7 +401,7 @@ def encode_token(token: Token) -> bytes:
 
 
 def encode_mcast_header(message: Mcast) -> bytes:
-    """The 45 bytes before an mcast's body."""
+    """Encode the 45-byte header of an mcast."""
     return MCAST_LAYOUT.pack(
         MAGIC,
         VERSION,
@@ -401,7 +419,7 @@ def encode_mcast_header(message: Mcast) -> bytes:
 
 
 def encode_merge_detect(message: MergeDetect) -> bytes:
-    """29 bytes; header nodeid is the message's `sender`."""
+    """Encode a merge detect as 29 bytes, with `sender` as the header's node ID."""
     return MERGE_DETECT_LAYOUT.pack(
         MAGIC,
         VERSION,
@@ -415,14 +433,14 @@ def encode_merge_detect(message: MergeDetect) -> bytes:
 
 
 def encode_hold_cancel(message: HoldCancel) -> bytes:
-    """25 bytes."""
+    """Encode a hold cancel as 25 bytes."""
     return HOLD_CANCEL_LAYOUT.pack(
         MAGIC, VERSION, TYPE_HOLD_CANCEL, 0, message.sender, message.target, *message.ring
     )
 
 
 def encode_receipt(message: Receipt) -> bytes:
-    """29 bytes."""
+    """Encode an acknowledgement as 29 bytes."""
     return RECEIPT_LAYOUT.pack(
         MAGIC,
         VERSION,
@@ -436,7 +454,7 @@ def encode_receipt(message: Receipt) -> bytes:
 
 
 def encode_join(join: Join) -> bytes:
-    """33 bytes and 4 per listed node; a leave carries 0 as the header's node id."""
+    """Encode a join as 33 bytes plus 4 per listed node. A leave has node ID 0 in its header."""
     head = JOIN_LAYOUT.pack(
         MAGIC,
         VERSION,
@@ -454,7 +472,7 @@ def encode_join(join: Join) -> bytes:
 
 
 def encode_commit(commit: CommitToken) -> bytes:
-    """41 bytes and 28 per member."""
+    """Encode a commit token as 41 bytes plus 28 per member."""
     count = len(commit.addr)
     head = COMMIT_LAYOUT.pack(
         MAGIC,

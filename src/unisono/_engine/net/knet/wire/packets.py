@@ -1,9 +1,7 @@
-"""Packets of knet: one for each datagram, without magic number, length or checksum.
+"""Encoding and decoding of knet packets (struct knet_header in libknet's onwire.h).
 
-Interface:   `decode_packet`, `encode_packet`; `encode_data_head` for those who send much.
-Corosync:    libknet/onwire.h, struct knet_header; its numbers are big-endian but one.
-Invariants:  the version is 1; padding is ignored: one of its bytes has got a meaning since (in
-             kronosnet's main branch the newest version), others may.
+There is one packet per datagram, with no magic number, length or checksum. All integers except the
+MTU size are big-endian. Padding is ignored, because later versions assign meanings to it.
 """
 
 from enum import IntEnum
@@ -20,11 +18,11 @@ HOST_MAX: Final = 0xFFFF
 SEQ_MAX: Final = 0xFFFF
 PIECES_MAX: Final = 254
 COMPRESSIONS: Final = 8
-"""none, zlib, lz4, lz4hc, lzo2, lzma, bzip2, zstd."""
+"""The number of compression models: none, zlib, lz4, lz4hc, lzo2, lzma, bzip2 and zstd."""
 
 
 class PacketType(IntEnum):
-    """The second byte; the highest bit says that it is no data."""
+    """The packet type in the second byte, whose highest bit marks control packets."""
 
     DATA = 0x00
     PING = 0x81
@@ -35,56 +33,56 @@ class PacketType(IntEnum):
 
 _TYPES: Final = frozenset(PacketType)
 _HOST_INFORMATION: Final = 0x01
-"""The one type that means nothing to us."""
+"""The host information packet type, which we do not support."""
 _HEAD: Final = Struct(">BBHBx")
-"""Version, type, host, newest version that the sender speaks (0: it does not say)."""
+"""The common header: version, type, host, and the sender's highest version (0 if unspecified)."""
 _DATA: Final = Struct(">BBHBxHBxBBBb")
-"""And seq, compression, is_broadcast, pieces, piece, channel."""
+"""The common header, then seq, compression, is_broadcast, fragment count and index, and channel."""
 DATA_HEAD_BYTES: Final = 14
 assert _DATA.size == DATA_HEAD_BYTES
 _PING: Final = Struct(">BBHBxB16sHB")
-"""And link, clock, seq, is_timed."""
+"""The common header, then link, clock, seq and is_timed."""
 PING_BYTES: Final = 26
 assert _PING.size == PING_BYTES
 _MTU: Final = Struct("<BB2sBxBH")
-"""And link, size: the one number in the sender's own byte order."""
+"""The common header, then link and size, which is in the sender's native byte order."""
 MTU_BYTES: Final = 9
 assert _MTU.size == MTU_BYTES
 _CLOCK: Final = Struct("<QQ")
 
 
 class Data(NamedTuple):
-    """A message of the ring, or a piece of one."""
+    """A data packet, which holds a ring message or a fragment of one."""
 
     host: NodeId
     seq: int
-    """Counts messages, whoever they are for."""
+    """The sender's message counter, shared by all destinations."""
     compression: int
     is_broadcast: bool
     pieces: int
     piece: int
-    """0 for a whole message, else from 1 on."""
+    """The one-based fragment index, or 0 for an unfragmented message."""
     data: Buffer
     newest: int = 0
 
 
 class Ping(NamedTuple):
-    """Is the way open? The answer gives all back but the type and the host."""
+    """A ping, or the pong that echoes all of its fields except type and host."""
 
     host: NodeId
     link: int
     clock: bytes
-    """The asker's own monotonic time, 16 bytes that mean nothing to others."""
+    """The pinging host's monotonic time, as 16 opaque bytes."""
     seq: int
-    """Of the sender's last message; 0: none yet."""
+    """The sequence number of the sender's last message, or 0 before the first."""
     is_timed: bool = True
-    """False for one beside the usual, because the counter has advanced far."""
+    """False for an extra ping that announces a large advance of the sequence number."""
     is_answer: bool = False
     newest: int = 0
 
 
 class MtuProbe(NamedTuple):
-    """Does an IP packet of `size` bytes arrive? `fill` zeros make it that large."""
+    """A path MTU probe, padded with `fill` zero bytes to an IP packet of `size` bytes."""
 
     host: NodeId
     link: int
@@ -94,7 +92,7 @@ class MtuProbe(NamedTuple):
 
 
 class MtuReply(NamedTuple):
-    """It does; `size` is given back."""
+    """The reply to an `MtuProbe`, which echoes its `size`."""
 
     host: NodeId
     link: int
@@ -106,27 +104,27 @@ Packet: TypeAlias = Data | Ping | MtuProbe | MtuReply
 
 
 def is_packet(packet: Buffer) -> bool:
-    """Whether it begins as a packet does: what was decrypted with another key hardly ever does."""
+    """Return True if the version and type are valid, which is unlikely after using the wrong key."""
     return len(packet) > _HEAD.size and packet[0] == VERSION and packet[1] in _TYPES
 
 
 def is_clear(packet: Buffer) -> bool:
-    """Whether it begins as a packet without crypto does, whatever its type."""
+    """Return True if the data looks like an unencrypted knet packet of any type."""
     if len(packet) <= _HEAD.size:
         return False
     version, kind, _host, newest = _HEAD.unpack_from(packet)
-    # Cipher text begins at random; newest version and padding make a false alarm of it rare.
+    # Ciphertext is random; checking the version and padding bytes makes false positives rare.
     is_known = version == VERSION and (kind in _TYPES or kind == _HOST_INFORMATION)
     return is_known and newest <= VERSION and not packet[_HEAD.size - 1]
 
 
 def encode_clock(time_ns: int) -> bytes:
-    """A monotonic time as libknet has it: seconds and nanoseconds."""
+    """Encode a monotonic time as seconds and nanoseconds, as libknet does."""
     return _CLOCK.pack(*divmod(time_ns, 1_000_000_000))
 
 
 def decode_clock(clock: bytes) -> int:
-    """Our own time that came back, or somebody's whose order alone matters."""
+    """Decode a ping's timestamp into nanoseconds on the pinging host's clock."""
     seconds, nanoseconds = _CLOCK.unpack(clock)
     return int(seconds) * 1_000_000_000 + int(nanoseconds)
 
@@ -134,12 +132,12 @@ def decode_clock(clock: bytes) -> int:
 def encode_data_head(
     host: NodeId, seq: int, compression: int, is_broadcast: bool, pieces: int, piece: int
 ) -> bytes:
-    """The 14 bytes before the data; channel 0 is the ring's."""
+    """Encode the 14-byte header of a data packet on channel 0, which the ring uses."""
     return _DATA.pack(VERSION, 0, host, 0, seq, compression, is_broadcast, pieces, piece, 0)
 
 
 def encode_packet(packet: Packet) -> bytes:
-    """The bytes of any packet; UsageError for what its ranges do not allow."""
+    """Encode a packet, or raise `UsageError` if a field is out of range."""
     _check(packet)
     match packet:
         case Data(host, seq, compression, is_broadcast, pieces, piece, data, newest):
@@ -158,7 +156,7 @@ def encode_packet(packet: Packet) -> bytes:
 
 
 def _check(packet: Packet) -> None:
-    """The same ranges as those of `decode_packet`."""
+    """Check the same ranges that `decode_packet` enforces."""
     is_right = 0 <= packet.host <= HOST_MAX and 0 <= packet.newest <= 0xFF
     if isinstance(packet, Data):
         is_right &= 0 <= packet.seq <= SEQ_MAX and 0 <= packet.compression < COMPRESSIONS
@@ -171,7 +169,7 @@ def _check(packet: Packet) -> None:
             is_right &= 0 <= packet.size <= 0xFFFF
     if not is_right:
         shown = packet._replace(data=b"") if isinstance(packet, Data) else packet
-        raise UsageError(f"no packet of knet can be {shown}")
+        raise UsageError(f"knet packet has a field out of range: {shown}")
 
 
 def _is_piece(pieces: int, piece: int) -> bool:
@@ -179,12 +177,12 @@ def _is_piece(pieces: int, piece: int) -> bool:
 
 
 def decode_packet(packet: Buffer) -> Packet:
-    """What a packet says; WireError."""
+    """Decode a plaintext packet, or raise `WireError` if it is malformed."""
     if len(packet) <= _HEAD.size:
-        raise WireError(f"packet of {len(packet)} bytes")
+        raise WireError(f"packet too short: {len(packet)} bytes, expected more than {_HEAD.size}")
     version, kind, host, newest = _HEAD.unpack_from(packet)
     if version != VERSION:
-        raise WireError(f"packet of version {version}")
+        raise WireError(f"unsupported knet version {version}: expected {VERSION}")
     match kind:
         case PacketType.DATA:
             return _decode_data(packet)
@@ -193,28 +191,36 @@ def decode_packet(packet: Buffer) -> Packet:
         case PacketType.MTU_PROBE | PacketType.MTU_REPLY:
             return _decode_mtu(packet, NodeId(host), newest)
         case _:
-            raise WireError(f"packet of type {kind:#x}")
+            raise WireError(f"unknown knet packet type {kind:#x}")
 
 
 def _decode_data(packet: Buffer) -> Data:
     if len(packet) <= DATA_HEAD_BYTES:
-        raise WireError(f"data packet of {len(packet)} bytes")
+        raise WireError(
+            f"data packet too short: {len(packet)} bytes, expected more than {DATA_HEAD_BYTES}"
+        )
     head = _DATA.unpack_from(packet)
     _version, _kind, host, newest, seq, compression, broadcast, pieces, piece, channel = head
     if channel:
-        raise WireError(f"data for channel {channel}")
+        raise WireError(f"unsupported knet channel {channel}: expected 0")
     if compression >= COMPRESSIONS or broadcast > 1 or not _is_piece(pieces, piece):
-        raise WireError(f"piece {piece} of {pieces}, compression {compression}, {broadcast}")
+        raise WireError(
+            f"invalid data header: fragment {piece} of {pieces}, compression model "
+            f"{compression}, broadcast flag {broadcast}"
+        )
     data = packet[DATA_HEAD_BYTES:]
     return Data(NodeId(host), seq, compression, bool(broadcast), pieces, piece, data, newest)
 
 
 def _decode_ping(packet: Buffer) -> Ping:
     if len(packet) != PING_BYTES:
-        raise WireError(f"ping of {len(packet)} bytes")
+        raise WireError(f"invalid ping size {len(packet)}: expected {PING_BYTES} bytes")
     _version, kind, host, newest, link, clock, seq, timed = _PING.unpack(packet)
     if link >= LINKS_MAX or timed > 1:
-        raise WireError(f"ping over link {link}, timed {timed}")
+        raise WireError(
+            f"invalid ping: link {link} (maximum {LINKS_MAX - 1}), timed flag {timed} "
+            "(expected 0 or 1)"
+        )
     is_answer = kind == PacketType.PONG
     return Ping(NodeId(host), link, clock, seq, bool(timed), is_answer, newest)
 
@@ -223,12 +229,15 @@ def _decode_mtu(packet: Buffer, host: NodeId, newest: int) -> MtuProbe | MtuRepl
     fill = len(packet) - MTU_BYTES
     is_reply = packet[1] == PacketType.MTU_REPLY
     if fill < 0 or (is_reply and fill):
-        raise WireError(f"question about the MTU of {len(packet)} bytes")
+        raise WireError(
+            f"invalid MTU packet size {len(packet)}: expected {MTU_BYTES} bytes, plus padding "
+            "in a probe"
+        )
     *_head, link, size = _MTU.unpack_from(packet)
     if link >= LINKS_MAX:
-        raise WireError(f"question about the MTU of link {link}")
+        raise WireError(f"invalid link {link} in MTU packet (maximum {LINKS_MAX - 1})")
     if is_reply:
         return MtuReply(host, link, size, newest)
     if any(packet[MTU_BYTES:]):
-        raise WireError("question about the MTU with data")
+        raise WireError("MTU probe has non-zero padding")
     return MtuProbe(host, link, size, fill, newest)

@@ -1,8 +1,6 @@
-"""Pieces: a message of the ring as knet packets, and packets that belong together.
+"""Fragmentation of knet messages, as in libknet's threads_tx.c and threads_rx.c.
 
-Interface:   `encode_message`, `count_run`.
-Corosync:    libknet/threads_tx.c, threads_rx.c (defragmentation).
-Invariants:  all pieces of a message have one size but the last, which may be shorter.
+All fragments of a message have the same size, except that the last may be shorter.
 """
 
 from collections.abc import Sequence
@@ -20,21 +18,26 @@ from unisono._engine.net.knet.wire.packets import (
 )
 
 _TAILS: Final = tuple([bytes((piece, 0)) for piece in range(PIECES_MAX + 1)])
-"""The last two bytes of a data packet's head: its piece and the channel."""
+"""The last two bytes of the data header, for each fragment index."""
 _LEAD_BYTES: Final = DATA_HEAD_BYTES - 2
-"""The others, which are the same in all pieces of a message."""
+"""The length of the header prefix that all fragments of a message share."""
 
 
 def encode_message(
     host: NodeId, seq: int, compression: int, is_broadcast: bool, message: Buffer, data_max: int
 ) -> list[bytes]:
-    """Packets with at most `data_max` bytes of the message each; UsageError."""
+    """Split a message into packets of at most `data_max` data bytes; raise `UsageError` if too
+    large.
+    """
     size = len(message)
     if size <= data_max:
         return [encode_data_head(host, seq, compression, is_broadcast, 1, 0) + message]
     count = -(-size // data_max) if data_max > 0 else 0
     if not 0 < count <= PIECES_MAX or size > KNET_MESSAGE_BYTES_MAX:
-        raise UsageError(f"message of {size} bytes in pieces of {data_max}")
+        raise UsageError(
+            f"cannot split a {size}-byte message into {data_max}-byte fragments: the limits "
+            f"are {KNET_MESSAGE_BYTES_MAX} bytes and {PIECES_MAX} fragments"
+        )
     lead = encode_data_head(host, seq, compression, is_broadcast, count, 0)[:_LEAD_BYTES]
     return [
         lead + tail + message[start : start + data_max]
@@ -43,14 +46,14 @@ def encode_message(
 
 
 def count_run(packets: Sequence[bytes], at: int, first: Data) -> int:
-    """How many packets from `at` on, where `first` was found, go on with its message: 1 or more."""
+    """Count the consecutive packets from `offset` that continue the message of `first`."""
     run = packets[at : at + first.pieces - first.piece + 1]
     if len(run) == 1:
         return 1
     lead = run[0][:_LEAD_BYTES]
     tails = _TAILS[first.piece : first.piece + len(run)]
     heads = [packet[:DATA_HEAD_BYTES] for packet in run]
-    # All at once: per packet this is what costs most after decryption.
+    # Compare all headers at once; this is the largest per-packet cost after decryption.
     if b"".join(heads) == lead + lead.join(tails):
         return len(run)
     return next(place for place, head in enumerate(heads) if head != lead + tails[place])

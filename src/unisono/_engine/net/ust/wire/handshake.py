@@ -1,8 +1,6 @@
-"""HELLO, ANSWER and COOKIE: what two nodes say before they have a session.
+"""The HELLO, ANSWER and COOKIE packets, modelled on WireGuard's messages 1 to 3.
 
-Interface:   encode_* and decode_* of the three; the payloads inside the Noise messages.
-See also:    WireGuard's messages 1 to 3, for the two MACs and the cookie.
-Invariants:  sizes are fixed, so a wrong one is refused before anything is computed.
+All have fixed sizes, so a malformed packet is rejected before any cryptography.
 """
 
 from struct import Struct
@@ -34,20 +32,20 @@ assert (HELLO_BYTES, ANSWER_BYTES, COOKIE_BYTES) == (148, 196, 68)
 
 
 class Payload(NamedTuple):
-    """What each side tells of itself inside its Noise message (40 bytes)."""
+    """The 40 bytes with which each side describes itself inside its Noise message."""
 
     boot: bytes
-    """16 random bytes, one draw for each start of the daemon."""
+    """16 random bytes that identify the daemon's incarnation."""
     session: int
-    """The number by which the peer shall address this session."""
+    """The index by which the peer must address this session."""
     capabilities: int
     config_version: int
     wall_ms: int
-    """Wall clock in milliseconds since 1970, to tell people of clocks that differ; 0: not said."""
+    """Milliseconds since the Unix epoch, used to report clock skew; 0 if not provided."""
 
 
 class KeyGrant(NamedTuple):
-    """A sender key inside an ANSWER (44 bytes)."""
+    """The responder's sender key, carried in 44 bytes of an ANSWER."""
 
     generation: int
     key: bytes
@@ -55,7 +53,7 @@ class KeyGrant(NamedTuple):
 
 
 class Hello(NamedTuple):
-    """A HELLO; `noise` is message 1."""
+    """The first handshake packet, which carries Noise message 1."""
 
     destination: NodeId
     noise: bytes
@@ -64,7 +62,7 @@ class Hello(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """An ANSWER to the initiator's `session`; `noise` is message 2."""
+    """The reply to a HELLO, which carries Noise message 2 for the initiator's `session`."""
 
     destination: NodeId
     session: int
@@ -74,29 +72,29 @@ class Answer(NamedTuple):
 
 
 class Cookie(NamedTuple):
-    """A COOKIE: the sealed cookie, bound to the MAC of the message that it answers."""
+    """An encrypted cookie, bound to the MAC1 of the packet that it answers."""
 
     nonce: bytes
     sealed: bytes
 
 
 def encode_hello(header: Header, destination: NodeId, noise: bytes) -> bytes:
-    """A HELLO without its two MACs, which cover all of this."""
+    """Encode a HELLO without its two trailing MACs."""
     return header.encode() + _DESTINATION.pack(destination) + noise
 
 
 def encode_answer(header: Header, destination: NodeId, session: int, noise: bytes) -> bytes:
-    """An ANSWER without its two MACs."""
+    """Encode an ANSWER without its two trailing MACs."""
     return header.encode() + _ANSWER.pack(destination, session) + noise
 
 
 def encode_cookie(header: Header, nonce: bytes, sealed: bytes) -> bytes:
-    """A whole COOKIE: a 12-byte nonce, a 16-byte cookie with its tag."""
+    """Encode a COOKIE from a 12-byte nonce and the encrypted 16-byte cookie."""
     return header.encode() + _COOKIE.pack(nonce, sealed)
 
 
 def decode_hello(packet: Buffer) -> Hello:
-    """The parts of a HELLO; WireError unless it has 148 bytes."""
+    """Decode a HELLO, or raise `WireError` if it is not 148 bytes long."""
     data = _whole(packet, HELLO_BYTES)
     (destination,) = _DESTINATION.unpack_from(data, HEADER_BYTES)
     noise, mac1, mac2 = _tail(data, HEADER_BYTES + _DESTINATION.size)
@@ -104,7 +102,7 @@ def decode_hello(packet: Buffer) -> Hello:
 
 
 def decode_answer(packet: Buffer) -> Answer:
-    """The parts of an ANSWER; WireError unless it has 196 bytes."""
+    """Decode an ANSWER, or raise `WireError` if it is not 196 bytes long."""
     data = _whole(packet, ANSWER_BYTES)
     destination, session = _ANSWER.unpack_from(data, HEADER_BYTES)
     noise, mac1, mac2 = _tail(data, HEADER_BYTES + _ANSWER.size)
@@ -112,28 +110,31 @@ def decode_answer(packet: Buffer) -> Answer:
 
 
 def decode_cookie(packet: Buffer) -> Cookie:
-    """The parts of a COOKIE; WireError unless it has 68 bytes."""
+    """Decode a COOKIE, or raise `WireError` if it is not 68 bytes long."""
     return Cookie(*_COOKIE.unpack_from(_whole(packet, COOKIE_BYTES), HEADER_BYTES))
 
 
 def encode_payload(payload: Payload, grant: KeyGrant | None = None) -> bytes:
-    """The payload of a HELLO, or with a grant that of an ANSWER."""
+    """Encode the payload of a HELLO or, if `grant` is given, of an ANSWER."""
     return _PAYLOAD.pack(*payload) + (b"" if grant is None else _ANSWER_KEY.pack(*grant))
 
 
 def decode_payload(data: bytes) -> tuple[Payload, KeyGrant | None]:
-    """What a peer told of itself; WireError for any other size."""
+    """Decode a handshake payload and its optional key, or raise `WireError` for a wrong size."""
     if len(data) == _PAYLOAD.size:
         return Payload(*_PAYLOAD.unpack(data)), None
     if len(data) == _PAYLOAD.size + _ANSWER_KEY.size:
         grant = KeyGrant(*_ANSWER_KEY.unpack_from(data, _PAYLOAD.size))
         return Payload(*_PAYLOAD.unpack_from(data)), grant
-    raise WireError(f"handshake payload of {len(data)} bytes")
+    raise WireError(
+        f"invalid handshake payload size {len(data)}: expected {_PAYLOAD.size} or "
+        f"{_PAYLOAD.size + _ANSWER_KEY.size} bytes"
+    )
 
 
 def _whole(packet: Buffer, size: int) -> bytes:
     if len(packet) != size:
-        raise WireError(f"handshake packet of {len(packet)} bytes instead of {size}")
+        raise WireError(f"invalid handshake packet size {len(packet)}: expected {size} bytes")
     return bytes(packet)
 
 

@@ -1,8 +1,4 @@
-"""The common header: 24 bytes in clear, authenticated with whatever follows.
-
-Interface:   `Header.encode`, `decode_header`.
-Invariants:  what is not a header of this version raises WireError.
-"""
+"""The 24-byte packet header, which is sent in the clear but authenticated with the body."""
 
 from enum import IntEnum, IntFlag
 from struct import Struct
@@ -15,16 +11,16 @@ from unisono._base.ring_interface import Buffer
 MAGIC: Final = 0x55
 VERSION: Final = 1
 TAG_BYTES: Final = 16
-"""Bytes that sealing adds."""
+"""The size of the authentication tag."""
 _LAYOUT: Final = Struct(">BBHIIIQ")
 HEADER_BYTES: Final = 24
 assert _LAYOUT.size == HEADER_BYTES
 NONCE_BYTES: Final = 12
-"""Salt and counter, which end the header."""
+"""The size of the nonce, which is the salt and counter at the end of the header."""
 
 
 class PacketType(IntEnum):
-    """Low half of the second byte."""
+    """The packet type, stored in the low four bits of the second byte."""
 
     HELLO = 1
     ANSWER = 2
@@ -34,39 +30,38 @@ class PacketType(IntEnum):
 
 
 class Flag(IntFlag):
-    """Flags of a GROUP packet."""
+    """The flags of a GROUP packet."""
 
     PIECE = 1
-    """The body is a piece of a frame that was sealed as a whole; alone it proves nothing."""
+    """The body is an unauthenticated fragment of a frame that was encrypted as a whole."""
     SEALED_PIECE = 2
-    """The body is a piece that was sealed by itself."""
+    """The body is a fragment that was encrypted separately."""
     ADDRESSED = 4
-    """For one node, whose id the seal covers: nobody else can open it."""
+    """The packet is for one node, whose ID is part of the associated data."""
 
 
 _GROUP: Final = VERSION << 4 | PacketType.GROUP
 _KNOWN_FLAGS: Final = {PacketType.GROUP: int(Flag.PIECE | Flag.SEALED_PIECE | Flag.ADDRESSED)}
-"""As numbers: the complement of a Flag knows only the flags that there are."""
+"""Plain integers, because the complement of an IntFlag covers only the defined flags."""
 _PIECES: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
-"""These two exclude each other."""
+"""The two fragment flags, which are mutually exclusive."""
 _TYPES: Final = {int(kind): kind for kind in PacketType}
 
 
 class Header(NamedTuple):
-    """One packet's header; the nonce of its seal is salt and counter."""
+    """A packet header. Its salt and counter form the AEAD nonce."""
 
     type: PacketType
     flags: int
     key: int
-    """kid of the authkey (HELLO, ANSWER, COOKIE); the receiver's session index (PAIR);
-    the sender key's generation (GROUP)."""
+    """The authkey fingerprint (handshake), session index (PAIR) or key generation (GROUP)."""
     sender: NodeId
     salt: int
-    """Of the nonce; in a HELLO or ANSWER the fingerprint of the authkey without the cluster."""
+    """The nonce's salt or, in a HELLO or ANSWER, the authkey's cluster-independent fingerprint."""
     counter: int
 
     def encode(self) -> bytes:
-        """24 bytes; the last NONCE_BYTES are the nonce."""
+        """Encode the header as 24 bytes, of which the last `NONCE_BYTES` are the nonce."""
         first = VERSION << 4 | self.type
         return _LAYOUT.pack(
             MAGIC, first, self.flags, self.key, self.sender, self.salt, self.counter
@@ -74,12 +69,12 @@ class Header(NamedTuple):
 
 
 def encode_group_header(flags: int, key: int, sender: NodeId, salt: int, counter: int) -> bytes:
-    """`Header.encode` of a GROUP packet: every frame needs one."""
+    """Encode a GROUP header without creating a `Header`, since this runs for every frame."""
     return _LAYOUT.pack(MAGIC, _GROUP, flags, key, sender, salt, counter)
 
 
 def decode_plain_group(packet: Buffer) -> tuple[int, int, int] | None:
-    """Key, sender and counter of a GROUP packet without flags; None if it is anything else."""
+    """Return the key, sender and counter of a GROUP packet without flags, or None for any other."""
     if len(packet) < HEADER_BYTES:
         return None
     magic, first, flags, key, sender, _, counter = _LAYOUT.unpack_from(packet)
@@ -87,25 +82,28 @@ def decode_plain_group(packet: Buffer) -> tuple[int, int, int] | None:
 
 
 def is_group(packet: Buffer) -> bool:
-    """Whether it begins as a GROUP packet of this version does, and has a whole header."""
+    """Return True if the packet starts with a complete GROUP header of this version."""
     return len(packet) >= HEADER_BYTES and packet[0] == MAGIC and packet[1] == _GROUP
 
 
 def encode_nonce(salt: int, counter: int) -> bytes:
-    """12 bytes for the AEAD."""
+    """Encode the 12-byte AEAD nonce."""
     return salt.to_bytes(4, "big") + counter.to_bytes(8, "big")
 
 
 def decode_header(packet: Buffer) -> Header:
-    """The header of a packet; WireError."""
+    """Decode a packet's header, or raise `WireError` if it is not valid UST/1."""
     if len(packet) < HEADER_BYTES:
-        raise WireError(f"packet of {len(packet)} bytes has no header")
+        raise WireError(f"packet too short: {len(packet)} bytes, expected at least {HEADER_BYTES}")
     magic, first, flags, key, sender, salt, counter = _LAYOUT.unpack_from(packet)
     if magic != MAGIC or first >> 4 != VERSION:
-        raise WireError(f"packet begins with {magic:#04x} {first:#04x}")
+        raise WireError(
+            f"invalid magic {magic:#04x} or version {first >> 4}: expected {MAGIC:#04x} and "
+            f"{VERSION}"
+        )
     kind = _TYPES.get(first & 0x0F)
     if kind is None:
-        raise WireError(f"packet of type {first & 0x0F}")
+        raise WireError(f"unknown packet type {first & 0x0F}")
     if flags & ~_KNOWN_FLAGS.get(kind, 0) or flags & _PIECES == _PIECES:
-        raise WireError(f"packet of type {kind} with flags {flags:#x}")
+        raise WireError(f"invalid flags {flags:#x} for a {kind.name} packet")
     return Header(kind, flags, key, NodeId(sender), salt, counter)

@@ -1,8 +1,8 @@
-"""Pieces: a frame that is larger than a datagram, cut into some that fit.
+"""Fragmentation of frames that do not fit in one datagram.
 
-Interface:   16 bytes before each piece: u64 frame, u16 index, u16 count, u32 bytes of the frame.
-Invariants:  all pieces of a frame but the last have one size, so that an index is a place.
-Must not:    whether the pieces belong together: only a seal can tell.
+Each fragment has a 16-byte header: u64 frame ID, u16 index, u16 count and u32 frame size. All but
+the last have the same size, so the index determines the offset. Only authentication of the whole
+frame proves that fragments belong together.
 """
 
 from collections.abc import Sequence
@@ -20,46 +20,53 @@ assert _LAYOUT.size == PIECE_HEADER_BYTES
 _END: Final = Struct(">HHI")
 _FRAME_BYTES: Final = PIECE_HEADER_BYTES - _END.size
 FRAME_BYTES_MAX: Final = 65_536 + 64
-"""A frame of 64 kB with its own header and tag (ours)."""
+"""The size of the largest frame: 64 KiB plus its header and tag."""
 PIECES_MAX: Final = 256
-"""Pieces of one frame: 64 kB in the smallest datagrams of IPv6 paths, and some to spare."""
+"""The most fragments per frame, enough for 64 KiB at the minimum IPv6 MTU."""
 _PLANS_MAX: Final = 64
-"""Plans remembered: full frames come in few sizes, one for each size of datagram."""
+"""The number of cached layouts; full frames come in only a few sizes."""
 
 
 class Piece(NamedTuple):
-    """One piece of the frame with the random number `frame`."""
+    """One fragment of the frame whose random ID is `frame`."""
 
     frame: int
     number: int
     pieces: int
     total: int
-    """Bytes of the whole frame."""
+    """The size of the whole frame, in bytes."""
     step: int
-    """Bytes of every piece but the last."""
+    """The size of every fragment but the last, in bytes."""
     data: memoryview
 
 
 @lru_cache(maxsize=_PLANS_MAX)
 def _ends(count: int, total: int) -> tuple[bytes, ...]:
-    """The second halves of the headers of one frame's pieces; the first is its random number."""
+    """Return the second half of each fragment's header, which follows the frame ID."""
     return tuple([_END.pack(index, count, total) for index in range(count)])
 
 
 @lru_cache(maxsize=_PLANS_MAX)
 def _bodies(count: int, total: int, step: int, skipped: int) -> Struct:
-    """Takes the pieces of a frame out of `skipped` bytes each, all at once."""
+    """Return a Struct that extracts all fragment bodies, skipping `skipped` bytes before each."""
     skip = f"{skipped}x" if skipped else ""
     return Struct(f"{skip}{step}s" * (count - 1) + f"{skip}{total - (count - 1) * step}s")
 
 
 def encode_pieces(frame: int, body: bytes, max_payload: int, lead: bytes = b"") -> DatagramBatch:
-    """`body` in pieces of at most `max_payload` bytes, `lead` and headers included. UsageError."""
+    """Split `body` into packets of at most `max_payload` bytes, each starting with `prefix`.
+
+    Raises:
+        UsageError: If `body` is empty, too large, or needs too many fragments.
+    """
     step = max_payload - len(lead) - PIECE_HEADER_BYTES
     total = len(body)
     count = -(-total // step) if step > 0 else 0
     if not 0 < count <= PIECES_MAX or total > FRAME_BYTES_MAX:
-        raise UsageError(f"frame of {total} bytes in pieces of {max_payload}")
+        raise UsageError(
+            f"cannot split a {total}-byte frame into {max_payload}-byte packets: the limits "
+            f"are {FRAME_BYTES_MAX} bytes and {PIECES_MAX} fragments"
+        )
     parts = [lead + frame.to_bytes(_FRAME_BYTES, "big")] * (3 * count)
     parts[1::3] = _ends(count, total)
     parts[2::3] = _bodies(count, total, min(step, total), 0).unpack(body)
@@ -67,26 +74,33 @@ def encode_pieces(frame: int, body: bytes, max_payload: int, lead: bytes = b"") 
 
 
 def decode_piece(body: Buffer) -> Piece:
-    """One piece; WireError when its numbers cannot be."""
+    """Decode one fragment, or raise `WireError` if its header is inconsistent."""
     size = len(body) - PIECE_HEADER_BYTES
     if size <= 0:
-        raise WireError(f"piece of {len(body)} bytes")
+        raise WireError(
+            f"fragment too short: {len(body)} bytes, expected more than {PIECE_HEADER_BYTES}"
+        )
     frame, index, count, total = _LAYOUT.unpack_from(body)
     if not (index < count <= PIECES_MAX and total <= FRAME_BYTES_MAX):
-        raise WireError(f"piece {index} of {count}, {total} bytes in all")
-    # Every piece but the last has one size, and the last has what remains.
+        raise WireError(
+            f"invalid fragment {index} of {count} for a {total}-byte frame: the limits are "
+            f"{PIECES_MAX} fragments and {FRAME_BYTES_MAX} bytes"
+        )
+    # All fragments have the same size, except that the last holds the remainder.
     step = size if index < count - 1 or count == 1 else (total - size) // (count - 1)
     last = total - (count - 1) * step
     if not 0 < last <= step or size != (last if index == count - 1 else step):
-        raise WireError(f"piece {index} of {count} has {size} of {total} bytes")
+        raise WireError(
+            f"invalid size {size} for fragment {index} of {count} of a {total}-byte frame"
+        )
     return Piece(frame, index, count, total, step, memoryview(body)[PIECE_HEADER_BYTES:])
 
 
 def join_pieces(run: DatagramBatch, lead: int) -> bytes | None:
-    """The body of the frame, if `run` is its pieces, from the first to the last and no others.
+    """Join a batch that consists of exactly one frame's fragments in order, or return None.
 
-    Each has `lead` bytes before its header. Only the header of the first is looked at: what the
-    others are, the seal of the whole must tell. None when it is not that plain.
+    Each fragment header is preceded by `prefix` bytes. Only the first header is checked;
+    authenticating the frame validates the rest.
     """
     data = run.data
     skipped = lead + PIECE_HEADER_BYTES
@@ -101,9 +115,10 @@ def join_pieces(run: DatagramBatch, lead: int) -> bytes | None:
 
 
 def count_run(packets: Sequence[Buffer], at: int, piece: Piece, lead: int) -> int:
-    """How many packets from `at` on, where `piece` was found, go on with its frame: at least 1.
+    """Count the consecutive packets from `offset` that continue the frame of `fragment`.
 
-    Each has the same `lead` bytes before its header; the sizes of the others are not looked at.
+    The result is at least 1. Each fragment header is preceded by `prefix` bytes, and sizes are not
+    checked.
     """
     run = packets[at : at + piece.pieces - piece.number]
     if len(run) == 1:
@@ -114,7 +129,7 @@ def count_run(packets: Sequence[Buffer], at: int, piece: Piece, lead: int) -> in
     if run[1][:size] != start + ends[1]:
         return 1
     heads = [packet[:size] for packet in run]
-    # All at once: per packet this is what costs most after the seal itself.
+    # Compare all headers at once; this is the largest per-packet cost after decryption.
     if b"".join(heads) == start + start.join(ends):
         return len(run)
     strangers = (n for n in range(1, len(run)) if heads[n] != start + ends[n])

@@ -1,8 +1,7 @@
-"""Records: what two nodes tell each other inside a session, several in one packet.
+"""The records that peers exchange inside a session, several per packet.
 
-Interface:   u8 kind, u8 zero, u16 length, body; `encode_records`, `decode_records`.
-Invariants:  known kinds have their exact size; unknown kinds are skipped, so that a newer peer may
-             say more than we understand.
+A record is a u8 type, a zero byte, a u16 length and a body. Known types must have their exact size.
+Unknown types are skipped, for compatibility with newer peers.
 """
 
 from collections.abc import Iterable
@@ -17,11 +16,11 @@ from unisono._engine.limits import UNHEARD_NODES_MAX
 _HEAD: Final = Struct(">BBH")
 assert _HEAD.size == 4
 RECORDS_MAX: Final = 64
-"""Records of one packet."""
+"""The most records allowed in one packet."""
 
 
 class Kind(IntEnum):
-    """Kinds of record."""
+    """The type of a record."""
 
     PAD = 0
     KEY = 1
@@ -37,13 +36,13 @@ class Kind(IntEnum):
 
 
 class Pad(NamedTuple):
-    """Nothing, of some size: makes a probe as large as it has to be."""
+    """Padding that extends an MTU probe to the required size."""
 
     size: int
 
 
 class Key(NamedTuple):
-    """The sender's key of one generation, from `next_counter` on, for `lifetime_ms`."""
+    """A sender key, valid from `next_counter` onwards for `lifetime_ms`."""
 
     generation: int
     key: bytes
@@ -52,25 +51,26 @@ class Key(NamedTuple):
 
 
 class KeyAck(NamedTuple):
-    """The key of this generation has arrived."""
+    """The acknowledgement of a sender key."""
 
     generation: int
 
 
 class NeedKey(NamedTuple):
-    """A frame of this generation came, and its key is not known here."""
+    """A request for the sender key of a frame that could not be decrypted."""
 
     generation: int
 
 
 class Rotate(NamedTuple):
-    """A piece of an authkey for all nodes, under its kid: the operator's rotation.
+    """A chunk of an authkey that is being distributed during key rotation.
 
-    `piece` stands at byte `start` of `size`: the largest key would not fit into one datagram.
+    The chunk starts at byte `start` of a key of `size` bytes; the largest keys do not fit in one
+    datagram.
     """
 
     is_active: bool
-    """Whether handshakes begin with it; else it is the next one, to be accepted."""
+    """Whether this is the active key rather than the next one."""
     kid: bytes
     size: int
     start: int
@@ -78,33 +78,33 @@ class Rotate(NamedTuple):
 
 
 class Ping(NamedTuple):
-    """Is the way over `link` open, and for packets of this size? `time_ns` is the asker's own."""
+    """A heartbeat or MTU probe on `link`, identified by the sender's `time_ns`."""
 
     link: int
     time_ns: int
 
 
 class Pong(NamedTuple):
-    """The answer to a Ping, over the same link."""
+    """The reply to a `Ping`, sent over the same link."""
 
     link: int
     time_ns: int
 
 
 class Bye(NamedTuple):
-    """The sender's daemon ends now, on purpose."""
+    """A notification that the sender is shutting down."""
 
 
 class Spoiled(NamedTuple):
-    """So many of the receiver's frames did not open although all their pieces had come."""
+    """A report that this many of the recipient's frames arrived complete but failed authentication."""
 
     frames: int
 
 
 class Unheard(NamedTuple):
-    """The other nodes that `node` does not hear; the highest version counts.
+    """A report of the nodes that `node` cannot reach; the highest version wins.
 
-    Told by the node itself, and passed on to those that do not hear it.
+    Other nodes relay it to those that cannot reach `node`.
     """
 
     node: int
@@ -114,7 +114,7 @@ class Unheard(NamedTuple):
 
 
 class Peers(NamedTuple):
-    """Where other members are whom the sender hears: packed addresses and ports."""
+    """The packed addresses and ports of other members that the sender can reach."""
 
     places: tuple[tuple[bytes, int], ...]
 
@@ -150,15 +150,15 @@ _PLACE: Final = Struct(">BH")
 assert _PLACE.size == 3
 _ADDRESS_BYTES: Final = (4, 16)
 PLACES_MAX: Final = 48
-"""Of one PEERS, which then fits, sealed, into a datagram of SECURE_PAYLOAD_BYTES_MIN."""
+"""The most addresses per PEERS record, so that it fits in `SECURE_PAYLOAD_BYTES_MIN`."""
 UNHEARD_VERSION_MAX: Final = (1 << 63) - 1
-"""Beyond it there is nothing to count up to."""
+"""The highest valid version of a reachability report."""
 ROTATE_PIECE_BYTES_MAX: Final = 1_024
-"""Fits, sealed, into a datagram of SECURE_PAYLOAD_BYTES_MIN."""
+"""The largest authkey chunk, chosen so that its packet fits in `SECURE_PAYLOAD_BYTES_MIN`."""
 
 
 def encode_records(records: Iterable[Record]) -> bytes:
-    """The body of a PAIR packet, before it is sealed."""
+    """Encode `records` as the plaintext body of a PAIR packet."""
     return b"".join(map(_encode, records))
 
 
@@ -180,23 +180,26 @@ def _encode(record: Record) -> bytes:
 
 
 def decode_records(body: Buffer) -> list[Record]:
-    """The records of an opened PAIR packet, those of unknown kinds left out; WireError."""
+    """Decode the body of a PAIR packet, skipping unknown records; raise `WireError` if malformed."""
     records: list[Record] = []
     at, end = 0, len(body)
     for _ in range(RECORDS_MAX):
         if at == end:
             return records
         if at + _HEAD.size > end:
-            raise WireError(f"record head of {end - at} bytes")
+            raise WireError(f"truncated record header: {end - at} bytes, expected {_HEAD.size}")
         number, zero, length = _HEAD.unpack_from(body, at)
         at += _HEAD.size
         if zero or at + length > end:
-            raise WireError(f"record of kind {number}: {length} of {end - at} bytes, {zero} not 0")
+            raise WireError(
+                f"invalid record of type {number}: length {length} with {end - at} bytes "
+                f"remaining, reserved byte {zero} (expected 0)"
+            )
         if number in _KNOWN:
             records.append(_decode(Kind(number), bytes(body[at : at + length])))
         at += length
     if at != end:
-        raise WireError(f"more than {RECORDS_MAX} records")
+        raise WireError(f"too many records in packet (maximum {RECORDS_MAX})")
     return records
 
 
@@ -211,24 +214,33 @@ def _decode(kind: Kind, body: bytes) -> Record:
         return _decode_peers(body)
     layout = _LAYOUTS[kind]
     if len(body) != layout.size:
-        raise WireError(f"{kind.name} of {len(body)} bytes instead of {layout.size}")
+        raise WireError(
+            f"invalid {kind.name} record size {len(body)}: expected {layout.size} bytes"
+        )
     return _CLASSES[kind](*layout.unpack(body))
 
 
 def _decode_rotate(body: bytes) -> Rotate:
     length = len(body) - _ROTATE.size
     if not 0 < length <= ROTATE_PIECE_BYTES_MAX:
-        raise WireError(f"ROTATE of {len(body)} bytes")
+        raise WireError(
+            f"invalid ROTATE chunk size {length}: expected 1 to {ROTATE_PIECE_BYTES_MAX} bytes"
+        )
     is_active, kid, size, start = _ROTATE.unpack_from(body)
     if start + length > size:
-        raise WireError(f"ROTATE of {length} bytes at {start} of {size}")
+        raise WireError(
+            f"ROTATE chunk of {length} bytes at offset {start} exceeds the key size {size}"
+        )
     return Rotate(is_active, kid, size, start, body[_ROTATE.size :])
 
 
 def _decode_unheard(body: bytes) -> Unheard:
     count, odd = divmod(len(body) - _UNHEARD.size, _NODE_BYTES)
     if odd or not 0 <= count <= UNHEARD_NODES_MAX:
-        raise WireError(f"UNHEARD of {len(body)} bytes")
+        raise WireError(
+            f"invalid UNHEARD record size {len(body)}: expected {_UNHEARD.size} bytes plus at "
+            f"most {UNHEARD_NODES_MAX} node IDs"
+        )
     node, votes, version = _UNHEARD.unpack_from(body)
     ids = body[_UNHEARD.size :]
     nodes = tuple(
@@ -236,7 +248,10 @@ def _decode_unheard(body: bytes) -> Unheard:
         for start in range(0, len(ids), _NODE_BYTES)
     )
     if version > UNHEARD_VERSION_MAX or not node or node in nodes or 0 in nodes:
-        raise WireError(f"UNHEARD of node {node}, version {version}")
+        raise WireError(
+            f"invalid UNHEARD record for node {node}, version {version}: version too high, "
+            "node ID 0, or the node lists itself"
+        )
     return Unheard(node, votes, version, nodes)
 
 
@@ -247,15 +262,18 @@ def _decode_peers(body: bytes) -> Peers:
         length, port = _PLACE.unpack_from(body, at) if at + _PLACE.size <= end else (0, 0)
         at += _PLACE.size + length
         if length not in _ADDRESS_BYTES or at > end or not port:
-            raise WireError(f"PEERS with an address of {length} bytes and port {port}")
+            raise WireError(
+                f"invalid PEERS entry with address length {length} and port {port}: expected "
+                "4 or 16 address bytes and a non-zero port"
+            )
         places.append((body[at - length : at], port))
     if at != end:
-        raise WireError(f"PEERS of {end} bytes")
+        raise WireError(f"too many addresses in {end}-byte PEERS record (maximum {PLACES_MAX})")
     return Peers(tuple(places))
 
 
 def rotate_records(kid: bytes, authkey: bytes, *, is_active: bool) -> list[Rotate]:
-    """The authkey in pieces, each for a packet of its own."""
+    """Split an authkey into records, each of which is sent in its own packet."""
     step, size = ROTATE_PIECE_BYTES_MAX, len(authkey)
     return [
         Rotate(is_active, kid, size, start, authkey[start : start + step])
