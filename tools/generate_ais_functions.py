@@ -1,4 +1,4 @@
-"""docs/reference/ais-functions.md: the functions of the standard as unisono.ais.sa has them.
+"""Generate docs/reference/ais-functions.md from the signatures in `unisono.ais.sa`.
 
 Usage: python -m tools.generate_ais_functions [--check]
 """
@@ -12,18 +12,19 @@ from unisono.ais.sa.constants import CONSTANTS
 TARGET = REFERENCE / "ais-functions.md"
 HEAD = """\
 <!-- Written by tools/generate_ais_functions.py from unisono.ais.sa; do not edit. -->
-# Functions of the AIS standard
+# Standard AIS functions
 
-For programs that are ported: `from unisono.ais import sa`. New programs have less to write with
-[the Python API](python-ais.md), where an example of both is.
+`unisono.ais.sa` provides these functions for porting existing AIS applications. New applications
+should use [the Python API](python-ais.md), which needs less code; that page has examples of both.
 
-A function takes the input parameters, and returns the error code, followed by the output
-parameters, which are None after an error. Asynchronous functions give theirs to the callback.
+Each function takes the standard's input parameters. It returns the error code, followed by the
+output parameters, which are None on failure. Asynchronous functions pass their outputs to a
+callback instead.
 """
 
 
 def text() -> str:
-    """The page."""
+    """Return the page as Markdown."""
     lines = [HEAD]
     functions = [name for name in dir(sa) if name.startswith("sa")]
     for service in ("Clm", "Ckpt", "Evt", "Msg", "Lck", "Tmr"):
@@ -35,7 +36,7 @@ def text() -> str:
 
 
 def plain_constants() -> list[tuple[str, int | bytes]]:
-    """Names with their numbers."""
+    """Return each constant's name and value, with enum members converted to plain integers."""
     return [(name, int(v) if isinstance(v, int) else v) for name, v in CONSTANTS.items()]
 
 

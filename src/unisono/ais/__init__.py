@@ -1,10 +1,11 @@
-"""The AIS services for programs: checkpoints, events, message queues, locks and membership.
+"""The SA Forum AIS services: checkpoints, events, message queues, locks and membership.
 
-Interface:   `connect` for asyncio; `ais.blocking` has the same names without `await`, `ais.sa` the
-             functions of the standard (`saCkptCheckpointOpen`) for programs that are ported.
-Invariants:  whatever is delivered says who sent it, as his node's kernel has told; a lost daemon is
-             ConnectionLost in everything that waits.
-See:         `core` is the connection without I/O; `aio` the source of `blocking` (make rewrite).
+`connect` returns an asyncio session with the local `unisono-aisd`. `ais.blocking` offers the same
+API without `await`, and `ais.sa` offers the standard's function names for ported applications.
+
+Every message and event carries its sender's credentials, as reported by the kernel on the sending
+node. If the daemon is lost and the session cannot reconnect, all waiting calls raise
+`ConnectionLost`.
 """
 
 from typing import TYPE_CHECKING

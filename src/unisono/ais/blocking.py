@@ -1,6 +1,7 @@
-"""The AIS services without `await`: the same names as `unisono.ais`, safe in threads.
+"""The thread-safe blocking API for the AIS services.
 
-See:         all modules but `backend` are made from `unisono.ais._client.aio` (make rewrite).
+It mirrors `unisono.ais`, which also provides the value types. Apart from `backend`, the modules
+behind it are generated from `unisono.ais._client.aio` by `make rewrite`.
 """
 
 from typing import TYPE_CHECKING

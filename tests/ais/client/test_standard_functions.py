@@ -366,7 +366,7 @@ def test_absolute_timer_when_the_clock_is_set_then_expires_by_the_new_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hour, wall = 3_600 * SECOND, [1_000 * SECOND]
-    monkeypatch.setattr(timers, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(timers, "WALL_CLOCK_POLL_SECONDS", 0.01)
     monkeypatch.setattr(timers, "wall_time", lambda: wall[0])
     error, tmr, _ = sa.saTmrInitialize({"saTmrTimerExpiredCallback": print})
     error, _, _ = sa.saTmrTimerStart(tmr, (timers.ABSOLUTE, wall[0] + hour, 0), None)

@@ -1,14 +1,19 @@
-"""The AIS services by the names of the standard, for programs that are ported.
+"""The SA Forum AIS functions under their standard names, for porting existing applications.
 
-    error, ckpt, version = sa.saCkptInitialize({}, sa.VERSION)
-    error, handle = sa.saCkptCheckpointOpen(ckpt, "name", attributes, flags, timeout)
+New applications should use `unisono.ais` instead.
 
-Interface:   each function takes the standard's input parameters in its order, and returns the code,
-             followed by the output parameters if there are any (None after an error). Times are
-             nanoseconds. `saCkptInitialize` and the like take callbacks by their names.
-Invariants:  the functions are made from `tables`; those that need more stand in `calls` and
-             `timers`.
-See:         new programs use `unisono.ais`.
+Each function takes the standard's input parameters in order. It returns the error code, followed by
+any output parameters, which are None on failure. Times are in nanoseconds. The `sa...Initialize`
+functions take a dictionary that maps callback names to callables. `usage` shows a function's
+signature.
+
+Example:
+    >>> error, clm, version = sa.saClmInitialize({}, sa.VERSION)
+    >>> error, member = sa.saClmClusterNodeGet(clm, 1, sa.SA_TIME_END)
+    >>> error == sa.SA_AIS_OK
+    True
+    >>> sa.saClmFinalize(clm) == sa.SA_AIS_OK
+    True
 """
 
 from collections.abc import Callable
@@ -25,8 +30,8 @@ from unisono.ais.sa.tables import FUNCTIONS
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError
-"""Equal numbers."""
-assert limits.LIMITS  # it has added its functions to the others
+"""The standard's error codes, which have the same values as Corosync's."""
+assert limits.LIMITS  # importing the module registers its functions
 _CALLS: Final = {**calls.CALLS, **timers.CALLS}
 
 
@@ -38,54 +43,76 @@ def message(
     sender_name: Name = b"",
     priority: int = 3,
 ) -> Send:
-    """What the standard calls SaMsgMessageT, to be sent or to reply with."""
+    """Create an SaMsgMessageT for the send and reply functions.
+
+    Args:
+        data: The message body.
+        type: An application-defined message type.
+        version: An application-defined message version.
+        sender_name: An unverified name for the sender.
+        priority: From 0 (highest) to 3 (lowest).
+
+    Returns:
+        An opaque message object.
+    """
     return Send(b"", data, priority, type, version, encoded(sender_name))
 
 
 def __getattr__(name: str) -> Any:
-    """A function or constant of the standard."""
+    """Return a standard constant or function, creating the function on first use."""
     if name in CONSTANTS:
         return CONSTANTS[name]
-    made = _CALLS.get(name) or _make(name)
-    if made is None:
-        raise AttributeError(f"AIS has no function {name!r} here")
-    made.__name__, made.__doc__ = name, usage(name)
-    globals()[name] = made
-    return made
+    function = _CALLS.get(name) or _build_function(name)
+    if function is None:
+        raise AttributeError(f"module 'unisono.ais.sa' has no function or constant {name!r}")
+    function.__name__, function.__doc__ = name, usage(name)
+    globals()[name] = function
+    return function
 
 
 def __dir__() -> list[str]:
-    asynchronous = [f"{name}Async" for name, row in FUNCTIONS.items() if row.callback]
+    asynchronous = [f"{name}Async" for name, spec in FUNCTIONS.items() if spec.callback]
     return sorted({*__all__, *CONSTANTS, *_CALLS, *FUNCTIONS, *asynchronous})
 
 
 def usage(name: str) -> str:
-    """Parameters of a function, and what it returns."""
-    row = FUNCTIONS.get(name) or FUNCTIONS.get(name.removesuffix("Async"))
-    if name in _CALLS or row is None:
+    """Return a standard function's parameters and return values as a one-line signature.
+
+    Args:
+        name: The function's name.
+
+    Raises:
+        KeyError: If there is no such function.
+
+    Example:
+        >>> sa.usage("saCkptFinalize")
+        'saCkptFinalize(handle) -> error'
+    """
+    spec = FUNCTIONS.get(name) or FUNCTIONS.get(name.removesuffix("Async"))
+    if name in _CALLS or spec is None:
         parameters = list(signature(_CALLS[name]).parameters)
         if not name.endswith("Initialize"):
             parameters[0] = "handle"
-        gives = getattr(_CALLS[name], "gives", "handle version")
+        output_names = getattr(_CALLS[name], "output_names", "handle version")
     else:
-        parameters = list(signature(row.request).parameters)[row.is_about_opening :]
-        gives = row.gives
+        parameters = list(signature(spec.request).parameters)[spec.takes_object :]
+        output_names = spec.output_names
         if name not in FUNCTIONS:
-            if row.timeout is not None:
-                del parameters[row.timeout]
+            if spec.timeout is not None:
+                del parameters[spec.timeout]
             parameters.insert(0, "invocation")
-            gives = ""
+            output_names = ""
         parameters.insert(0, "handle")
-    return f"{name}({', '.join(parameters)}) -> {', '.join(('error', *gives.split()))}"
+    return f"{name}({', '.join(parameters)}) -> {', '.join(('error', *output_names.split()))}"
 
 
-def _make(name: str) -> Callable[..., Any] | None:
-    row = FUNCTIONS.get(name)
-    if row is not None:
-        return _bind(row, call)
-    row = FUNCTIONS.get(name.removesuffix("Async"))
-    return _bind(row, call_async) if row is not None and row.callback else None
+def _build_function(name: str) -> Callable[..., Any] | None:
+    spec = FUNCTIONS.get(name)
+    if spec is not None:
+        return _bind(spec, call)
+    spec = FUNCTIONS.get(name.removesuffix("Async"))
+    return _bind(spec, call_async) if spec is not None and spec.callback else None
 
 
-def _bind(row: Function, how: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda handle, *arguments: how(row, handle, *arguments)
+def _bind(spec: Function, caller: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda handle, *arguments: caller(spec, handle, *arguments)

@@ -1,6 +1,7 @@
-"""Functions of the standard that are more than one request: life cycle, tracking, events, locks.
+"""Standard functions that need more than a single request.
 
-Interface:   `CALLS`, by name; `function` adds one.
+These cover the service lifecycle, tracking, section iteration, event objects and locks. The
+`standard_function` decorator registers each of them in `CALLS`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,41 +19,46 @@ from unisono.ais.sa.service import (
     VERSION,
     Function,
     Invocation,
-    Opening,
+    ObjectHandle,
     Service,
-    find_opening,
+    find_object,
     find_service,
 )
 
 CALLS: Final[dict[str, Callable[..., Any]]] = {}
 
 
-def function(name: str, gives: str = "") -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Make a function that returns a code, and its output parameters, of one that raises."""
-    outs = len(gives.split())
+def standard_function(
+    name: str, output_names: str = ""
+) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Register a function under `name`, converting its exceptions to error codes.
+
+    `output_names` lists its output parameters, separated by spaces.
+    """
+    output_count = len(output_names.split())
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
-        def coded(*arguments: Any, **more: Any) -> Any:
+        def wrapper(*arguments: Any, **kwargs: Any) -> Any:
             try:
-                result = function(*arguments, **more)
-            except ClusterError as reason:
-                return (reason.code, *[None] * outs) if outs else reason.code
+                result = function(*arguments, **kwargs)
+            except ClusterError as error:
+                return (error.code, *[None] * output_count) if output_count else error.code
             except UsageError:
                 code = CsError.INVALID_PARAM
-                return (code, *[None] * outs) if outs else code
-            if not outs:
+                return (code, *[None] * output_count) if output_count else code
+            if not output_count:
                 return CsError.OK
-            return (CsError.OK, *(result if outs > 1 else (result,)))
+            return (CsError.OK, *(result if output_count > 1 else (result,)))
 
-        coded.gives = gives  # type: ignore[attr-defined]  # for `usage`
-        CALLS[name] = coded
-        return coded
+        wrapper.output_names = output_names  # type: ignore[attr-defined]  # read by usage()
+        CALLS[name] = wrapper
+        return wrapper
 
     return decorate
 
 
-# -- life cycle ------------------------------------------------------------------------------------
+# -- lifecycle ---------------------------------------------------------------------------------
 
 
 def _initialize(
@@ -62,170 +68,183 @@ def _initialize(
     *,
     instance: str | None = None,
 ) -> Any:
-    """`callbacks` by name. The service's handle, and the version that is supported."""
+    """Connect to the daemon and return the error code, service handle and supported version."""
     if version[0] != VERSION[0] or version[1] > VERSION[1]:
         return CsError.VERSION, None, VERSION
     try:
         service = Service(name, callbacks or {}, instance)
-    except ClusterError as reason:
-        return reason.code, None, VERSION
-    service.read_notice = _on_notice
+    except ClusterError as error:
+        return error.code, None, VERSION
+    service.on_notification = _on_notification
     return CsError.OK, service.handle, VERSION
 
 
 def _finalize(handle: int) -> None:
     service = find_service(handle)
     service.close()
-    for event in [each for each, found in _event_handles.items() if found.service is service]:
+    for event in [each for each, item in _event_handles.items() if item.service is service]:
         del _event_handles[event]
 
 
-def _add_life_cycle(name: str) -> None:
+def _add_lifecycle(name: str) -> None:
     CALLS[f"sa{name}Initialize"] = partial(_initialize, name)
-    function(f"sa{name}SelectionObjectGet", "descriptor")(
+    standard_function(f"sa{name}SelectionObjectGet", "descriptor")(
         lambda handle: find_service(handle).fileno()
     )
-    function(f"sa{name}Dispatch")(lambda handle, flag: find_service(handle).dispatch(flag))
-    function(f"sa{name}Finalize")(_finalize)
+    standard_function(f"sa{name}Dispatch")(lambda handle, flag: find_service(handle).dispatch(flag))
+    standard_function(f"sa{name}Finalize")(_finalize)
 
 
 for _name in ("Clm", "Ckpt", "Evt", "Msg", "Lck"):
-    _add_life_cycle(_name)
+    _add_lifecycle(_name)
 
 
-_ABOUT_OPENINGS: Final = (msg.MessageArrived, msg.GroupMembers, lck.LockWanted)
-"""Notices that can come before the program has a number for what they are about."""
+_OBJECT_NOTIFICATIONS: Final = (msg.MessageArrived, msg.GroupMembers, lck.LockWanted)
+"""Notifications that can arrive before the object they refer to has been given a handle."""
 
 
-def _on_notice(service: Service, notice: Any) -> None:
-    """Which callback it is for."""
-    if isinstance(notice, _ABOUT_OPENINGS) and not service.own(notice[0]):
-        service.early.append(notice)
+def _on_notification(service: Service, notice: Any) -> None:
+    """Schedule the callback for a notification."""
+    if isinstance(notice, _OBJECT_NOTIFICATIONS) and not service.handle_for(notice[0]):
+        service.early_notifications.append(notice)
         return
     match notice:
         case evt.EventDelivered(handle, subscription, event):
-            made = Event(service, handle, event)
+            received = Event(service, handle, event)
             callback = "saEvtEventDeliverCallback"
-            service.later(callback, subscription, made.handle, len(event.data))
+            service.schedule_callback(callback, subscription, received.handle, len(event.data))
         case msg.MessageArrived(handle):
-            service.later("saMsgMessageReceivedCallback", service.own(handle))
+            service.schedule_callback("saMsgMessageReceivedCallback", service.handle_for(handle))
         case msg.GroupMembers(handle, members, size):
-            group = _tracked(service, handle)
+            group = _tracked_group_name(service, handle)
             if group is not None:
-                service.later("saMsgQueueGroupTrackCallback", group, members, size, CsError.OK)
+                service.schedule_callback(
+                    "saMsgQueueGroupTrackCallback", group, members, size, CsError.OK
+                )
         case lck.LockWanted(lock, held, wanted, signal):
-            service.later("saLckLockWaiterCallback", signal, service.own(lock), held, wanted)
+            service.schedule_callback(
+                "saLckLockWaiterCallback", signal, service.handle_for(lock), held, wanted
+            )
         case clm.ClusterView():
-            service.later("saClmClusterTrackCallback", notice, notice.members, CsError.OK)
+            service.schedule_callback(
+                "saClmClusterTrackCallback", notice, notice.members, CsError.OK
+            )
         case ckpt.SectionsChanged(handle, sections):
-            service.later("saCkptTrackCallback", service.own(handle), sections)
+            service.schedule_callback("saCkptTrackCallback", service.handle_for(handle), sections)
 
 
-# -- CLM, and groups of queues: tracking -----------------------------------------------------------
+# -- CLM and queue group tracking --------------------------------------------------------------
 
 
-@function("saClmClusterTrack", "view")
+@standard_function("saClmClusterTrack", "view")
 def track_cluster(handle: int, flags: int, items_max: int | None = None) -> Any:
-    """The view, if there is space for `items_max` nodes (-1: all); else the callback gets it."""
+    """Track the cluster membership.
+
+    The current view is returned if `items_max` is given (-1 for no limit), and passed to the
+    callback otherwise.
+    """
     service = find_service(handle)
     has_callback = "saClmClusterTrackCallback" in service.callbacks
     if items_max is None and flags & clm.Track.CURRENT:
-        service.needs("saClmClusterTrackCallback")
+        service.require_callback("saClmClusterTrackCallback")
     space = clm.ANY_NUMBER if items_max is None else items_max
     view = service.ask(clm.TrackCluster(flags, has_callback, space))
     if not flags & clm.Track.CURRENT:
         return None
     if items_max is None:
-        service.later("saClmClusterTrackCallback", view, view.members, CsError.OK)
-        service.mark()
+        service.schedule_callback("saClmClusterTrackCallback", view, view.members, CsError.OK)
+        service.update_readiness()
         return None
     return view
 
 
-@function("saMsgQueueGroupTrack", "members")
+@standard_function("saMsgQueueGroupTrack", "members")
 def track_group(handle: int, name: Name, flags: int, *, has_buffer: bool = False) -> Any:
-    """The members, if there is a buffer for them; else the callback gets them."""
+    """Track a queue group.
+
+    The current members are returned if `has_buffer` is True, and passed to the callback otherwise.
+    """
     service = find_service(handle)
     if not has_buffer or flags & ~msg.GroupTrack.CURRENT:
-        service.needs("saMsgQueueGroupTrackCallback")
-    found = service.ask(msg.TrackGroup(encoded(name), flags))
-    if found.handle:
-        stop_group(handle, name)  # another call replaces what was wanted
-        Opening(service, found.handle, encoded(name))
+        service.require_callback("saMsgQueueGroupTrackCallback")
+    result = service.ask(msg.TrackGroup(encoded(name), flags))
+    if result.handle:
+        stop_group(handle, name)  # a new call replaces the previous one
+        ObjectHandle(service, result.handle, encoded(name))
     if not flags & msg.GroupTrack.CURRENT:
         return None
     if not has_buffer:
-        arguments = encoded(name), found.members, found.size, CsError.OK
-        service.later("saMsgQueueGroupTrackCallback", *arguments)
-        service.mark()
+        arguments = encoded(name), result.members, result.size, CsError.OK
+        service.schedule_callback("saMsgQueueGroupTrackCallback", *arguments)
+        service.update_readiness()
         return None
-    return found.members
+    return result.members
 
 
-@function("saMsgQueueGroupTrackStop")
+@standard_function("saMsgQueueGroupTrackStop")
 def stop_group(handle: int, name: Name) -> None:
-    """No more callbacks about this group. NOT_EXIST if it is not tracked."""
+    """Stop tracking a queue group. Fails with NOT_EXIST if it is not being tracked."""
     service = find_service(handle)
-    for opening in list(service.openings.values()):
-        if opening.name == encoded(name):
-            opening.forget()
-            service.ask(Close(opening.number))
+    for tracked in list(service.objects.values()):
+        if tracked.name == encoded(name):
+            tracked.invalidate()
+            service.ask(Close(tracked.number))
             return
     raise ClusterError(CsError.NOT_EXIST)
 
 
-def _tracked(service: Service, number: int) -> Any:
-    names = (each.name for each in list(service.openings.values()) if each.number == number)
+def _tracked_group_name(service: Service, number: int) -> Any:
+    names = (each.name for each in list(service.objects.values()) if each.number == number)
     return next(names, None)
 
 
-# -- CKPT: iterations ------------------------------------------------------------------------------
+# -- CKPT section iteration --------------------------------------------------------------------
 
 
-@function("saCkptSectionIterationInitialize", "iteration")
+@standard_function("saCkptSectionIterationInitialize", "iteration")
 def begin_iteration(handle: int, chosen: int, time: int = 0) -> int:
-    """The names are those of now."""
+    """Start iterating over the sections that exist at the time of the call."""
     if chosen not in list(ckpt.SectionFilter):
         raise ClusterError(CsError.INVALID_PARAM)
-    checkpoint = find_opening(handle)
+    checkpoint = find_object(handle)
     request = ckpt.Iterate(checkpoint.number, ckpt.SectionFilter(chosen), time)
     names = checkpoint.service.ask(request).sections
-    return Opening(checkpoint.service, checkpoint.number, list(names)).handle
+    return ObjectHandle(checkpoint.service, checkpoint.number, list(names)).handle
 
 
-@function("saCkptSectionIterationNext", "section")
+@standard_function("saCkptSectionIterationNext", "section")
 def next_section(handle: int) -> Any:
-    """The next section that is still there; NO_SECTIONS at the end."""
-    iteration = find_opening(handle)
+    """Return the next section that still exists. Fails with NO_SECTIONS at the end."""
+    iteration = find_object(handle)
     names = iteration.name
     while names:
-        some = tuple(names[:AIS_PARTS_MAX])
+        batch = tuple(names[:AIS_PARTS_MAX])
         try:
-            section = iteration.service.ask(ckpt.NextSection(iteration.number, some))
-        except ClusterError as reason:
-            if reason.code is not CsError.NO_SECTIONS:
+            section = iteration.service.ask(ckpt.NextSection(iteration.number, batch))
+        except ClusterError as error:
+            if error.code is not CsError.NO_SECTIONS:
                 raise
-            del names[: len(some)]
+            del names[: len(batch)]
             continue
         del names[: section.position + 1]
         return section
     raise ClusterError(CsError.NO_SECTIONS)
 
 
-@function("saCkptSectionIterationFinalize")
+@standard_function("saCkptSectionIterationFinalize")
 def end_iteration(handle: int) -> None:
-    """Nothing is left of it."""
-    find_opening(handle).forget()
+    """Invalidate the iteration handle."""
+    find_object(handle).invalidate()
 
 
-# -- EVT: events as objects ------------------------------------------------------------------------
+# -- EVT event objects -------------------------------------------------------------------------
 
 _events: Final = count(1)
 _event_handles: Final[dict[int, "Event"]] = {}
 
 
 class Attributes(NamedTuple):
-    """Of an event."""
+    """The attributes of an event that is to be published."""
 
     patterns: tuple[bytes, ...] = ()
     priority: int = evt.LOWEST_PRIORITY
@@ -234,12 +253,12 @@ class Attributes(NamedTuple):
 
 
 class Event:
-    """One that the program makes, or has got."""
+    """An event that the application has allocated or received."""
 
     def __init__(self, service: Service, channel: int, received: evt.Event | None = None) -> None:
         self.service = service
         self.channel = channel
-        """By the daemon's number."""
+        """The session's handle for the channel."""
         self.received = received
         self.attributes = Attributes()
         self.handle = next(_events)
@@ -247,95 +266,99 @@ class Event:
 
 
 def find_event(handle: int) -> Event:
-    """Of this handle. ClusterError BAD_HANDLE."""
-    found = _event_handles.get(handle)
-    if found is None or not found.service.is_open:
+    """Return the event for `handle`, or raise ClusterError with code BAD_HANDLE."""
+    event_object = _event_handles.get(handle)
+    if event_object is None or not event_object.service.is_open:
         raise ClusterError(CsError.BAD_HANDLE)
-    return found
+    return event_object
 
 
-@function("saEvtEventAllocate", "event")
+@standard_function("saEvtEventAllocate", "event")
 def allocate_event(handle: int) -> int:
-    """A new event for this channel."""
-    channel = find_opening(handle)
+    """Allocate an event for publication on the channel."""
+    channel = find_object(handle)
     return Event(channel.service, channel.number).handle
 
 
-@function("saEvtEventFree")
+@standard_function("saEvtEventFree")
 def free_event(handle: int) -> None:
-    """The program needs it no more."""
+    """Invalidate the event handle."""
     find_event(handle)
     del _event_handles[handle]
 
 
-@function("saEvtEventAttributesSet")
+@standard_function("saEvtEventAttributesSet")
 def set_attributes(
     handle: int, patterns: Sequence[bytes], priority: int, retention: int, publisher: Name = b""
 ) -> None:
-    """Of an event that the program makes."""
-    found = find_event(handle)
-    if found.received:
-        raise ClusterError(CsError.ACCESS, "an event that was received cannot be changed")
+    """Set the attributes of an allocated event."""
+    event_object = find_event(handle)
+    if event_object.received:
+        raise ClusterError(CsError.ACCESS, "cannot change the attributes of a received event")
     if not 0 <= priority <= evt.LOWEST_PRIORITY:
         raise ClusterError(CsError.INVALID_PARAM)
-    found.attributes = Attributes(tuple(patterns), priority, retention, encoded(publisher))
+    event_object.attributes = Attributes(tuple(patterns), priority, retention, encoded(publisher))
 
 
-@function("saEvtEventAttributesGet", "patterns priority retention publisher published number")
+@standard_function(
+    "saEvtEventAttributesGet", "patterns priority retention publisher published number"
+)
 def get_attributes(handle: int) -> tuple[Any, ...]:
-    """Patterns, priority, retention, publisher's name, time, number."""
-    found = find_event(handle)
-    if (event := found.received) is None:
-        return (*found.attributes, clm.UNKNOWN_TIME, 0)
+    """Return an event's patterns, priority, retention, publisher name, publish time and ID."""
+    event_object = find_event(handle)
+    if (event := event_object.received) is None:
+        return (*event_object.attributes, clm.UNKNOWN_TIME, 0)
     return (
         event.patterns, event.priority, event.retention, event.claim, event.published, event.ident,
     )  # fmt: skip
 
 
-@function("saEvtEventDataGet", "data")
+@standard_function("saEvtEventDataGet", "data")
 def get_data(handle: int) -> bytes:
-    """Of an event that was received."""
-    found = find_event(handle)
-    if found.received is None:
+    """Return the data of a received event."""
+    event_object = find_event(handle)
+    if event_object.received is None:
         raise ClusterError(CsError.BAD_HANDLE)
-    return found.received.data
+    return event_object.received.data
 
 
-@function("saEvtEventSenderGet", "sender")
+@standard_function("saEvtEventSenderGet", "sender")
 def get_sender(handle: int) -> Any:
-    """Not in the standard: who published it, as his node's kernel says."""
-    found = find_event(handle)
-    if found.received is None:
+    """Return the publisher's kernel-verified credentials. This is an extension to the standard."""
+    event_object = find_event(handle)
+    if event_object.received is None:
         raise ClusterError(CsError.BAD_HANDLE)
-    return found.received.sender
+    return event_object.received.sender
 
 
-@function("saEvtEventPublish", "number")
+@standard_function("saEvtEventPublish", "number")
 def publish_event(handle: int, data: bytes = b"") -> Any:
-    """The event's number."""
-    found = find_event(handle)
-    patterns, priority, retention, publisher = found.attributes
-    request = evt.Publish(found.channel, patterns, data, priority, retention, publisher)
-    return found.service.ask(request).event
+    """Publish an allocated event and return its ID."""
+    event_object = find_event(handle)
+    patterns, priority, retention, publisher = event_object.attributes
+    request = evt.Publish(event_object.channel, patterns, data, priority, retention, publisher)
+    return event_object.service.ask(request).event
 
 
-@function("saEvtEventSubscribe")
+@standard_function("saEvtEventSubscribe")
 def subscribe(handle: int, filters: Sequence[tuple[int, bytes]], subscription: int) -> None:
-    """The standard knows no filter by sender: everybody whom the channel admits."""
-    channel = find_opening(handle)
-    channel.service.needs("saEvtEventDeliverCallback")
-    if any(kind not in list(evt.FilterKind) for kind, _ in filters):
+    """Subscribe to events from all senders, since the standard cannot filter by sender."""
+    channel = find_object(handle)
+    channel.service.require_callback("saEvtEventDeliverCallback")
+    if any(filter_type not in list(evt.FilterKind) for filter_type, _ in filters):
         raise ClusterError(CsError.INVALID_PARAM)
-    made = tuple(evt.Filter(evt.FilterKind(kind), data) for kind, data in filters)
-    channel.service.ask(evt.Subscribe(channel.number, subscription, made, EVERYBODY))
+    converted = tuple(
+        evt.Filter(evt.FilterKind(filter_type), data) for filter_type, data in filters
+    )
+    channel.service.ask(evt.Subscribe(channel.number, subscription, converted, EVERYBODY))
 
 
 # -- LCK -------------------------------------------------------------------------------------------
 
 
-@function("saLckOptionCheck", "options")
+@standard_function("saLckOptionCheck", "options")
 def check_options(handle: int) -> int:
-    """Orphans and the search for deadlocks."""
+    """Return the supported options: orphan locks and deadlock detection."""
     find_service(handle)
     return 3
 
@@ -346,29 +369,32 @@ def _check_lock(mode: int) -> lck.LockMode:
     return lck.LockMode(mode)
 
 
-@function("saLckResourceLock", "lock status")
+@standard_function("saLckResourceLock", "lock status")
 def lock_resource(
     handle: int, mode: int, flags: int = 0, signal: int = 0, timeout: int = END
 ) -> tuple[int | None, LockStatus]:
-    """The lock's handle, and what became of the request."""
-    resource = find_opening(handle)
+    """Acquire a lock, and return its handle and the lock status."""
+    resource = find_object(handle)
     request = lck.Lock(resource.number, _check_lock(mode), flags, signal, timeout)
     locked = resource.service.ask(request, timeout)
-    lock = Opening(resource.service, locked.lock).handle if locked.lock else None
+    lock = ObjectHandle(resource.service, locked.lock).handle if locked.lock else None
     return lock, locked.status
 
 
 _GRANT: Final = Function(
-    lambda: None, lambda result: (result.status,), callback="saLckLockGrantCallback", gives="status"
+    lambda: None,
+    lambda result: (result.status,),
+    callback="saLckLockGrantCallback",
+    output_names="status",
 )
 
 
-@function("saLckResourceLockAsync", "lock")
+@standard_function("saLckResourceLockAsync", "lock")
 def begin_lock(handle: int, invocation: int, signal: int, mode: int, flags: int = 0) -> int:
-    """The lock's handle, which means something when the callback says that it is granted."""
-    resource = find_opening(handle)
-    resource.service.needs(_GRANT.callback)
+    """Request a lock and return its handle, which is valid once the callback reports a grant."""
+    resource = find_object(handle)
+    resource.service.require_callback(_GRANT.callback)
     request = lck.Lock(resource.number, _check_lock(mode), flags, signal)
-    lock = Opening(resource.service, 0)
+    lock = ObjectHandle(resource.service, 0)
     resource.service.begin(request, Invocation(_GRANT, invocation, lock))
     return lock.handle

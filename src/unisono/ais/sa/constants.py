@@ -1,4 +1,4 @@
-"""Constants of the standard, by service; the numbers are those that the requests have."""
+"""The standard's constants. Their values are the ones used on the wire."""
 
 from typing import Final
 

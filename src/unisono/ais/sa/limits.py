@@ -1,6 +1,6 @@
-"""Functions of the standard about limits, and those that free what the service has allocated.
+"""The standard functions that query limits or free memory.
 
-Interface:   `LIMITS` has the numbers of limits; the functions are added to `calls.CALLS`.
+Importing this module registers them in `calls.CALLS`.
 """
 
 from collections.abc import Callable
@@ -18,11 +18,11 @@ from unisono.ais._limits import (
 )
 from unisono.ais._wire.msg import PRIORITIES, GetQueueStatus
 from unisono.ais._wire.objects import GetLimits, Quota
-from unisono.ais.sa.calls import find_event, function
-from unisono.ais.sa.service import Service, find_opening, find_service
+from unisono.ais.sa.calls import find_event, standard_function
+from unisono.ais.sa.service import Service, find_object, find_service
 
 _MESSAGE_METADATA_BYTES: Final = 0
-"""A message takes nothing of its queue but its data."""
+"""Only a message's data counts towards the capacity of its queue."""
 LIMITS: Final[dict[str, dict[str, tuple[int, int | Quota]]]] = {
     "Evt": {
         "MAX_NUM_CHANNELS": (1, Quota.OBJECTS),
@@ -42,18 +42,21 @@ LIMITS: Final[dict[str, dict[str, tuple[int, int | Quota]]]] = {
     },
     "Lck": {"MAX_NUM_LOCKS": (1, Quota.LOCKS)},
 }
-"""By service and name: the number of the limit, and its value or whose quota it is."""
+"""Each limit's ID and its value or quota, by service and name."""
 
 
 def _add_limits(name: str) -> None:
     values = dict(LIMITS[name].values())
 
-    @function(f"sa{name}LimitGet", "value")
+    @standard_function(f"sa{name}LimitGet", "value")
     def get_limit(handle: int, limit: int) -> int:
-        """Of all users together, where there are several."""
+        """Return a limit. For quotas, this is the total across all users."""
         service = find_service(handle)
         if limit not in values:
-            raise ClusterError(CsError.INVALID_PARAM, f"limits are {min(values)} to {max(values)}")
+            raise ClusterError(
+                CsError.INVALID_PARAM,
+                f"limit ID must be between {min(values)} and {max(values)}, got {limit}",
+            )
         value = values[limit]
         if isinstance(value, Quota):
             return int(service.ask(GetLimits()).limits[value].total)
@@ -64,37 +67,37 @@ for _name in LIMITS:
     _add_limits(_name)
 
 
-@function("saMsgMetadataSizeGet", "size")
+@standard_function("saMsgMetadataSizeGet", "size")
 def get_metadata_size(handle: int) -> int:
-    """What a message takes of a queue besides its data."""
+    """Return the queue capacity that each message uses in addition to its data."""
     find_service(handle)
     return _MESSAGE_METADATA_BYTES
 
 
-@function("saMsgQueueCapacityThresholdsGet", "full free")
+@standard_function("saMsgQueueCapacityThresholdsGet", "full free")
 def get_thresholds(handle: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """As they were set, for each priority."""
-    queue = find_opening(handle)
+    """Return the queue's capacity thresholds for each priority."""
+    queue = find_object(handle)
     areas = queue.service.ask(GetQueueStatus(queue.queue)).areas
     return tuple(each.full for each in areas), tuple(each.free for each in areas)
 
 
 def _add_free(name: str, find: Callable[[int], Any]) -> None:
-    @function(name)
+    @standard_function(name)
     def free(handle: int, _data: Any = None) -> None:
-        """Python frees it; here it is for programs that are ported."""
+        """Only validate the handle; Python frees the memory."""
         find(handle)
 
 
-def _find_either(handle: int) -> Service:
+def _find_service_or_object(handle: int) -> Service:
     try:
         return find_service(handle)
     except ClusterError:
-        return find_opening(handle).service
+        return find_object(handle).service
 
 
-_add_free("saCkptSectionIdFree", _find_either)
-_add_free("saCkptIOVectorElementDataFree", _find_either)
+_add_free("saCkptSectionIdFree", _find_service_or_object)
+_add_free("saCkptIOVectorElementDataFree", _find_service_or_object)
 _add_free("saEvtEventPatternFree", find_event)
 _add_free("saMsgMessageDataFree", find_service)
 _add_free("saMsgQueueGroupNotificationFree", find_service)

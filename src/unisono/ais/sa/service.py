@@ -1,11 +1,10 @@
-"""Handles and callbacks: what the functions of the standard have behind them.
+"""Handles, callback dispatch and table-driven calls for the standard functions.
 
-Interface:   `Function` is a row of the tables; `call` and `call_async` do what it says. `Service`
-             is what `sa...Initialize` makes, a connection of its own; `Opening` whatever is open
-             through it.
-Invariants:  callbacks are called by `dispatch` alone, in the thread that calls it. `fileno` can be
-             read as long as there is something to dispatch. When the daemon starts again, handles
-             and descriptors stay; who waits for an answer of the former one gets TIMEOUT.
+Each `sa...Initialize` call creates a `Service` with its own connection. Callbacks run only in the
+thread that calls `dispatch`, and the service's descriptor is readable whenever one is pending.
+
+Handles and descriptors stay valid across a daemon restart. Asynchronous calls that were in flight
+fail with TIMEOUT.
 """
 
 import os
@@ -32,20 +31,20 @@ from unisono.ais._wire.msg import OpenQueue
 from unisono.ais._wire.objects import Opened
 
 VERSION: Final = ("B", 1, 1)
-"""Of all services but TMR, which has A.1.1."""
+"""The supported version of every service except TMR, which is A.1.1."""
 DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
-_numbers: Final = count(1)
-handles: Final[dict[int, "Service | Opening"]] = {}
-"""Of this process: what the program has numbers for."""
+_handle_numbers: Final = count(1)
+handles: Final[dict[int, "Service | ObjectHandle"]] = {}
+"""All valid handles in this process."""
 
 
-class _Notices(Inbox):
-    """Of a whole service: when nobody dispatches for long, the oldest are lost, and it goes on."""
+class _ServiceInbox(Inbox):
+    """A service's notifications. On overflow it drops the oldest instead of failing."""
 
     __slots__ = ()
 
     def put(self, value: Any) -> None:
-        """The newest."""
+        """Append a notification."""
         if len(self._values) >= AIS_NOTIFICATIONS_UNREAD_MAX and not isinstance(
             value, EventDelivered
         ):
@@ -53,179 +52,181 @@ class _Notices(Inbox):
         super().put(value)
 
 
-class Opening:
-    """Something that was opened through a service, or a lock."""
+class ObjectHandle:
+    """An application handle for an open object, an iteration or a lock."""
 
     def __init__(self, service: "Service", number: int, name: Any = None) -> None:
         self.service = service
         self.number = number
-        """By which the daemon knows it; 0: it does not yet."""
+        """The session's ID for the object, or 0 until the daemon has assigned one."""
         self.name = name
         self.queue = b""
-        """Its name, if it is a queue."""
-        self.handle = next(_numbers)
+        """The queue's name, if the object is a queue."""
+        self.handle = next(_handle_numbers)
         handles[self.handle] = self
-        service.openings[self.handle] = self
+        service.objects[self.handle] = self
         if number:
             service.claim(number)
 
-    def forget(self) -> None:
-        """The program's number means nothing any more."""
+    def invalidate(self) -> None:
+        """Invalidate the handle."""
         handles.pop(self.handle, None)
-        self.service.openings.pop(self.handle, None)
+        self.service.objects.pop(self.handle, None)
 
 
-def _no_outs(_result: Any) -> tuple[Any, ...]:
+def _no_outputs(_result: Any) -> tuple[Any, ...]:
     return ()
 
 
 class Function(NamedTuple):
-    """What a function of the standard asks of the service, and what it returns."""
+    """The description of a standard function that maps to a single request."""
 
     request: Callable[..., Any]
-    """Takes the daemon's number of the opening, if it is about one, and the arguments."""
-    outs: Callable[[Any], tuple[Any, ...]] = _no_outs
-    """The output parameters."""
-    is_about_opening: bool = False
+    """Builds the request from the object's ID, if `takes_object`, and the arguments."""
+    outputs_of: Callable[[Any], tuple[Any, ...]] = _no_outputs
+    """Converts the result to the output parameters."""
+    takes_object: bool = False
     is_close: bool = False
     timeout: int | None = None
-    """Position of the argument that says how long to wait."""
+    """The index of the timeout argument."""
     callback: str = ""
-    """Of the asynchronous form; it gets the invocation, the output parameters and the code."""
-    gives: str = ""
-    """Names of the output parameters, which are None after an error."""
-    has_part: bool = False
-    """The last output parameter is the index of what was wrong."""
-    needs: Callable[[Any], str] | None = None
-    """Which callback the program must have given for such a request, if any."""
+    """The asynchronous form's callback, which gets the invocation, outputs and error code."""
+    output_names: str = ""
+    """The names of the output parameters, separated by spaces."""
+    has_error_index: bool = False
+    """Whether the last output parameter is the index of the failed element."""
+    require_callback: Callable[[Any], str] | None = None
+    """Returns the name of the callback that a request requires, if any."""
 
     @property
-    def outs_count(self) -> int:
-        """Number of output parameters."""
-        return len(self.gives.split())
+    def output_count(self) -> int:
+        """The number of output parameters."""
+        return len(self.output_names.split())
 
 
 class Invocation(NamedTuple):
-    """An asynchronous call that has no answer yet."""
+    """An asynchronous call that is waiting for its response."""
 
-    row: Function
+    spec: Function
     number: int
-    """The program's."""
-    opening: Opening | None
-    """A lock whose handle the program has already."""
+    """The application's invocation ID."""
+    object_handle: ObjectHandle | None
+    """The lock handle that has already been returned to the application, if any."""
     request: Any = None
 
 
 class Service:
-    """One initialized service of a program."""
+    """The state behind a service handle: its connection, objects and pending callbacks."""
 
     def __init__(
         self, name: str, callbacks: Mapping[str, Callable[..., None]], instance: Any
     ) -> None:
         self.name = name
         self.callbacks = dict(callbacks)
-        self.openings: dict[int, Opening] = {}
+        self.objects: dict[int, ObjectHandle] = {}
         self.invocations: dict[tuple[Connection, int], Invocation] = {}
-        """By connection and sequence of their requests."""
+        """Pending asynchronous calls, by connection and sequence number."""
         self.ready: deque[Callable[[], None]] = deque()
-        """Callbacks whose time has come."""
-        self.early: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
-        """Notices about what another thread is opening: the program has no number for it yet."""
-        self.read_notice: Callable[[Service, Any], None] = lambda service, notice: None
+        """Callbacks that are ready to be dispatched."""
+        self.early_notifications: deque[Any] = deque(maxlen=AIS_NOTIFICATIONS_UNREAD_MAX)
+        """Notifications for objects that another thread is still opening."""
+        self.on_notification: Callable[[Service, Any], None] = lambda service, notice: None
         self.session = Session(instance, TIMEOUT_SECONDS, reconnect=True)
         self.session.open()
-        self._inbox = _Notices(AIS_DELIVERY_QUEUE_EVENTS_MAX)
+        self._inbox = _ServiceInbox(AIS_DELIVERY_QUEUE_EVENTS_MAX)
         self.session.connection.core.everything = self._inbox
-        self._turn = threading.RLock()
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._lock = threading.RLock()
+        self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.epoll()
-        self._poll.register(self._wake, select.EPOLLIN)
+        self._poll.register(self._wakeup_fd, select.EPOLLIN)
         self._polled: Connection | None = None
         self.is_open = True
-        self.handle = next(_numbers)
+        self.handle = next(_handle_numbers)
         handles[self.handle] = self
 
     @property
     def connection(self) -> Connection:
-        """That of now."""
+        """The current connection, registered with the service's epoll descriptor."""
         connection = self.session.connection
         if connection is not self._polled and connection.core.lost is None:
-            self._polled = connection  # the kernel has forgotten the former one when it was closed
+            self._polled = connection  # epoll dropped the old socket on close
             self._poll.register(connection.fileno(), select.EPOLLIN)
         return connection
 
     def fileno(self) -> int:
-        """Readable when `dispatch` has something to do."""
-        self.mark()
+        """Return a descriptor that is readable when `dispatch` has work to do."""
+        self.update_readiness()
         return self._poll.fileno()
 
     def close(self) -> None:
-        """All that was opened through it ends; who waits in `dispatch` returns."""
-        for opening in list(self.openings.values()):
-            opening.forget()
+        """Close the connection, invalidate its handles and make any blocked `dispatch` return."""
+        for object_handle in list(self.objects.values()):
+            object_handle.invalidate()
         handles.pop(self.handle, None)
         self.is_open = False
         self.session.close()
-        os.close(self._wake)
+        os.close(self._wakeup_fd)
         self._poll.close()
 
     def ask(self, request: Any, timeout: int | None = None) -> Any:
-        """The result; `timeout` in nanoseconds. Refusal, ClusterError."""
+        """Send a request and return its result, or raise ClusterError. `timeout` is in nanoseconds."""
         wait = 0.0 if timeout is None else max(timeout, 0) / SECOND
         if isinstance(request, Unlock) and self.connection.core.holdings.let_go(request.lock):
-            raise ClusterError(CsError.NOT_EXIST, "the lock has ended with the daemon")
+            raise ClusterError(CsError.NOT_EXIST, "the lock was lost when the daemon disconnected")
         try:
             return self.session.ask_once(request, now() + TIMEOUT_SECONDS + wait)
         finally:
-            self.mark()
+            self.update_readiness()
 
     # -- callbacks ---------------------------------------------------------------------------------
 
-    def needs(self, callback: str) -> None:
-        """ClusterError INIT unless the program has given this callback."""
+    def require_callback(self, callback: str) -> None:
+        """Raise ClusterError with code INIT unless the application has registered `callback`."""
         if callback not in self.callbacks:
-            raise ClusterError(CsError.INIT, f"give {callback} when you initialize the service")
+            raise ClusterError(
+                CsError.INIT, f"{callback} is required: pass it when initializing the service"
+            )
 
-    def later(self, callback: str, *arguments: Any) -> None:
-        """To be called by `dispatch`, if the program wants it."""
+    def schedule_callback(self, callback: str, *arguments: Any) -> None:
+        """Queue a callback for `dispatch`, if the application has registered it."""
         if found := self.callbacks.get(callback):
             self.ready.append(lambda: found(*arguments))
 
     def begin(self, request: Any, invocation: Invocation) -> None:
-        """Ask; the callback gets the answer."""
+        """Send a request whose response will be passed to a callback."""
         connection = self.connection
         number = connection.order(lambda: connection.core.ask(request))
         self.invocations[connection, number] = invocation._replace(request=request)
 
-    def mark(self) -> None:
-        """Make the descriptor readable if something waits that was read already."""
+    def update_readiness(self) -> None:
+        """Make the descriptor readable if work has already been taken from the socket."""
         if not self.is_open:
             return
-        waits = bool(self.ready or self._inbox or any(map(_is_decided, self.invocations)))
+        has_work = bool(self.ready or self._inbox or any(map(_is_finished, self.invocations)))
         with suppress(BlockingIOError):
-            os.eventfd_read(self._wake)
+            os.eventfd_read(self._wakeup_fd)
         if self.ready:
-            self.connection.wake()  # another thread may wait in `dispatch`
-        if waits or self.connection.core.lost is not None:
-            os.eventfd_write(self._wake, 1)
+            self.connection.wake()  # another thread may be blocked in dispatch()
+        if has_work or self.connection.core.lost is not None:
+            os.eventfd_write(self._wakeup_fd, 1)
 
     def dispatch(self, flag: int) -> None:
-        """Call callbacks. ClusterError LIBRARY if the daemon has ended and does not start again."""
+        """Run pending callbacks. Raises ConnectionLost if the daemon exits and does not return."""
         if flag not in (DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING):
-            raise ClusterError(CsError.INVALID_PARAM, "use DISPATCH_ONE, _ALL or _BLOCKING")
+            raise ClusterError(CsError.INVALID_PARAM, f"invalid dispatch flag {flag}")
         while True:
             connection = self.connection
             seen = connection.core.version
             connection.read_now()
             while self._call_next():
                 if flag == DISPATCH_ONE:
-                    self.mark()
+                    self.update_readiness()
                     return
             if self.is_open and connection.core.lost is not None:
                 self._reconnect(connection)
-                continue  # what was missed is told
+                continue  # reconnecting may have queued notifications
             if not self.is_open or flag != DISPATCH_BLOCKING:
-                self.mark()
+                self.update_readiness()
                 return
             connection.progress(seen, None)
 
@@ -233,11 +234,11 @@ class Service:
         try:
             self.session.reconnect(lost, now() + TIMEOUT_SECONDS)
         except ConnectionLost:
-            if self.is_open:  # else another thread has finalized the service
+            if self.is_open:  # otherwise another thread finalized the service
                 raise
 
     def _call_next(self) -> bool:
-        with self._turn:
+        with self._lock:
             if self.is_open:
                 self._collect()
             call = self.ready.popleft() if self.ready and self.is_open else None
@@ -246,120 +247,128 @@ class Service:
         return call is not None
 
     def _collect(self) -> None:
-        """Answers and notices become callbacks, until there is one to call."""
-        for key in [each for each in self.invocations if _is_decided(each)]:
+        """Turn responses and notifications into callbacks until one is ready."""
+        for key in [item for item in self.invocations if _is_finished(item)]:
             connection, number = key
             answer = connection.order(partial(connection.core.forget, number))
             self._finish(self.invocations.pop(key), _UNKNOWN if answer is None else answer)
         while not self.ready and (notice := self.connection.order(self._inbox.take)) is not None:
-            self.read_notice(self, notice)
+            self.on_notification(self, notice)
 
     def _finish(self, invocation: Invocation, answer: Any) -> None:
-        row, number, opening, request = invocation
+        spec, number, object_handle, request = invocation
         try:
             result, code = result_of(answer), CsError.OK
         except Refusal as refusal:
-            self.later(row.callback, number, *[None] * row.outs_count, refusal.code)
+            self.schedule_callback(spec.callback, number, *[None] * spec.output_count, refusal.code)
             return
-        self.later(row.callback, number, *self.outputs(row, result, request, opening), code)
+        self.schedule_callback(
+            spec.callback, number, *self.outputs(spec, result, request, object_handle), code
+        )
 
     def outputs(
-        self, row: Function, result: Any, request: Any, opening: Opening | None = None
+        self, spec: Function, result: Any, request: Any, object_handle: ObjectHandle | None = None
     ) -> tuple[Any, ...]:
-        """What the program gets of a result: its own numbers instead of the daemon's."""
+        """Convert a result to output parameters, replacing object IDs with application handles."""
         match result:
             case Opened(number):
-                new = Opening(self, number)
+                new = ObjectHandle(self, number)
                 if isinstance(request, OpenQueue):
                     new.queue = request.name
                 return (new.handle,)
-            case Locked(number, status) if opening is not None:
-                opening.number = number
+            case Locked(number, status) if object_handle is not None:
+                object_handle.number = number
                 if not number:
-                    opening.forget()
+                    object_handle.invalidate()
                 self.claim(number)
                 return (status,)
-        return row.outs(result)
+        return spec.outputs_of(result)
 
-    def own(self, number: int) -> int:
-        """The program's number for the daemon's."""
-        openings = list(self.openings.values())  # other threads open more
-        return next((each.handle for each in openings if each.number == number), 0)
+    def handle_for(self, number: int) -> int:
+        """Return the application handle for an object ID, or 0 if it has none."""
+        objects = list(self.objects.values())  # other threads may add handles
+        return next((item.handle for item in objects if item.number == number), 0)
 
     def claim(self, number: int) -> None:
-        """The program has a number for it now: tell what came before."""
-        with self._turn:
-            early = [each for each in self.early if each[0] == number]
-            for notice in early:
-                self.early.remove(notice)
-                self.read_notice(self, notice)
-        if early:
-            self.mark()
+        """Deliver the notifications that arrived before object `number` had a handle."""
+        with self._lock:
+            early_notifications = [item for item in self.early_notifications if item[0] == number]
+            for notice in early_notifications:
+                self.early_notifications.remove(notice)
+                self.on_notification(self, notice)
+        if early_notifications:
+            self.update_readiness()
 
 
-_UNKNOWN: Final = Refusal(CsError.TIMEOUT, "the daemon was lost: nobody knows what came of it")
+_UNKNOWN: Final = Refusal(
+    CsError.TIMEOUT, "the daemon disconnected: the outcome of the request is unknown"
+)
 
 
-def _is_decided(invocation: tuple[Connection, int]) -> bool:
-    """Whether there is an answer, or will be none."""
+def _is_finished(invocation: tuple[Connection, int]) -> bool:
+    """Return True if the invocation has a response or will never get one."""
     connection, number = invocation
     return connection.core.has_answer(number) or connection.core.lost is not None
 
 
-# -- calling by the tables -------------------------------------------------------------------------
+# -- table-driven calls ------------------------------------------------------------------------
 
 
 def find_service(handle: int) -> Service:
-    """Of this handle. ClusterError BAD_HANDLE."""
+    """Return the service for `handle`, or raise ClusterError with code BAD_HANDLE."""
     found = handles.get(handle)
     if not isinstance(found, Service):
         raise ClusterError(CsError.BAD_HANDLE)
     return found
 
 
-def find_opening(handle: int) -> Opening:
-    """Of this handle. ClusterError BAD_HANDLE."""
+def find_object(handle: int) -> ObjectHandle:
+    """Return the object for `handle`, or raise ClusterError with code BAD_HANDLE."""
     found = handles.get(handle)
-    if not isinstance(found, Opening):
+    if not isinstance(found, ObjectHandle):
         raise ClusterError(CsError.BAD_HANDLE)
     return found
 
 
-def call(row: Function, handle: int, *arguments: Any) -> Any:
-    """The code, and the output parameters."""
+def call(spec: Function, handle: int, *arguments: Any) -> Any:
+    """Execute a standard function, and return the error code and output parameters."""
     part = None
     try:
-        service, request, opening = _prepare(row, handle, arguments)
-        timeout = None if row.timeout is None else arguments[row.timeout]
+        service, request, object_handle = _prepare(spec, handle, arguments)
+        timeout = None if spec.timeout is None else arguments[spec.timeout]
         result = service.ask(request, timeout)
-    except ClusterError as reason:
-        code = reason.code
-        part = getattr(reason, "part", None)
+    except ClusterError as error:
+        code = error.code
+        part = getattr(error, "part", None)
     except UsageError:
         code = CsError.INVALID_PARAM
     else:
-        if row.is_close and opening is not None:
-            opening.forget()
-        outs = service.outputs(row, result, request)
-        return (CsError.OK, *outs, *[None] * row.has_part) if row.outs_count else CsError.OK
-    nothing: list[Any] = [None] * row.outs_count
-    if row.has_part:
-        nothing[-1] = part
-    return (code, *nothing) if nothing else code
+        if spec.is_close and object_handle is not None:
+            object_handle.invalidate()
+        outputs = service.outputs(spec, result, request)
+        return (
+            (CsError.OK, *outputs, *[None] * spec.has_error_index)
+            if spec.output_count
+            else CsError.OK
+        )
+    empty_outputs: list[Any] = [None] * spec.output_count
+    if spec.has_error_index:
+        empty_outputs[-1] = part
+    return (code, *empty_outputs) if empty_outputs else code
 
 
-def call_async(row: Function, handle: int, invocation: int, *arguments: Any) -> CsError:
-    """The code of the beginning; the callback gets the rest."""
-    if row.timeout is not None:
-        arguments = (*arguments[: row.timeout], _FOREVER, *arguments[row.timeout :])
+def call_async(spec: Function, handle: int, invocation: int, *arguments: Any) -> CsError:
+    """Start an asynchronous call and return its error code. The callback gets the result."""
+    if spec.timeout is not None:
+        arguments = (*arguments[: spec.timeout], _FOREVER, *arguments[spec.timeout :])
     try:
-        service, request, opening = _prepare(row, handle, arguments)
-        service.needs(row.callback)
-        service.begin(request, Invocation(row, invocation, None))
-        if row.is_close and opening is not None:
-            opening.forget()
-    except ClusterError as reason:
-        return reason.code
+        service, request, object_handle = _prepare(spec, handle, arguments)
+        service.require_callback(spec.callback)
+        service.begin(request, Invocation(spec, invocation, None))
+        if spec.is_close and object_handle is not None:
+            object_handle.invalidate()
+    except ClusterError as error:
+        return error.code
     except UsageError:
         return CsError.INVALID_PARAM
     return CsError.OK
@@ -369,12 +378,12 @@ _FOREVER: Final = (1 << 63) - 1
 
 
 def _prepare(
-    row: Function, handle: int, arguments: tuple[Any, ...]
-) -> tuple[Service, Any, Opening | None]:
-    if not row.is_about_opening:
-        service, request = find_service(handle), row.request(*arguments)
-        if row.needs and (callback := row.needs(request)):
-            service.needs(callback)
+    spec: Function, handle: int, arguments: tuple[Any, ...]
+) -> tuple[Service, Any, ObjectHandle | None]:
+    if not spec.takes_object:
+        service, request = find_service(handle), spec.request(*arguments)
+        if spec.require_callback and (callback := spec.require_callback(request)):
+            service.require_callback(callback)
         return service, request, None
-    opening = find_opening(handle)
-    return opening.service, row.request(opening.number, *arguments), opening
+    object_handle = find_object(handle)
+    return object_handle.service, spec.request(object_handle.number, *arguments), object_handle

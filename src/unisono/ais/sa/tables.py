@@ -1,6 +1,6 @@
-"""Functions of the standard that are one request each: how its parameters become the request's.
+"""The standard functions that map to a single request.
 
-`unisono.ais.sa` says how they are called; the first handle is left out here.
+Each entry converts the function's parameters, other than the leading handle, to a request.
 """
 
 from collections.abc import Callable
@@ -15,13 +15,13 @@ from unisono.ais._wire.objects import Close, Kind, Unlink
 from unisono.ais.sa.service import Function
 
 
-def _itself(result: Any) -> tuple[Any, ...]:
+def _as_output(result: Any) -> tuple[Any, ...]:
     return (result,)
 
 
-def _about(request: Callable[..., Any], **more: Any) -> Function:
-    """A function whose first parameter is the handle of something open."""
-    return Function(request, is_about_opening=True, **more)
+def _object_function(request: Callable[..., Any], **kwargs: Any) -> Function:
+    """Describe a function whose first parameter is an object handle."""
+    return Function(request, takes_object=True, **kwargs)
 
 
 def _unlink(kind: Kind) -> Function:
@@ -31,8 +31,8 @@ def _unlink(kind: Kind) -> Function:
 def _open_checkpoint(
     name: Name, attributes: tuple[int, ...] | None, flags: int, timeout: int
 ) -> ckpt.OpenCheckpoint:
-    made = None if attributes is None else CheckpointAttributes(*attributes)
-    return ckpt.OpenCheckpoint(encoded(name), flags, made, timeout=timeout)
+    converted = None if attributes is None else CheckpointAttributes(*attributes)
+    return ckpt.OpenCheckpoint(encoded(name), flags, converted, timeout=timeout)
 
 
 def _create_section(
@@ -45,22 +45,24 @@ def _create_section(
 def _open_queue(
     name: Name, attributes: tuple[int, tuple[int, ...], int] | None, flags: int, timeout: int
 ) -> msg.OpenQueue:
-    made = None
+    converted = None
     if attributes is not None:
         creation, sizes, retention = attributes
-        made = QueueAttributes(tuple(sizes), bool(creation), retention)
-    return msg.OpenQueue(encoded(name), flags, made, timeout=timeout)
+        converted = QueueAttributes(tuple(sizes), bool(creation), retention)
+    return msg.OpenQueue(encoded(name), flags, converted, timeout=timeout)
 
 
 def _open_resource(name: Name, flags: int, timeout: int) -> lck.OpenResource:
     if flags & ~1:
-        raise ClusterError(CsError.BAD_FLAGS, "use SA_LCK_RESOURCE_CREATE")
+        raise ClusterError(
+            CsError.BAD_FLAGS, f"invalid flags {flags:#x}: expected 0 or SA_LCK_RESOURCE_CREATE"
+        )
     return lck.OpenResource(encoded(name), bool(flags), timeout=timeout)
 
 
-def _arrival(request: msg.OpenQueue) -> str:
-    wanted = request.flags & msg.QueueFlag.RECEIVE_CALLBACK
-    return "saMsgMessageReceivedCallback" if wanted else ""
+def _receive_callback(request: msg.OpenQueue) -> str:
+    wants_callback = request.flags & msg.QueueFlag.RECEIVE_CALLBACK
+    return "saMsgMessageReceivedCallback" if wants_callback else ""
 
 
 def _send(to: Name, message: msg.Send, timeout: int) -> msg.Send:
@@ -75,65 +77,83 @@ def _reply(reply: msg.Send, sender: int, timeout: int) -> msg.Reply:
     return msg.Reply(sender, reply.data, reply.type, reply.version, reply.claim, timeout)
 
 
-_close: Final = _about(Close, is_close=True)
+_close: Final = _object_function(Close, is_close=True)
 
 FUNCTIONS: Final[dict[str, Function]] = {
     # -- CLM
     "saClmClusterTrackStop": Function(clm.StopTracking),
     "saClmClusterNodeGet": Function(
-        clm.GetNode, _itself, callback="saClmClusterNodeGetCallback", gives="node", timeout=1
+        clm.GetNode,
+        _as_output,
+        callback="saClmClusterNodeGetCallback",
+        output_names="node",
+        timeout=1,
     ),
     # -- CKPT
     "saCkptCheckpointOpen": Function(
-        _open_checkpoint, callback="saCkptCheckpointOpenCallback", gives="checkpoint", timeout=3
+        _open_checkpoint,
+        callback="saCkptCheckpointOpenCallback",
+        output_names="checkpoint",
+        timeout=3,
     ),
     "saCkptCheckpointClose": _close,
     "saCkptCheckpointUnlink": _unlink(Kind.CHECKPOINT),
-    "saCkptCheckpointRetentionDurationSet": _about(ckpt.SetRetention),
-    "saCkptActiveReplicaSet": _about(ckpt.SetActiveReplica),
-    "saCkptCheckpointStatusGet": _about(ckpt.GetCheckpointStatus, outs=_itself, gives="status"),
-    "saCkptSectionCreate": _about(_create_section, outs=tuple, gives="section"),
-    "saCkptSectionDelete": _about(ckpt.DeleteSection),
-    "saCkptSectionExpirationTimeSet": _about(ckpt.SetExpiration),
-    "saCkptCheckpointWrite": _about(
+    "saCkptCheckpointRetentionDurationSet": _object_function(ckpt.SetRetention),
+    "saCkptActiveReplicaSet": _object_function(ckpt.SetActiveReplica),
+    "saCkptCheckpointStatusGet": _object_function(
+        ckpt.GetCheckpointStatus, outputs_of=_as_output, output_names="status"
+    ),
+    "saCkptSectionCreate": _object_function(
+        _create_section, outputs_of=tuple, output_names="section"
+    ),
+    "saCkptSectionDelete": _object_function(ckpt.DeleteSection),
+    "saCkptSectionExpirationTimeSet": _object_function(ckpt.SetExpiration),
+    "saCkptCheckpointWrite": _object_function(
         lambda number, parts: ckpt.Write(
             number, tuple(Part(encoded(name), offset, data) for name, data, offset in parts)
         ),
-        gives="index", has_part=True,
+        output_names="index",
+        has_error_index=True,
     ),
-    "saCkptSectionOverwrite": _about(ckpt.Overwrite),
-    "saCkptCheckpointRead": _about(
+    "saCkptSectionOverwrite": _object_function(ckpt.Overwrite),
+    "saCkptCheckpointRead": _object_function(
         lambda number, ranges: ckpt.Read(number, tuple(Range(*each) for each in ranges)),
-        outs=tuple, gives="data index", has_part=True,
+        outputs_of=tuple,
+        output_names="data index",
+        has_error_index=True,
     ),
-    "saCkptCheckpointSynchronize": _about(
+    "saCkptCheckpointSynchronize": _object_function(
         ckpt.Synchronize, callback="saCkptCheckpointSynchronizeCallback", timeout=0
     ),
-    "saCkptCheckpointTrack": _about(lambda number: ckpt.TrackSections(number, True)),
-    "saCkptCheckpointTrackStop": _about(lambda number: ckpt.TrackSections(number, False)),
+    "saCkptCheckpointTrack": _object_function(lambda number: ckpt.TrackSections(number, True)),
+    "saCkptCheckpointTrackStop": _object_function(lambda number: ckpt.TrackSections(number, False)),
     # -- EVT
     "saEvtChannelOpen": Function(
         lambda name, flags, timeout: evt.OpenChannel(encoded(name), flags, timeout=timeout),
-        callback="saEvtChannelOpenCallback", gives="channel", timeout=2,
+        callback="saEvtChannelOpenCallback",
+        output_names="channel",
+        timeout=2,
     ),
     "saEvtChannelClose": _close,
     "saEvtChannelUnlink": _unlink(Kind.CHANNEL),
-    "saEvtEventUnsubscribe": _about(evt.Unsubscribe),
-    "saEvtEventRetentionTimeClear": _about(evt.ClearRetention),
+    "saEvtEventUnsubscribe": _object_function(evt.Unsubscribe),
+    "saEvtEventRetentionTimeClear": _object_function(evt.ClearRetention),
     # -- MSG
     "saMsgQueueOpen": Function(
-        _open_queue, callback="saMsgQueueOpenCallback", gives="queue", timeout=3, needs=_arrival
+        _open_queue,
+        callback="saMsgQueueOpenCallback",
+        output_names="queue",
+        timeout=3,
+        require_callback=_receive_callback,
     ),
     "saMsgQueueClose": _close,
     "saMsgQueueStatusGet": Function(
-        lambda name: msg.GetQueueStatus(encoded(name)), _itself, gives="status"
+        lambda name: msg.GetQueueStatus(encoded(name)), _as_output, output_names="status"
     ),
-    "saMsgQueueRetentionTimeSet": _about(msg.SetQueueRetention),
+    "saMsgQueueRetentionTimeSet": _object_function(msg.SetQueueRetention),
     "saMsgQueueUnlink": _unlink(Kind.QUEUE),
-    "saMsgQueueCapacityThresholdsSet": _about(msg.SetThresholds),
-    "saMsgQueueGroupCreate": Function(
-        lambda name, policy: msg.CreateGroup(encoded(name), policy)
-    ),
+    "saMsgQueueCapacityThresholdsSet": _object_function(msg.SetThresholds),
+    "saMsgQueueGroupCreate": Function(lambda name, policy: msg.CreateGroup(encoded(name), policy)),
     "saMsgQueueGroupInsert": Function(
         lambda group, queue: msg.InsertQueue(encoded(group), encoded(queue))
     ),
@@ -142,23 +162,27 @@ FUNCTIONS: Final[dict[str, Function]] = {
     ),
     "saMsgQueueGroupDelete": _unlink(Kind.GROUP),
     "saMsgMessageSend": Function(_send, callback="saMsgMessageDeliveredCallback", timeout=2),
-    "saMsgMessageGet": _about(
-        msg.Get, outs=lambda got: (got, got.sent, got.ident if got.expects_reply else 0),
-        gives="message sent sender", timeout=1,
+    "saMsgMessageGet": _object_function(
+        msg.Get,
+        outputs_of=lambda got: (got, got.sent, got.ident if got.expects_reply else 0),
+        output_names="message sent sender",
+        timeout=1,
     ),
-    "saMsgMessageCancel": _about(msg.CancelGets),
+    "saMsgMessageCancel": _object_function(msg.CancelGets),
     "saMsgMessageSendReceive": Function(
-        _call, lambda replied: (replied, replied.sent), gives="reply sent", timeout=2
+        _call, lambda replied: (replied, replied.sent), output_names="reply sent", timeout=2
     ),
     "saMsgMessageReply": Function(_reply, callback="saMsgMessageDeliveredCallback", timeout=2),
     # -- LCK
     "saLckResourceOpen": Function(
         _open_resource,
-        callback="saLckResourceOpenCallback", gives="resource", timeout=2,
+        callback="saLckResourceOpenCallback",
+        output_names="resource",
+        timeout=2,
     ),
     "saLckResourceClose": _close,
-    "saLckResourceUnlock": _about(
+    "saLckResourceUnlock": _object_function(
         lck.Unlock, callback="saLckResourceUnlockCallback", is_close=True, timeout=0
     ),
-    "saLckLockPurge": _about(lck.Purge),
-}  # fmt: skip
+    "saLckLockPurge": _object_function(lck.Purge),
+}

@@ -1,6 +1,6 @@
-"""TMR, the timer service of the standard: within the program, without a daemon.
+"""The standard's timer service (TMR), which runs within the process and needs no daemon.
 
-Interface:   `CALLS`, by name; callbacks are called by `saTmrDispatch`, as with the other services.
+As with the other services, callbacks run only in `saTmrDispatch`.
 """
 
 import os
@@ -22,29 +22,29 @@ from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
 VERSION: Final = ("A", 1, 1)
 ABSOLUTE, DURATION = 1, 2
 CLOCK_TICK: Final = 1_000
-LOOK_SECONDS: Final = 1.0
-"""How often to look at the wall clock, while a timer follows it: somebody may set it."""
+WALL_CLOCK_POLL_SECONDS: Final = 1.0
+"""How often to check for wall clock changes while an absolute timer is running."""
 CALLS: Final[dict[str, Callable[..., Any]]] = {}
-_numbers: Final = count(1)
+_handle_numbers: Final = count(1)
 _services: Final[dict[int, "TimerService"]] = {}
 
 
 class TimerService:
-    """What one `saTmrInitialize` has made."""
+    """The timers and callback behind one `saTmrInitialize` handle."""
 
     def __init__(self, callback: Callable[[int, Any, int], None] | None) -> None:
         self.callback = callback
         self.timers = Timers()
         self.expired: deque[Expired] = deque()
-        self.turn = threading.Condition()
+        self.condition = threading.Condition()
         self.is_open = True
-        self.wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when a timer has expired."""
+        self.wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        """An eventfd that is readable while expirations are pending."""
         self._alarm: threading.Timer | None = None
 
-    def plan(self) -> None:
-        """Take what has expired, and look again when the next one does."""
-        with self.turn:
+    def poll_timers(self) -> None:
+        """Collect expired timers and set an alarm for the next deadline."""
+        with self.condition:
             if self._alarm is not None:
                 self._alarm.cancel()
                 self._alarm = None
@@ -53,70 +53,80 @@ class TimerService:
             now = clocks()
             self.expired.extend(self.timers.expire(now))
             with suppress(BlockingIOError):
-                os.eventfd_read(self.wake)
+                os.eventfd_read(self.wakeup_fd)
             if self.expired:
-                os.eventfd_write(self.wake, 1)
-                self.turn.notify_all()
+                os.eventfd_write(self.wakeup_fd, 1)
+                self.condition.notify_all()
             if (deadline := self.timers.deadline(now)) is not None:
-                longest = LOOK_SECONDS if self.timers.follow_wall_clock else threading.TIMEOUT_MAX
-                seconds = min((deadline - now.monotonic) / SECOND, longest)
-                self._alarm = threading.Timer(seconds, self.plan)
+                max_wait = (
+                    WALL_CLOCK_POLL_SECONDS
+                    if self.timers.follow_wall_clock
+                    else threading.TIMEOUT_MAX
+                )
+                seconds = min((deadline - now.monotonic) / SECOND, max_wait)
+                self._alarm = threading.Timer(seconds, self.poll_timers)
                 self._alarm.daemon = True
                 self._alarm.start()
 
     def dispatch(self, flag: int) -> None:
-        """Call callbacks."""
+        """Run the callback for pending expirations, as selected by `flag`."""
         if flag not in (DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING):
             raise ClusterError(CsError.INVALID_PARAM)
         while True:
-            self.plan()
-            with self.turn:
+            self.poll_timers()
+            with self.condition:
                 if flag == DISPATCH_BLOCKING:
-                    self.turn.wait_for(lambda: self.expired or not self.is_open)
-                found = self.expired.popleft() if self.expired and self.is_open else None
-            if found is None:
+                    self.condition.wait_for(lambda: self.expired or not self.is_open)
+                item = self.expired.popleft() if self.expired and self.is_open else None
+            if item is None:
                 return
             if self.callback is not None:
-                self.callback(found.timer, found.data, found.times)
+                self.callback(item.timer, item.data, item.times)
             if flag == DISPATCH_ONE:
-                self.plan()
+                self.poll_timers()
                 return
 
     def close(self) -> None:
-        """No timer expires any more."""
-        with self.turn:
+        """Stop all timers and make any blocked `dispatch` return."""
+        with self.condition:
             self.is_open = False
-            self.turn.notify_all()
-        self.plan()
-        os.close(self.wake)
+            self.condition.notify_all()
+        self.poll_timers()
+        os.close(self.wakeup_fd)
 
 
 def clocks() -> Clocks:
-    """Both clocks now."""
+    """Return the current monotonic and wall clock times."""
     return Clocks(time.monotonic_ns(), wall_time())
 
 
-def _function(name: str, gives: str = "") -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Make a function of the standard of one that gets the service, and raises."""
-    outs = len(gives.split())
+def _function(
+    name: str, output_names: str = ""
+) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Register a function under `name`, resolving its handle and returning errors as codes."""
+    output_count = len(output_names.split())
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(function)
-        def coded(handle: int, *arguments: Any) -> Any:
+        def wrapper(handle: int, *arguments: Any) -> Any:
             service = _services.get(handle)
             if service is None:
-                return (CsError.BAD_HANDLE, *[None] * outs) if outs else CsError.BAD_HANDLE
+                return (
+                    (CsError.BAD_HANDLE, *[None] * output_count)
+                    if output_count
+                    else CsError.BAD_HANDLE
+                )
             try:
                 result = function(service, *arguments)
-            except ClusterError as reason:
-                return (reason.code, *[None] * outs) if outs else reason.code
-            if not outs:
+            except ClusterError as error:
+                return (error.code, *[None] * output_count) if output_count else error.code
+            if not output_count:
                 return CsError.OK
-            return (CsError.OK, *(result if outs > 1 else (result,)))
+            return (CsError.OK, *(result if output_count > 1 else (result,)))
 
-        coded.gives = gives  # type: ignore[attr-defined]  # for `usage`
-        CALLS[name] = coded
-        return coded
+        wrapper.output_names = output_names  # type: ignore[attr-defined]  # read by usage()
+        CALLS[name] = wrapper
+        return wrapper
 
     return decorate
 
@@ -124,16 +134,16 @@ def _function(name: str, gives: str = "") -> Callable[[Callable[..., Any]], Call
 def _initialize(
     callbacks: Mapping[str, Callable[..., None]] | None = None, version: Sequence[Any] = VERSION
 ) -> Any:
-    """The service's handle, and the version that is supported."""
+    """Create a timer service and return the error code, its handle and the supported version."""
     if version[0] != VERSION[0] or version[1] > VERSION[1]:
         return CsError.VERSION, None, VERSION
-    handle = next(_numbers)
+    handle = next(_handle_numbers)
     _services[handle] = TimerService((callbacks or {}).get("saTmrTimerExpiredCallback"))
     return CsError.OK, handle, VERSION
 
 
 CALLS["saTmrInitialize"] = _initialize
-_function("saTmrSelectionObjectGet", "descriptor")(lambda service: service.wake)
+_function("saTmrSelectionObjectGet", "descriptor")(lambda service: service.wakeup_fd)
 _function("saTmrDispatch")(TimerService.dispatch)
 _function("saTmrTimeGet", "time")(lambda _service: wall_time())
 _function("saTmrClockTickGet", "nanoseconds")(lambda _service: CLOCK_TICK)
@@ -141,67 +151,70 @@ _function("saTmrClockTickGet", "nanoseconds")(lambda _service: CLOCK_TICK)
 
 @_function("saTmrFinalize")
 def finalize(service: TimerService) -> None:
-    """All its timers end."""
-    for handle in [each for each, found in _services.items() if found is service]:
+    """Close the service and invalidate its handle."""
+    for handle in [key for key, item in _services.items() if item is service]:
         del _services[handle]
     service.close()
 
 
 def _timing(attributes: tuple[int, int, int]) -> Timing:
-    kind, first, period = attributes
-    if kind not in (ABSOLUTE, DURATION):
+    time_type, first, period = attributes
+    if time_type not in (ABSOLUTE, DURATION):
         raise ClusterError(CsError.INVALID_PARAM)
-    return Timing(first, period, kind == ABSOLUTE)
+    return Timing(first, period, time_type == ABSOLUTE)
 
 
 @_function("saTmrTimerStart", "timer time")
 def start(service: TimerService, attributes: tuple[int, int, int], data: Any) -> tuple[int, int]:
-    """`attributes`: type, first expiration, period. The timer, and the time of the call."""
+    """Start a timer, and return its ID and the current time.
+
+    `attributes` holds the time type, the first expiration and the period.
+    """
     if service.callback is None:
         raise ClusterError(CsError.INIT)
     now = clocks()
-    with service.turn:
+    with service.condition:
         timer = service.timers.start(_timing(attributes), data, now)
-    service.plan()
+    service.poll_timers()
     return timer, now.wall
 
 
 @_function("saTmrTimerReschedule", "time")
 def reschedule(service: TimerService, timer: int, attributes: tuple[int, int, int]) -> int:
-    """The time of the call."""
+    """Change a timer's attributes and return the current time."""
     now = clocks()
-    with service.turn:
+    with service.condition:
         service.timers.reschedule(timer, _timing(attributes), now)
-    service.plan()
+    service.poll_timers()
     return now.wall
 
 
 @_function("saTmrTimerCancel", "data")
 def cancel(service: TimerService, timer: int) -> Any:
-    """The data that the program gave it."""
-    with service.turn:
+    """Cancel a timer and return the data that it was started with."""
+    with service.condition:
         data = service.timers.cancel(timer)
-    service.plan()
+    service.poll_timers()
     return data
 
 
 @_function("saTmrPeriodicTimerSkip")
 def skip(service: TimerService, timer: int) -> None:
-    """Leave out the next expiration."""
-    with service.turn:
+    """Skip the next expiration of a periodic timer."""
+    with service.condition:
         service.timers.skip(timer)
 
 
 @_function("saTmrTimerRemainingTimeGet", "duration")
 def remaining(service: TimerService, timer: int) -> int:
-    """Until the next expiration."""
-    with service.turn:
+    """Return the time until the next expiration, in nanoseconds."""
+    with service.condition:
         return service.timers.remaining(timer, clocks())
 
 
 @_function("saTmrTimerAttributesGet", "attributes")
 def attributes_of(service: TimerService, timer: int) -> tuple[int, int, int]:
-    """Type, first expiration, period."""
-    with service.turn:
+    """Return a timer's time type, first expiration and period."""
+    with service.condition:
         first, period, is_absolute = service.timers.timing(timer)
     return ABSOLUTE if is_absolute else DURATION, first, period
