@@ -82,7 +82,7 @@ async def _costs(directory: Path) -> dict[str, float]:
     node = Node(settings, Instance(directory), log)
     recorder = Blackbox(1)
     try:
-        node.recording.open()
+        node.blackbox.open()
         recorder.open()
         marked = Log(LogEvent.TOKEN_VISITED, 1_000_000, 3)
         return {

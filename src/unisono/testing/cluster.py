@@ -20,7 +20,7 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._client.aio.backend import Connection, opener
 from unisono._client.aio.node import TIMEOUT_SECONDS
-from unisono._engine.embedded.running_member import Plan, starter
+from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.services import ServiceManager
 from unisono._linux.entropy import source as entropy
 from unisono._linux.qb.endpoint import Endpoint
@@ -543,7 +543,7 @@ class Cluster:
         def wall_time() -> int:
             return self._world.now + (self._clocks[process.node] if process else EPOCH_NS)
 
-        async def start(plan: Plan, _deadline: float) -> SimulatedMember:
+        async def start(plan: MemberSpec, _deadline: float) -> SimulatedMember:
             if process is None:
                 raise UsageError(
                     "an embedded member needs a simulated node: start the program with "

@@ -21,7 +21,7 @@ from weakref import WeakSet
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.embedded.loop_watch import LIBRARY_PATHS
+from unisono._engine.embedded.loop_monitor import LIBRARY_PATHS
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.simulated_socket import Watched
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._client.aio.watched_socket import Socket
-from unisono._engine.embedded.running_member import Plan
+from unisono._engine.embedded.running_member import MemberSpec
 from unisono.testing.process import ProcessState
 
 POLL_INTERVAL_SECONDS: Final = 0.001
@@ -38,7 +38,7 @@ class SimulatedMember:
             await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
 
-def start_simulated(process: ProcessState, plan: Plan, node_count: int) -> SimulatedMember:
+def start_simulated(process: ProcessState, plan: MemberSpec, node_count: int) -> SimulatedMember:
     """Start an embedded member on the process's node.
 
     Raises:

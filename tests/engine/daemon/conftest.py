@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 from unisono._base.config.load import Loaded
 from unisono._base.config.settings import (
@@ -35,17 +35,17 @@ from unisono._runtime.logs.daemon_log import DaemonLog
 
 PORT = 26405
 SECONDS_MAX = 40
-QUICK = RingSettings(
+SHORT = RingSettings(
     token_timeout_ns=1000 * MS,
     token_retransmit_ns=238 * MS,
     hold_ns=180 * MS,
     consensus_ns=1200 * MS,
 )
-PATIENT = replace(QUICK, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
+LONG_TIMEOUTS = replace(SHORT, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
 """Settings whose timeouts never expire during a test."""
 
 
-class Watched(Node):
+class ObservedNode(Node):
     """A node that records its log events, so that tests can wait for them."""
 
     __slots__ = ("log_events", "marked")
@@ -55,9 +55,9 @@ class Watched(Node):
     ) -> None:
         self.log_events: list[Log] = []
         self.marked = asyncio.Event()
-        super().__init__(settings, instance, log, load=load, listener=self._overhear)
+        super().__init__(settings, instance, log, load=load, listener=self._record_event)
 
-    def _overhear(self, marked: Log) -> None:
+    def _record_event(self, marked: Log) -> None:
         self.log_events.append(marked)
         self.marked.set()
 
@@ -77,7 +77,7 @@ class Ring:
     def __init__(self, directory: Path, size: int) -> None:
         self.directory = directory
         self.size = size
-        self.nodes: dict[int, Watched] = {}
+        self.nodes: dict[int, ObservedNode] = {}
         self.files: dict[int, Callable[[Settings], Settings]] = {}
         """For each node, a function that turns its initial settings into those that it reloads."""
 
@@ -94,21 +94,21 @@ class Ring:
             node_id=NodeId(node),
             nodes=nodes,
             transport=TransportSettings(UDPU, f"{LOOP}.0.{node}", port=PORT),
-            ring=QUICK,
+            ring=SHORT,
             logging=LoggingSettings(to_stderr=False, to_syslog=False),
         )
 
     def path(self, node: int) -> Path:
         return self.directory / f"n{node}"
 
-    def make(self, node: int, **changes: object) -> Watched:
+    def make(self, node: int, **changes: object) -> ObservedNode:
         settings = replace(self.settings(node), **changes)
         instance = Instance(self.path(node))
         instance.prepare()
-        made = self.nodes[node] = Watched(
+        created = self.nodes[node] = ObservedNode(
             settings, instance, DaemonLog(settings.logging), lambda _written: self.read(node)
         )
-        return made
+        return created
 
     def start(self, *numbers: int, **changes: object) -> None:
         for number in numbers:
@@ -128,7 +128,7 @@ class Ring:
             await node.until(
                 lambda node=node: (
                     node.texts(LogEvent.MEMBERS_AGREED)[-1:] == [wanted]
-                    and not node.facts()["clients_paused"]
+                    and not node.status_report()["clients_paused"]
                 )
             )
 
@@ -140,9 +140,9 @@ class Ring:
 
 @pytest.fixture
 async def ring(tmp_path: Path) -> AsyncIterator[Ring]:
-    made = Ring(tmp_path, 3)
-    yield made
-    made.close()
+    created = Ring(tmp_path, 3)
+    yield created
+    created.close()
 
 
 CONFIG = f"""\
@@ -219,6 +219,6 @@ class Host:
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
-    made = Host(tmp_path)
-    yield made
-    made.stop()
+    created = Host(tmp_path)
+    yield created
+    created.stop()

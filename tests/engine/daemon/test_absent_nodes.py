@@ -10,70 +10,74 @@ from tests.engine.daemon.conftest import Ring
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.daemon.absent_nodes import LOOK_SECONDS, PATIENCE_SECONDS, AbsentNodes
+from unisono._engine.daemon.absent_nodes import (
+    ABSENCE_TIMEOUT_SECONDS,
+    POLL_INTERVAL_SECONDS,
+    AbsentNodes,
+)
 
 
-class Watched:
+class Harness:
     """An `AbsentNodes` instance that the test polls by hand."""
 
     def __init__(self, ring: Ring) -> None:
         self.settings = ring.settings(1)
         self.members = {1}
         self.log_events: list[Log] = []
-        self.watch = AbsentNodes(
+        self.monitor = AbsentNodes(
             lambda: self.settings,
-            lambda: [NodeId(one) for one in self.members],
+            lambda: [NodeId(node_id) for node_id in self.members],
             on_log=self.log_events.append,
             loop=asyncio.get_running_loop(),
         )
 
-    def look(self, seconds: int) -> list[str]:
+    def poll(self, seconds: int) -> list[str]:
         """Simulate `seconds` of polling and return the messages logged."""
         self.log_events.clear()
-        for _ in range(seconds // LOOK_SECONDS):
-            self.watch.look()
-        return [marked.text for marked in self.log_events]
+        for _ in range(seconds // POLL_INTERVAL_SECONDS):
+            self.monitor.poll()
+        return [entry.text for entry in self.log_events]
 
 
 async def test_absent_nodes_are_reported_once_with_their_addresses(ring: Ring) -> None:
-    watched = Watched(ring)
-    assert watched.look(PATIENCE_SECONDS) == []
-    [line] = watched.look(LOOK_SECONDS)
+    harness = Harness(ring)
+    assert harness.poll(ABSENCE_TIMEOUT_SECONDS) == []
+    [line] = harness.poll(POLL_INTERVAL_SECONDS)
     port = ring.settings(1).transport.port
     addresses = [node.addresses[0] for node in ring.settings(1).nodes]
     assert line.startswith(
         f"Not reachable for 30 s: node 2 ({addresses[1]}:{port}), node 3 ({addresses[2]}:{port}). "
         "If unisonod is running there, compare transport, ringN_addr, nodeid and mcastport"
     )
-    assert watched.look(1000) == []
+    assert harness.poll(1000) == []
 
 
 async def test_former_member_is_not_reported(ring: Ring) -> None:
-    watched = Watched(ring)
-    watched.members = {1, 2, 3}
-    assert watched.look(10) == []
-    watched.members = {1}
-    assert watched.look(1000) == []
+    harness = Harness(ring)
+    harness.members = {1, 2, 3}
+    assert harness.poll(10) == []
+    harness.members = {1}
+    assert harness.poll(1000) == []
 
 
 async def test_newly_configured_node_gets_the_full_timeout(
     ring: Ring,
 ) -> None:
-    watched = Watched(ring)
-    three = watched.settings
-    watched.settings = replace(three, nodes=three.nodes[:2])
-    assert "node 2 " in watched.look(1000)[0]
-    watched.settings = three
-    assert watched.look(PATIENCE_SECONDS) == []
-    assert "s: node 3 (" in watched.look(LOOK_SECONDS)[0]
+    harness = Harness(ring)
+    three = harness.settings
+    harness.settings = replace(three, nodes=three.nodes[:2])
+    assert "node 2 " in harness.poll(1000)[0]
+    harness.settings = three
+    assert harness.poll(ABSENCE_TIMEOUT_SECONDS) == []
+    assert "s: node 3 (" in harness.poll(POLL_INTERVAL_SECONDS)[0]
 
 
 async def test_daemon_reports_absent_nodes(ring: Ring) -> None:
     ring.start(1)
     await ring.until_agreed(1)
-    watch = ring.nodes[1]._absence
-    for _ in range(PATIENCE_SECONDS // LOOK_SECONDS):
-        watch.look()
+    monitor = ring.nodes[1]._absent_nodes
+    for _ in range(ABSENCE_TIMEOUT_SECONDS // POLL_INTERVAL_SECONDS):
+        monitor.poll()
     assert len(ring.nodes[1].texts(LogEvent.NODE_ABSENT)) == 1
 
 

@@ -26,18 +26,18 @@ async def test_multicasts_refused_by_a_full_ring_are_delivered_in_order(ring):
     node, delivered = ring.nodes[1], []
     node._core._shown = frozenset([Delivered])
 
-    def note(effect: Delivered) -> None:
+    def on_delivered(effect: Delivered) -> None:
         if effect.group == b"test":
             delivered.append(effect.payload[0])
 
-    node._driver.register_handler(note, Delivered)
+    node._driver.register_handler(on_delivered, Delivered)
     for number in range(20):
         payload = bytes([number]) * (20 if number % 2 else 900_000)
         node._driver.submit(Multicast(b"test", payload))
     assert node._core.refused > 0
     await node.until(lambda: len(delivered) == 20)
     assert delivered == list(range(20))
-    await node.until(lambda: not node.facts()["clients_paused"])
+    await node.until(lambda: not node.status_report()["clients_paused"])
     assert node._core.refused == 0
 
 
@@ -74,22 +74,22 @@ async def test_slow_client_throttles_the_ring_until_it_reads(ring):
     await ring.until_agreed(1)
     node = ring.nodes[1]
     loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lazy:
-        lazy.setblocking(False)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.setblocking(False)
         async with asyncio.timeout(SECONDS_MAX):
-            await loop.sock_connect(lazy, str(ring.path(1) / "unisono.sock"))
+            await loop.sock_connect(client, str(ring.path(1) / "unisono.sock"))
             await loop.sock_sendall(
-                lazy, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
+                client, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
             )
             message = stream_protocol.encode_send(encode_batch([bytes(100_000)]))
             for _ in range(200):
-                await loop.sock_sendall(lazy, message)
+                await loop.sock_sendall(client, message)
             await node.until(lambda: node.counters.of(LogEvent.RING_SLOWED) == 1)
-            assert node.facts()["ring_slowed"]
+            assert node.status_report()["ring_slowed"]
             assert node._totem._ordering.throttle
             received = 0
             while received < 200 * 100_000:
-                received += len(await loop.sock_recv(lazy, 1 << 20))
+                received += len(await loop.sock_recv(client, 1 << 20))
             await node.until(lambda: node.counters.of(LogEvent.RING_UNSLOWED) == 1)
             assert not node._totem._ordering.throttle
 
@@ -100,29 +100,29 @@ async def test_stalled_client_is_reported_and_stops_throttling_the_ring(ring):
     node = ring.nodes[1]
     node._core.readers = Readers(Bounds(asleep_ns=200 * MS))
     loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lazy:
-        lazy.setblocking(False)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
+        client.setblocking(False)
         async with asyncio.timeout(SECONDS_MAX):
-            await loop.sock_connect(lazy, str(ring.path(1) / "unisono.sock"))
+            await loop.sock_connect(client, str(ring.path(1) / "unisono.sock"))
             await loop.sock_sendall(
-                lazy, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
+                client, stream_protocol.encode_hello() + stream_protocol.encode_join(b"g")
             )
             message = stream_protocol.encode_send(encode_batch([bytes(100_000)]))
             for _ in range(60):
-                await loop.sock_sendall(lazy, message)
+                await loop.sock_sendall(client, message)
             await node.until(lambda: node.texts(LogEvent.CLIENT_ASLEEP) != [])
             assert node.texts(LogEvent.CLIENT_ASLEEP) == [f"pid {os.getpid()}, group g"]
             assert node._totem._ordering.throttle == 0
-            assert node._engine.status()["groups_held"] == []
-            (told,) = node.facts()["unread"]
-            assert (told["who"], told["reads"]) == (f"pid {os.getpid()}, group g", False)
+            assert node._services.status()["groups_held"] == []
+            (backlog,) = node.status_report()["unread"]
+            assert (backlog["who"], backlog["reads"]) == (f"pid {os.getpid()}, group g", False)
             # The client still receives its backlog and everything sent in the meantime.
-            await loop.sock_sendall(lazy, message)
+            await loop.sock_sendall(client, message)
             received = 0
             while received < 61 * 100_000:
-                received += len(await loop.sock_recv(lazy, 1 << 20))
+                received += len(await loop.sock_recv(client, 1 << 20))
             await node.until(lambda: node.counters.of(LogEvent.CLIENT_AWAKE) == 1)
-            assert node.facts()["unread"] == []
+            assert node.status_report()["unread"] == []
 
 
 async def test_garbage_is_collected_only_when_idle():

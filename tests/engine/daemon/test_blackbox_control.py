@@ -15,7 +15,7 @@ import pytest
 
 import unisono.blocking
 from tests.engine.daemon.conftest import Host, children
-from tests.engine.daemon.somebody import NOBODY, as_nobody
+from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
@@ -26,21 +26,23 @@ from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
 UMBRELLA = [sys.executable, "-m", "unisono._cli.main", "blackbox"]
-DEATHS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
+FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
 
 
 @pytest.fixture
 def start():
     """Return a function that starts a foreground daemon and waits until it is ready."""
-    with contextlib.ExitStack() as ends:
+    with contextlib.ExitStack() as stack:
         dumpers = []
-        ends.callback(await_ends, dumpers)  # runs last, because crash dumpers outlive their daemons
+        stack.callback(
+            wait_for_exits, dumpers
+        )  # runs last, because crash dumpers outlive their daemons
 
         def begin(host):
             command = host.command("-f")[1:]
             process = forked.start(*command, stderr=subprocess.PIPE, text=True)
-            ends.enter_context(process)
-            ends.callback(process.kill)
+            stack.enter_context(process)
+            stack.callback(process.kill)
             for line in process.stderr:
                 if "ready to provide service" in line:
                     dumpers.extend(map(pidfd_open, children(process.pid)))
@@ -50,10 +52,10 @@ def start():
         yield begin
 
 
-def await_ends(watches):
-    for watch in watches:
-        assert select.select([watch], [], [], SECONDS_MAX)[0]
-        os.close(watch)
+def wait_for_exits(pidfds):
+    for pidfd in pidfds:
+        assert select.select([pidfd], [], [], SECONDS_MAX)[0]
+        os.close(pidfd)
 
 
 @pytest.fixture
@@ -61,11 +63,11 @@ def shared_host():
     """Create a host whose daemon `NOBODY` can reach and is allowed to connect to."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)  # noqa: S103  others must get to the socket in it
-        made = Host(Path(directory))
-        text = made.config.read_text()
-        made.config.write_text(text + f"uidgid {{\n    uid: {NOBODY}\n}}\n")
-        yield made
-        made.stop()
+        host = Host(Path(directory))
+        text = host.config.read_text()
+        host.config.write_text(text + f"uidgid {{\n    uid: {NOBODY}\n}}\n")
+        yield host
+        host.stop()
 
 
 def dumps(host):
@@ -79,25 +81,27 @@ def wait_for_dump(host):
         time.sleep(0.02)
 
 
-def blackbox(host, *options, **how):
+def blackbox(host, *options, **popen_options):
     command = [*UMBRELLA, "--instance", str(host.instance), *options]
-    return subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX, **how)
+    return subprocess.run(
+        command, capture_output=True, text=True, timeout=SECONDS_MAX, **popen_options
+    )
 
 
-@pytest.mark.parametrize("name", DEATHS)
+@pytest.mark.parametrize("name", FATAL_SIGNALS)
 def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
     process = start(host)
     process.send_signal(getattr(signal, name))
     process.wait(SECONDS_MAX)
     wait_for_dump(host)
-    ran = blackbox(host)
-    assert ran.returncode == 0, ran.stderr
-    assert "A new membership (1.5) was formed" in ran.stdout
+    result = blackbox(host)
+    assert result.returncode == 0, result.stderr
+    assert "A new membership (1.5) was formed" in result.stdout
     if name == "SIGKILL":
-        assert "died without a recorded signal" in ran.stderr
+        assert "died without a recorded signal" in result.stderr
     else:
-        assert f"it died of {name}" in ran.stderr
-        assert "most recent call first" in ran.stdout
+        assert f"it died of {name}" in result.stderr
+        assert "most recent call first" in result.stdout
 
 
 def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
@@ -106,22 +110,22 @@ def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     host.started.append(pid)
     os.kill(pid, signal.SIGSEGV)
     wait_for_dump(host)
-    ran = blackbox(host)
-    assert ran.returncode == 0, ran.stderr
-    assert "it died of SIGSEGV" in ran.stderr
-    assert "fatal_signal(0):0:   File " in ran.stdout
-    assert ran.stdout.splitlines()[-1].startswith("crit ")
+    result = blackbox(host)
+    assert result.returncode == 0, result.stderr
+    assert "it died of SIGSEGV" in result.stderr
+    assert "fatal_signal(0):0:   File " in result.stdout
+    assert result.stdout.splitlines()[-1].startswith("crit ")
 
 
 def test_clean_exit_leaves_no_dump_or_dumper(host, start):
     process = start(host)
     dumpers = children(process.pid)
     assert len(dumpers) == 1
-    watch = pidfd_open(dumpers[0])
+    pidfd = pidfd_open(dumpers[0])
     process.terminate()
     assert process.wait(SECONDS_MAX) == 0
-    assert select.select([watch], [], [], SECONDS_MAX)[0]
-    os.close(watch)
+    assert select.select([pidfd], [], [], SECONDS_MAX)[0]
+    os.close(pidfd)
     assert os.listdir(host.instance) == ["ringid_1"]
 
 
@@ -130,19 +134,19 @@ def test_disabled_blackbox_starts_no_dumper(host, start):
     host.config.write_text(text + "logging {\n    to_stderr: yes\n    blackbox: off\n}\n")
     process = start(host)
     assert children(process.pid) == []
-    ran = blackbox(host, "--request")
-    assert ran.returncode == 1
-    assert "logging.blackbox" in ran.stderr
+    result = blackbox(host, "--request")
+    assert result.returncode == 1
+    assert "logging.blackbox" in result.stderr
     process.terminate()
     assert process.wait(SECONDS_MAX) == 0
 
 
 def test_requested_dump_leaves_the_daemon_running(host, start):
     process = start(host)
-    ran = blackbox(host, "--request")
-    assert ran.returncode == 0, ran.stderr
-    assert "it is running" in ran.stderr
-    assert "Members[1]: 1" in ran.stdout
+    result = blackbox(host, "--request")
+    assert result.returncode == 0, result.stderr
+    assert "it is running" in result.stderr
+    assert "Members[1]: 1" in result.stdout
     assert len(dumps(host)) == 1
     assert process.poll() is None
     process.terminate()
@@ -182,7 +186,7 @@ def test_bb20_dump_contains_no_message_payloads(host, start):
 
 
 async def test_events_are_counted_and_logged_with_blackbox_disabled(tmp_path):
-    recording = BlackboxControl(
+    blackbox = BlackboxControl(
         LoggingSettings(blackbox=False),
         1,
         tmp_path,
@@ -190,19 +194,19 @@ async def test_events_are_counted_and_logged_with_blackbox_disabled(tmp_path):
         report=lambda _report: None,
         loop=asyncio.get_running_loop(),
     )
-    counts, heard = dict.fromkeys(LogEvent, 0), []
-    take = recording.shortcut(counts, {LogEvent.TOKEN_LOST}, heard.append)
+    counts, logged = dict.fromkeys(LogEvent, 0), []
+    handler = blackbox.shortcut(counts, {LogEvent.TOKEN_LOST}, logged.append)
     log_events = [
         Log(LogEvent.TOKEN_VISITED),
         Log(LogEvent.TOKEN_LOST),
         Log(LogEvent.STARTED, text="t"),
     ]
     for entry in log_events:
-        take(entry)
-    assert heard == log_events[1:]
+        handler(entry)
+    assert logged == log_events[1:]
     assert [counts[entry.event] for entry in log_events] == [1, 1, 1]
-    recording.record(log_events[0])
-    assert recording.status()["missed"] == 0
+    blackbox.record(log_events[0])
+    assert blackbox.status()["missed"] == 0
 
 
 def test_daemon_logs_and_survives_a_killed_dumper(host, start):

@@ -34,15 +34,15 @@ class Host:
         """Advance time and return all effects other than measurements."""
         end = self.now + int(seconds * SECOND)
         self.done.clear()
-        self._carry_out()
+        self._execute_effects()
         while (due := self.monitor.deadline()) is not None and due <= end:
             self.now = max(self.now, due)
             self.monitor.expire(self.now)
-            self._carry_out()
+            self._execute_effects()
         self.now = Nanos(end)
         return [effect for _, effect in self.done]
 
-    def _carry_out(self) -> None:
+    def _execute_effects(self) -> None:
         while effects := self.monitor.drain():
             for effect in effects:
                 if isinstance(effect, Measure):
@@ -89,8 +89,8 @@ def test_failed_resource_stops_feeding_only_with_watchdog_recovery(
     assert host.state("memory_used") == "failed"
     assert (Feed() in host.run(12)) is (recovery == "none")
     host.values["memory_used"] = 90
-    made = [effect.event for effect in host.run(12) if isinstance(effect, Log)]
-    assert made == [LogEvent.RESOURCE_RECOVERED]
+    events = [effect.event for effect in host.run(12) if isinstance(effect, Log)]
+    assert events == [LogEvent.RESOURCE_RECOVERED]
     assert host.state("memory_used") == "running"
     assert Feed() in host.run(4)
 

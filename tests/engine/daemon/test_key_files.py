@@ -36,7 +36,7 @@ def secure(tmp_path: Path) -> SecureSettings:
 
 def refusal(secure: SecureSettings, config: Path = NO_FILE) -> str:
     with pytest.raises(ConfigError) as caught:
-        load_keyring(secure, "demo", config, alone=False)
+        load_keyring(secure, "demo", config, single_node=False)
     assert "tell-tale" not in str(caught.value) + repr(caught.value)
     return str(caught.value)
 
@@ -47,7 +47,7 @@ def refusal(secure: SecureSettings, config: Path = NO_FILE) -> str:
 def test_keys_are_derived_from_key_file_and_cluster_name(
     secure: SecureSettings,
 ) -> None:
-    ring = load_keyring(secure, "demo", NO_FILE, alone=False)
+    ring = load_keyring(secure, "demo", NO_FILE, single_node=False)
     assert ring.active == derive(KEY, "demo")
     assert ring.active != derive(KEY, "other")
     assert (ring.next, ring.previous) == (None, None)
@@ -58,9 +58,9 @@ def test_next_and_previous_keys_are_loaded(
 ) -> None:
     path = Path(secure.key_file)
     put(next_path(path), NEXT)
-    assert load_keyring(secure, "demo", NO_FILE, alone=False).next == derive(NEXT, "demo")
+    assert load_keyring(secure, "demo", NO_FILE, single_node=False).next == derive(NEXT, "demo")
     put(previous_path(path), PREVIOUS)
-    ring = load_keyring(secure, "demo", NO_FILE, alone=False)
+    ring = load_keyring(secure, "demo", NO_FILE, single_node=False)
     assert (ring.active, ring.next, ring.previous) == tuple(
         derive(raw, "demo") for raw in (KEY, NEXT, PREVIOUS)
     )
@@ -75,7 +75,7 @@ def test_duplicate_next_key_is_ignored(
     secure: SecureSettings,
 ) -> None:
     put(next_path(Path(secure.key_file)), KEY)
-    assert load_keyring(secure, "demo", NO_FILE, alone=False).next is None
+    assert load_keyring(secure, "demo", NO_FILE, single_node=False).next is None
 
 
 def test_missing_key_file_error_suggests_keygen(tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ def test_wrong_key_size_error_reveals_only_the_size(
 def test_inline_key_needs_no_key_file(tmp_path: Path) -> None:
     config = put(tmp_path / "corosync.conf", b"", 0o600)
     secure = SecureSettings(key_file=str(NO_FILE), key="é" * 64)
-    ring = load_keyring(secure, "demo", config, alone=False)
+    ring = load_keyring(secure, "demo", config, single_node=False)
     assert ring.active == derive("é".encode() * 64, "demo")
 
 
@@ -132,7 +132,7 @@ def test_inline_key_in_readable_configuration_is_refused(tmp_path: Path, mode: i
 
 
 def test_keyring_repr_shows_only_fingerprints(secure: SecureSettings) -> None:
-    ring = load_keyring(secure, "demo", NO_FILE, alone=False)
+    ring = load_keyring(secure, "demo", NO_FILE, single_node=False)
     shown = repr(ring)
     assert repr(ring.active.kid) in shown
     for secret in (ring.active.psk, ring.active.mac1, ring.active.cookie, KEY[:4]):
@@ -246,26 +246,28 @@ def secured(host, *lines: str) -> None:
 def test_config_check_accepts_valid_key_files(host, tmp_path) -> None:
     path = put(tmp_path / "authkey", KEY)
     secured(host, f"keyfile: {path}")
-    ran = host.run("-t")
-    assert (ran.returncode, ran.stderr) == (0, "")
-    assert ran.stdout.startswith(f"{host.config}: good\ntransport ust: ")
+    result = host.run("-t")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.startswith(f"{host.config}: good\ntransport ust: ")
 
 
 def test_config_check_reports_a_missing_key_file(host, tmp_path) -> None:
     secured(host, f"keyfile: {tmp_path}/none")
-    ran = host.run("-t")
-    assert ran.returncode == 1
-    assert ran.stdout == ""
-    assert ran.stderr.startswith(f"unisonod: the key file {tmp_path}/none is missing: copy it from")
+    result = host.run("-t")
+    assert result.returncode == 1
+    assert result.stdout == ""
+    assert result.stderr.startswith(
+        f"unisonod: the key file {tmp_path}/none is missing: copy it from"
+    )
 
 
 def test_config_check_rejects_a_world_readable_inline_key(host) -> None:
     secured(host, "transport: ust", "key: " + "tell-tale" * 20)
     host.config.chmod(0o644)
-    ran = host.run("-t")
-    assert ran.returncode == 1
-    assert f"run chmod 0600 {host.config}" in ran.stderr
-    assert "tell-tale" not in ran.stderr + ran.stdout
+    result = host.run("-t")
+    assert result.returncode == 1
+    assert f"run chmod 0600 {host.config}" in result.stderr
+    assert "tell-tale" not in result.stderr + result.stdout
     host.config.chmod(0o600)
     assert host.run("-t").returncode == 0
 
@@ -280,15 +282,15 @@ def test_config_check_accepts_node_keys_from_keygen(host, tmp_path, capsys) -> N
     text = host.config.read_text()
     text = text.replace("nodeid: 1\n", f"nodeid: 1\n{line}\n")
     host.config.write_text(text.replace("nodeid: 2\n", f"nodeid: 2\n{other}\n"))
-    ran = host.run("-t")
-    assert (ran.returncode, ran.stderr) == (0, "")
+    result = host.run("-t")
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_single_node_without_key_file_gets_an_ephemeral_key(
     tmp_path: Path,
 ) -> None:
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
-    first = load_keyring(secure, "demo", NO_FILE, alone=True)
-    assert first.active.kid != load_keyring(secure, "demo", NO_FILE, alone=True).active.kid
+    first = load_keyring(secure, "demo", NO_FILE, single_node=True)
+    assert first.active.kid != load_keyring(secure, "demo", NO_FILE, single_node=True).active.kid
     with pytest.raises(ConfigError, match="unisono keygen"):
-        load_keyring(secure, "demo", NO_FILE, alone=False)
+        load_keyring(secure, "demo", NO_FILE, single_node=False)

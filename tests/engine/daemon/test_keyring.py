@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import unisono._engine.driver.keyring_driver
-from tests.engine.daemon.conftest import PATIENT
-from tests.engine.daemon.somebody import NOBODY, as_nobody
+from tests.engine.daemon.conftest import LONG_TIMEOUTS
+from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from unisono import Message
 from unisono._base.config.settings import AccessSettings, SecureSettings
@@ -36,9 +36,9 @@ ROUND = 50
 
 @pytest.fixture
 async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
-    made = SecureRing(tmp_path, 3)
-    yield made
-    made.close()
+    ring = SecureRing(tmp_path, 3)
+    yield ring
+    ring.close()
 
 
 async def keyring(ring: SecureRing, node: int, *arguments: str) -> tuple[int, str, str]:
@@ -70,7 +70,7 @@ def new_key(ring: SecureRing) -> str:
 
 @pytest.mark.long
 async def test_rotation_under_load_keeps_all_messages_and_the_view(ring):
-    ring.start(1, 2, 3, ring=PATIENT)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     views = {
         number: len(node.texts(LogEvent.VIEW_INSTALLED)) for number, node in ring.nodes.items()
@@ -165,7 +165,7 @@ async def test_node_with_a_retired_key_is_rejected_and_logged(ring):
     assert "reason=retired-key" in one.texts(LogEvent.INVALID_DIGEST)[0]
     theirs_there = f"theirs={derive(NEW, '').fingerprint} ours={derive(KEY, '').fingerprint}"
     await three.until(lambda: any(theirs_there in t for t in three.texts(LogEvent.INVALID_DIGEST)))
-    assert one.facts()["members"] == [1, 2]
+    assert one.status_report()["members"] == [1, 2]
 
 
 @pytest.mark.long
@@ -174,7 +174,7 @@ async def test_command_lists_nodes_that_have_not_acknowledged(ring):
     key = "k" * 128
     assert config.secure is not None
     for number in (1, 2):
-        ring.give_key(number, key.encode())
+        ring.write_key(number, key.encode())
     (ring.directory / "conf").write_text("")
     (ring.directory / "conf").chmod(0o600)
     ring.start(1, 2)
@@ -277,18 +277,18 @@ def test_crash_between_writes_leaves_the_old_or_new_key_active(
         for file in tmp_path.iterdir():
             file.unlink()
         assert KeyFiles(secure, Authkeys(Authkey.of(b"x" * 200, ""))).store(before) == ""
-        files = KeyFiles(secure, load_authkeys(secure, "", tmp_path, alone=False))
+        files = KeyFiles(secure, load_authkeys(secure, "", tmp_path, single_node=False))
         left[0] = survived
         try:
             assert files.store(after) == ""
         except Crash:
-            found = load_authkeys(secure, "", tmp_path, alone=False)
+            found = load_authkeys(secure, "", tmp_path, single_node=False)
             assert found.active in (before.active, after.active)
             kept = [key for key in (found.next, found.previous) if key is not None]
             assert {found.active, *kept} & {before.active}
             assert not {key.kid for key in (found.active, *kept)} & set(found.retired)
         else:
-            assert load_authkeys(secure, "", tmp_path, alone=False) == after
+            assert load_authkeys(secure, "", tmp_path, single_node=False) == after
             return
     raise AssertionError("no end")
 

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.reload_interface import ConfigurationRead
@@ -27,22 +27,22 @@ from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_pac
 
 ME, PEER = f"{LOOP}.9.1", f"{LOOP}.9.2"
 PORT = 25605
-SEALED = KnetSettings(
+ENCRYPTED = KnetSettings(
     cipher="aes256", hash="sha256", secret=bytes(range(128)), links=(LinkSettings(0, PORT),)
 )
-CLEAR = replace(SEALED, cipher="none", hash="none", secret=b"")
+UNENCRYPTED = replace(ENCRYPTED, cipher="none", hash="none", secret=b"")
 
 
-def over(knet: KnetSettings) -> Settings:
+def make_settings(knet: KnetSettings) -> Settings:
     nodes = (NodeSettings(NodeId(1), "one", (ME,)), NodeSettings(NodeId(2), "two", (PEER,)))
     return Settings(NodeId(1), nodes, TransportSettings(KNET, ME, knet=knet))
 
 
 @contextmanager
-def network_of(knet: KnetSettings, load: Mock | None = None) -> Iterator[KnetNetwork]:
+def open_network(knet: KnetSettings, load: Mock | None = None) -> Iterator[KnetNetwork]:
     """Open the network of node 1."""
     network = KnetNetwork(
-        over(knet),
+        make_settings(knet),
         knet,
         Mock(),
         load=load or Mock(),
@@ -76,34 +76,36 @@ async def test_undecryptable_packets_trigger_one_reload() -> None:
     """The reload request may have been lost on its way to this node."""
     load = Mock(side_effect=ConfigErrors(["it is being written"]))
     with (
-        network_of(SEALED, load) as network,
+        open_network(ENCRYPTED, load) as network,
         socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as peer,
     ):
         peer.bind((PEER, PORT))
         for _ in range(3):
             peer.sendto(bytes(range(80)), (ME, PORT))
         async with asyncio.timeout(10):
-            while network.transport.counters.received < 3 or network._reader._thread is not None:
+            while network.transport.counters.received < 3 or network._reloader._thread is not None:
                 await asyncio.sleep(0)
     assert load.call_count == 1
 
 
 async def test_unprompted_reload_never_disables_encryption() -> None:
     """Anyone can trigger such a reload by sending an undecryptable packet."""
-    with network_of(SEALED) as network:
-        network._on_read(ConfigurationRead(0, compare(over(SEALED), over(CLEAR))))
+    with open_network(ENCRYPTED) as network:
+        network._on_read(
+            ConfigurationRead(0, compare(make_settings(ENCRYPTED), make_settings(UNENCRYPTED)))
+        )
         assert await dropped_after_ping(network, PORT) == {"unreadable": 1}
         assert network.transport.status()["crypto"] == "aes256/sha256"
 
 
 async def test_knet_opens_no_failure_detector_port() -> None:
     """libknet does not implement our TCP failure detector."""
-    with network_of(SEALED), pytest.raises(ConnectionRefusedError):
+    with open_network(ENCRYPTED), pytest.raises(ConnectionRefusedError):
         socket.create_connection((ME, PORT))
 
 
 async def test_packet_from_the_wrong_source_port_is_dropped() -> None:
     """Any user on the peer's host could send such a packet."""
-    with network_of(CLEAR) as network:
+    with open_network(UNENCRYPTED) as network:
         assert await dropped_after_ping(network, PORT) == {}
         assert await dropped_after_ping(network, PORT + 1) == {"stranger": 1}

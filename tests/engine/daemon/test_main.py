@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 from unisono._linux.syscalls import pidfd_open
 
@@ -47,9 +47,9 @@ def test_unauthenticated_transport_warns_once(host):
 
 
 def test_version_option_has_no_side_effects(host):
-    ran = host.run("-v")
-    assert (ran.returncode, ran.stderr) == (0, "")
-    assert ran.stdout.startswith("unisonod ")
+    result = host.run("-v")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.startswith("unisonod ")
     assert not host.instance.exists()
 
 
@@ -67,43 +67,43 @@ def test_daemon_does_not_import_unneeded_heavy_modules(is_secure):
 
 
 def test_config_check_succeeds_without_creating_files(host):
-    ran = host.run("-t")
-    assert ran.returncode == 0
-    assert ran.stdout == f"{host.config}: good\ntransport udpu: totem.transport\n"
+    result = host.run("-t")
+    assert result.returncode == 0
+    assert result.stdout == f"{host.config}: good\ntransport udpu: totem.transport\n"
     assert not host.instance.exists()
 
 
 def test_config_check_prints_one_line_per_error(host):
     text = host.config.read_text().replace("token: 1000", "token: soon\n    join: 1")
     host.config.write_text(text)
-    ran = host.run("-t")
-    assert ran.returncode == 1
-    errors = [line for line in ran.stderr.splitlines() if "found" in line]
+    result = host.run("-t")
+    assert result.returncode == 1
+    errors = [line for line in result.stderr.splitlines() if "found" in line]
     assert [line.split(": ")[1] for line in errors] == ["totem.token", "totem.join"]
     assert all(line.startswith(f"{host.config}:") for line in errors)
-    assert "Traceback" not in ran.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_unknown_option_exits_1(host):
-    ran = host.run("--no-such-option")
-    assert ran.returncode == 1
-    assert "--no-such-option" in ran.stderr
+    result = host.run("--no-such-option")
+    assert result.returncode == 1
+    assert "--no-such-option" in result.stderr
 
 
 def test_deleted_working_directory_exits_1(host, tmp_path):
     script = 'mkdir "$0" && cd "$0" && rmdir "$0" && exec "$@"'
     command = ["sh", "-c", script, str(tmp_path / "deleted"), *host.command("-f")]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
-    assert ran.returncode == 1
-    assert ran.stderr.startswith("unisonod: the working directory was deleted")
-    assert ran.stderr.count("\n") == 1
+    result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert result.returncode == 1
+    assert result.stderr.startswith("unisonod: the working directory was deleted")
+    assert result.stderr.count("\n") == 1
 
 
 def test_missing_configuration_exits_1(host):
     host.config.unlink()
-    ran = host.run("-f")
-    assert ran.returncode == 1
-    assert ran.stderr == f"unisonod: cannot read {host.config}: No such file or directory\n"
+    result = host.run("-f")
+    assert result.returncode == 1
+    assert result.stderr == f"unisonod: cannot read {host.config}: No such file or directory\n"
 
 
 @pytest.mark.parametrize(
@@ -116,18 +116,18 @@ def test_missing_configuration_exits_1(host):
 )
 def test_invalid_configuration_exits_1(host, before, after, expected):
     host.config.write_text(host.config.read_text().replace(before, after))
-    ran = host.run("-f")
-    assert ran.returncode == 1
-    assert len(ran.stderr.splitlines()) == 1
-    assert expected in ran.stderr
+    result = host.run("-f")
+    assert result.returncode == 1
+    assert len(result.stderr.splitlines()) == 1
+    assert expected in result.stderr
 
 
 def test_address_in_use_exits_with_tempfail(host):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
-        ran = host.run("-f")
-    assert ran.returncode == os.EX_TEMPFAIL
-    last = ran.stderr.splitlines()[-1]
+        result = host.run("-f")
+    assert result.returncode == os.EX_TEMPFAIL
+    last = result.stderr.splitlines()[-1]
     assert last.startswith(f"unisonod: cannot bind to {LOOP}.1.1:26415: Address already in use")
     assert not (host.instance / "unisonod.pid").exists()
 
@@ -187,9 +187,9 @@ def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
 
 def test_second_daemon_of_an_instance_exits_18(host):
     process, _ = start(host)
-    ran = host.run("-f")
-    assert ran.returncode == 18
-    assert f"another instance is running (pid {process.pid})" in ran.stderr
+    result = host.run("-f")
+    assert result.returncode == 18
+    assert f"another instance is running (pid {process.pid})" in result.stderr
     process.terminate()
     assert finish(process)[0] == 0
 
@@ -211,22 +211,22 @@ def test_missing_state_directory_parent_exits_16(host):
     command = [
         word for word in host.command("-f") if word not in ("--instance", str(host.instance))
     ]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
-    assert ran.returncode == 16
-    assert f"run `mkdir -p {directory}` as root" in ran.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert result.returncode == 16
+    assert f"run `mkdir -p {directory}` as root" in result.stderr
 
 
 def test_unwritable_ring_id_file_exits_21(host):
     host.instance.mkdir(mode=0o755)
     (host.instance / "ringid_1").mkdir()
-    ran = host.run("-f")
-    assert ran.returncode == 21
-    assert "ringid_1" in ran.stderr.splitlines()[-1]
+    result = host.run("-f")
+    assert result.returncode == 21
+    assert "ringid_1" in result.stderr.splitlines()[-1]
 
 
 def test_background_daemon_detaches_and_parent_exits_0(host):
-    ran = host.run()
-    assert ran.returncode == 0
+    result = host.run()
+    assert result.returncode == 0
     pid = int((host.instance / "unisonod.pid").read_text())
     host.started.append(pid)
     status = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -255,9 +255,9 @@ def test_closed_standard_streams_are_reopened_on_dev_null(host):
 def test_background_startup_error_reaches_the_parent(host):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
-        ran = host.run()
-    assert ran.returncode == os.EX_TEMPFAIL
-    assert f"cannot bind to {LOOP}.1.1:26415" in ran.stderr
+        result = host.run()
+    assert result.returncode == os.EX_TEMPFAIL
+    assert f"cannot bind to {LOOP}.1.1:26415" in result.stderr
 
 
 def test_module_and_script_print_the_same_version(host):
@@ -288,11 +288,11 @@ def test_parent_waits_for_the_first_membership(host):
     log = host.config.parent / "unisonod.log"
     text = host.config.read_text()
     host.config.write_text(f"{text}\nlogging {{\n    to_logfile: yes\n    logfile: {log}\n}}\n")
-    ran = host.run()
-    told = log.read_text()
+    result = host.run()
+    logged = log.read_text()
     host.started.append(int((host.instance / "unisonod.pid").read_text()))
-    assert ran.returncode == 0
-    assert "Members[1]: 1" in told
+    assert result.returncode == 0
+    assert "Members[1]: 1" in logged
 
 
 def test_parent_exits_1_if_daemon_stops_before_joining(host):
@@ -322,12 +322,12 @@ def test_systemd_is_notified_of_readiness_liveness_and_shutdown(host):
         environ = {**os.environ, "NOTIFY_SOCKET": name, "WATCHDOG_USEC": "200000"}
         process = subprocess.Popen(host.command("-f"), stderr=subprocess.DEVNULL, env=environ)
         host.started.append(process.pid)
-        heard = []
-        while "READY=1\nSTATUS=Members[1]: 1" not in heard:
-            heard.append(manager.recv(4096).decode())
+        notifications = []
+        while "READY=1\nSTATUS=Members[1]: 1" not in notifications:
+            notifications.append(manager.recv(4096).decode())
         alive = [manager.recv(4096).decode() for _ in range(5)]
         assert alive == ["WATCHDOG=1"] * 5
         process.terminate()
-        while heard[-1] != "STOPPING=1":
-            heard.append(manager.recv(4096).decode())
+        while notifications[-1] != "STOPPING=1":
+            notifications.append(manager.recv(4096).decode())
         assert process.wait(SECONDS_MAX) == 0

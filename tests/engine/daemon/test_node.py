@@ -7,8 +7,8 @@ import socket
 import pytest
 
 import unisono
-from tests.engine.daemon.conftest import PATIENT
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.conftest import LONG_TIMEOUTS
+from tests.engine.daemon.loopback import LOOP
 from unisono._base.config.settings import WatchdogSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
@@ -27,8 +27,12 @@ async def test_single_node_forms_a_ring(ring):
     assert ring.nodes[1].texts(LogEvent.VIEW_INSTALLED) == [
         "A new membership (1.5) was formed. Members joined: 1"
     ]
-    facts = ring.nodes[1].facts()
-    assert (facts["state"], facts["ring"], facts["members"]) == ("operational", "1.5", [1])
+    status_report = ring.nodes[1].status_report()
+    assert (status_report["state"], status_report["ring"], status_report["members"]) == (
+        "operational",
+        "1.5",
+        [1],
+    )
     assert RingIdFile(str(ring.path(1)), 1).load() == 5
 
 
@@ -38,14 +42,14 @@ async def test_restart_never_reuses_a_ring_id(ring):
     ring.nodes[1].close()
     ring.start(1)
     await ring.until_agreed(1)
-    assert ring.nodes[1].facts()["ring"] == "1.a"
+    assert ring.nodes[1].status_report()["ring"] == "1.a"
 
 
 async def test_three_nodes_form_one_ring(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
-    assert len({node.facts()["ring"] for node in ring.nodes.values()}) == 1
-    assert all(node.facts()["all_unisono"] for node in ring.nodes.values())
+    assert len({node.status_report()["ring"] for node in ring.nodes.values()}) == 1
+    assert all(node.status_report()["all_unisono"] for node in ring.nodes.values())
 
 
 async def test_clients_on_all_nodes_see_the_same_message_order(ring):
@@ -79,7 +83,7 @@ async def test_clients_on_all_nodes_see_the_same_message_order(ring):
 
 
 async def test_clean_stop_causes_no_token_loss(ring):
-    ring.start(1, 2, 3, ring=PATIENT)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     lost = ring.nodes[1].counters.of(LogEvent.TOKEN_LOST)  # tokens may be lost while the ring forms
     ring.nodes[3].stop("Node was shut down by a signal")
@@ -110,18 +114,18 @@ async def test_status_reports_ring_and_transport_state(ring):
     assert daemon["state"] == "operational"
     assert daemon["transport"]["kind"] == "udpu"
     assert daemon["log_events"]["view_installed"] == 1
-    json.dumps(ring.nodes[1].facts())
+    json.dumps(ring.nodes[1].status_report())
 
 
 async def test_admission_checks_credentials_and_ring_state(ring):
     node = ring.make(1)
-    root, stranger = Credentials(Pid(1), 0, 0), Credentials(Pid(1), 12345, 12345)
+    root, other_user = Credentials(Pid(1), 0, 0), Credentials(Pid(1), 12345, 12345)
     assert node.admit(Service.CPG, root) == 11
-    assert node.admit(Service.CPG, stranger) == 13
+    assert node.admit(Service.CPG, other_user) == 13
     node.start()
     await ring.until_agreed(1)
     assert node.admit(Service.CPG, root) == 0
-    assert node.admit(Service.CPG, stranger) == 13
+    assert node.admit(Service.CPG, other_user) == 13
 
 
 async def test_start_with_address_in_use_fails_and_cleans_up(ring):
@@ -155,9 +159,9 @@ async def test_failed_ring_sequence_write_is_logged_once_and_retried(ring, monke
         other.start()
         await ring.until_agreed(1, 2)
         assert node.texts(LogEvent.RING_SEQ_NOT_STORED) == ["cannot store 5"]
-        assert node.facts()["ring_seq_trouble"] == f"cannot store {node._totem.ring.seq}"
+        assert node.status_report()["ring_seq_trouble"] == f"cannot store {node._totem.ring.seq}"
     await node.until(lambda: node.texts(LogEvent.RING_SEQ_STORED_AGAIN) != [])
-    assert node.facts()["ring_seq_trouble"] == ""
+    assert node.status_report()["ring_seq_trouble"] == ""
     assert RingIdFile(str(ring.path(1)), 1).load() == node._totem.ring.seq
 
 
@@ -192,7 +196,7 @@ async def test_watchdog_is_opened_only_after_joining(ring, tmp_path):
     file.touch()
     node = ring.make(1, watchdog=WatchdogSettings(device=str(file)))
     node.start()
-    await node.until(lambda: LogEvent.WATCHDOG_FAILED in [each.event for each in node.log_events])
-    events = [each.event for each in node.log_events]
+    await node.until(lambda: LogEvent.WATCHDOG_FAILED in [entry.event for entry in node.log_events])
+    events = [entry.event for entry in node.log_events]
     assert events.index(LogEvent.MEMBERS_AGREED) < events.index(LogEvent.WATCHDOG_FAILED)
     assert file.read_bytes() == b"V", "a device that we cannot use is not left armed"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.conftest import PATIENT, SECONDS_MAX, Ring
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
+from tests.engine.daemon.loopback import LOOP
 from unisono._base.config.settings import (
     UST,
     LinkSettings,
@@ -45,7 +45,7 @@ class SecureRing(Ring):
         transport = TransportSettings(UST, f"{LOOP}.2.{node}", port=PORT, secure=secure)
         return replace(super().settings(node), nodes=nodes, transport=transport)
 
-    def give_key(self, node: int, key: bytes) -> None:
+    def write_key(self, node: int, key: bytes) -> None:
         self.path(node).mkdir(mode=0o700, exist_ok=True)
         file = self.path(node) / "authkey"
         file.write_bytes(key)
@@ -54,15 +54,15 @@ class SecureRing(Ring):
 
 @pytest.fixture
 async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
-    made = SecureRing(tmp_path, 3)
-    yield made
-    made.close()
+    ring = SecureRing(tmp_path, 3)
+    yield ring
+    ring.close()
 
 
 async def test_three_nodes_form_one_ring(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
-    assert len({node.facts()["ring"] for node in ring.nodes.values()}) == 1
+    assert len({node.status_report()["ring"] for node in ring.nodes.values()}) == 1
 
 
 def tokens_lost(ring: SecureRing, *numbers: int) -> int:
@@ -70,7 +70,7 @@ def tokens_lost(ring: SecureRing, *numbers: int) -> int:
 
 
 async def test_crashed_node_is_removed_without_token_loss(ring):
-    ring.start(1, 2, 3, ring=PATIENT)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1, 3)
     ring.nodes[2].close()
@@ -82,12 +82,14 @@ async def test_crashed_node_is_removed_without_token_loss(ring):
 
 def is_gone(ring: SecureRing, number: int, peer: int) -> bool:
     """Return True if node `number` knows that `peer` has stopped."""
-    peers = {each["node"]: each for each in ring.nodes[number].facts()["transport"]["peers"]}
+    peers = {
+        each["node"]: each for each in ring.nodes[number].status_report()["transport"]["peers"]
+    }
     return bool(peers[peer]["gone"])
 
 
 async def test_clean_stop_notifies_the_peers(ring):
-    ring.start(1, 2, 3, ring=PATIENT)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     lost = tokens_lost(ring, 1)
     ring.nodes[3].stop("Node was shut down by a signal")
@@ -105,29 +107,29 @@ async def test_clean_stop_notifies_the_peers(ring):
 async def test_status_lists_peers_and_links_but_no_keys(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
-    transport = ring.nodes[1].facts()["transport"]
+    transport = ring.nodes[1].status_report()["transport"]
     assert transport["kind"] == "ust"
     assert [peer["node"] for peer in transport["peers"]] == [2, 3]
     assert [link["link"] for link in transport["peers"][0]["links"]] == [0, 1]
-    text = json.dumps(ring.nodes[1].facts())
+    text = json.dumps(ring.nodes[1].status_report())
     for secret in (KEY.hex(), KEY[:8].hex(), str(list(KEY[:8]))):
         assert secret not in text
 
 
 async def test_nodes_with_different_keys_stay_apart_and_log_it(ring):
-    ring.give_key(2, KEY[::-1])
+    ring.write_key(2, KEY[::-1])
     ring.start(1, 2)
     await ring.until_agreed(1)
     await ring.until_agreed(2)
-    keys = {number: ring.nodes[number].facts()["transport"]["key"] for number in (1, 2)}
+    keys = {number: ring.nodes[number].status_report()["transport"]["key"] for number in (1, 2)}
     assert keys[1] != keys[2]
     for number, other in ((1, 2), (2, 1)):
         node = ring.nodes[number]
         await node.until(lambda node=node: node.texts(LogEvent.INVALID_DIGEST))
         line = node.texts(LogEvent.INVALID_DIGEST)[0]
         assert f"theirs={keys[other]} ours={keys[number]}" in line
-        assert node.facts()["transport"]["complaints"]
-        assert node.facts()["members"] == [number]
+        assert node.status_report()["transport"]["complaints"]
+        assert node.status_report()["members"] == [number]
 
 
 async def test_start_without_a_key_file_fails(ring):

@@ -22,7 +22,7 @@ from unisono.ais._daemon import main as aisd
 PACKAGING = Path(__file__).resolve().parents[3] / "packaging"
 SCRIPT = PACKAGING / "init" / "unisono"
 SECONDS_MAX = 40
-STATUSES_TO_MEND = {STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING}
+PERMANENT_FAILURE_STATUSES = {STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING}
 """Exit statuses for which a restart is pointless until the administrator intervenes."""
 
 
@@ -43,7 +43,7 @@ class Script:
         self.host = host
 
     def run(self, verb):
-        ran = subprocess.run(
+        result = subprocess.run(
             ["sh", str(SCRIPT), verb],
             env=self.environ,
             capture_output=True,
@@ -52,7 +52,7 @@ class Script:
         )
         if verb in ("start", "restart") and self.pid_file.exists():
             self.host.started.append(self.pid)
-        return ran.returncode, ran.stdout + ran.stderr
+        return result.returncode, result.stdout + result.stderr
 
     @property
     def pid(self):
@@ -105,9 +105,11 @@ def test_init_script_reports_startup_errors(script):
 
 
 def test_init_script_prints_usage_for_an_unknown_action():
-    ran = subprocess.run(["sh", str(SCRIPT), "dance"], capture_output=True, text=True, timeout=10)
-    assert ran.returncode == 2
-    assert "usage" in ran.stderr
+    result = subprocess.run(
+        ["sh", str(SCRIPT), "dance"], capture_output=True, text=True, timeout=10
+    )
+    assert result.returncode == 2
+    assert "usage" in result.stderr
 
 
 def read_unit(name):
@@ -159,24 +161,34 @@ for is_dead in (False, True):
 @pytest.mark.root
 def test_unit_capabilities_allow_removing_client_files():
     unit = read_unit("unisono.service")["Service"]["CapabilityBoundingSet"].lower()
-    rights = ",".join(["-all", *(f"+{right.removeprefix('cap_')}" for right in unit.split())])
-    command = ["setpriv", "--no-new-privs", "--bounding-set", rights, sys.executable, "-c", CLIENT]
-    ran = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
-    assert (ran.stdout, ran.stderr) == ("False\nFalse\n", "")
+    capabilities = ",".join(
+        ["-all", *(f"+{capability.removeprefix('cap_')}" for capability in unit.split())]
+    )
+    command = [
+        "setpriv",
+        "--no-new-privs",
+        "--bounding-set",
+        capabilities,
+        sys.executable,
+        "-c",
+        CLIENT,
+    ]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert (result.stdout, result.stderr) == ("False\nFalse\n", "")
 
 
 def test_all_referenced_units_exist():
-    there = {path.name for path in (PACKAGING / "systemd").iterdir()}
-    for name in there:
+    unit_names = {path.name for path in (PACKAGING / "systemd").iterdir()}
+    for name in unit_names:
         text = (PACKAGING / "systemd" / name).read_text()
-        assert {*re.findall(r"unisono[\w-]*\.service", text)} <= there, name
+        assert {*re.findall(r"unisono[\w-]*\.service", text)} <= unit_names, name
     for page in (PACKAGING.parent / "docs" / "how-to").glob("*.md"):
-        assert {*re.findall(r"unisono/systemd/(\S+\.service)", page.read_text())} <= there, (
+        assert {*re.findall(r"unisono/systemd/(\S+\.service)", page.read_text())} <= unit_names, (
             page.name
         )
     for file in (PACKAGING.parent / "src" / "unisono").rglob("*.py"):  # units named in messages
         units = re.findall(r"(?:systemctl [a-z-]+|journalctl -u) (unisono[\w-]*)", file.read_text())
-        assert {f"{unit}.service" for unit in units} <= there, file
+        assert {f"{unit}.service" for unit in units} <= unit_names, file
 
 
 def test_fenced_unit_matches_the_daemon():
@@ -189,7 +201,7 @@ def test_fenced_unit_matches_the_daemon():
     assert FencingSettings.__dataclass_fields__["state_dir"].default == str(
         Path("/var/lib", service["StateDirectory"])
     )
-    assert statuses_without_restart(service) == STATUSES_TO_MEND
+    assert statuses_without_restart(service) == PERMANENT_FAILURE_STATUSES
 
 
 def test_ais_unit_matches_the_daemon_and_its_user():
@@ -200,7 +212,7 @@ def test_ais_unit_matches_the_daemon_and_its_user():
     assert Path("/run", service["RuntimeDirectory"]) == AIS_RUN_DIR
     users = (PACKAGING / "sysusers" / "unisono-aisd.conf").read_text().splitlines()
     assert [line.split()[:2] for line in users if line[:1] != "#"] == [["u", service["User"]]]
-    assert statuses_without_restart(service) == STATUSES_TO_MEND
+    assert statuses_without_restart(service) == PERMANENT_FAILURE_STATUSES
 
 
 def test_metrics_unit_matches_the_command_and_its_user():
@@ -233,13 +245,13 @@ def test_units_pass_systemd_analyze_verify(name, tmp_path):
     # The executable is not installed here, which would cause a warning.
     text = (PACKAGING / "systemd" / name).read_text()
     (tmp_path / name).write_text(re.sub("(?m)^(ExecStart=)[^ ]+", r"\1/bin/true", text))
-    ran = subprocess.run(
+    result = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", tmp_path / name],
         capture_output=True,
         text=True,
         timeout=SECONDS_MAX,
     )
-    assert (ran.returncode, ran.stdout + ran.stderr) == (0, "")
+    assert (result.returncode, result.stdout + result.stderr) == (0, "")
 
 
 @pytest.mark.long

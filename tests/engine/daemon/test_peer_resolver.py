@@ -16,7 +16,7 @@ from unisono._engine.driver.peer_resolver import PeerResolver, look_up
 from unisono._engine.limits import LOOK_UPS_MAX
 
 SECONDS_MAX = 30
-QUICK = 0.002
+PERIOD_SECONDS = 0.002
 
 
 def node(number, *names, addresses=None):
@@ -24,19 +24,19 @@ def node(number, *names, addresses=None):
     return NodeSettings(NodeId(number), f"n{number}", given, names=names)
 
 
-class Watch:
+class Harness:
     """A `PeerResolver` whose lookups return, or raise, the entries of `answers`."""
 
-    def __init__(self, *nodes, patience=SECONDS_MAX, resolve=None):
+    def __init__(self, *nodes, timeout_seconds=SECONDS_MAX, resolve=None):
         self.answers = {}
-        self.asked = []
+        self.lookups = []
         self.moves = []
         self.log_events = []
         self._changed = asyncio.Event()
         loop = asyncio.get_running_loop()
 
         def ask(name, family):
-            self.asked.append((name, family))
+            self.lookups.append((name, family))
             loop.call_soon_threadsafe(self._changed.set)
             answer = self.answers[name]
             if isinstance(answer, Exception):
@@ -49,8 +49,8 @@ class Watch:
             on_log=self.on_log,
             loop=loop,
             resolve=resolve or ask,
-            period=QUICK,
-            patience=patience,
+            period=PERIOD_SECONDS,
+            timeout_seconds=timeout_seconds,
         )
 
     def readdress(self, *move):
@@ -68,20 +68,20 @@ class Watch:
                 await self._changed.wait()
 
     async def rounds(self, count):
-        wanted = len(self.asked) + count * len({name for name, _ in self.asked} or {0})
-        await self.until(lambda: len(self.asked) >= wanted)
+        wanted = len(self.lookups) + count * len({name for name, _ in self.lookups} or {0})
+        await self.until(lambda: len(self.lookups) >= wanted)
 
     def close(self):
         self.watch.close()
 
 
 async def test_changed_address_is_applied_and_logged_once():
-    with contextlib.closing(Watch(node(1, "one"), node(2, "10.0.0.2", "two"))) as watch:
+    with contextlib.closing(Harness(node(1, "one"), node(2, "10.0.0.2", "two"))) as watch:
         watch.answers["two"] = ["10.0.1.22", "10.0.1.23"]
         await watch.until(lambda: watch.moves)
         await watch.rounds(3)
         assert watch.moves == [(2, 1, "10.0.1.22")]
-        assert [(each.event, each.a, each.b) for each in watch.log_events] == [
+        assert [(entry.event, entry.a, entry.b) for entry in watch.log_events] == [
             (LogEvent.ADDRESS_CHANGED, 2, 1)
         ]
         assert watch.log_events[0].text == "two has moved from 10.0.1.2 to 10.0.1.22"
@@ -93,15 +93,15 @@ async def test_changed_address_is_applied_and_logged_once():
 async def test_only_peer_names_are_resolved_in_their_address_family():
     six = node(3, "three", addresses=("fd77::3",))
     nodes = (node(1, "one"), node(2, "two"), six, node(4, "10.0.0.4"), node(5, "fe80::5%eth0"))
-    with contextlib.closing(Watch(*nodes)) as watch:
+    with contextlib.closing(Harness(*nodes)) as watch:
         watch.answers = {"two": ["10.0.0.2"], "three": ["fd77::3"]}
-        await watch.until(lambda: len(watch.asked) > 8)
-        assert set(watch.asked) == {("two", socket.AF_INET), ("three", socket.AF_INET6)}
+        await watch.until(lambda: len(watch.lookups) > 8)
+        assert set(watch.lookups) == {("two", socket.AF_INET), ("three", socket.AF_INET6)}
         assert (watch.moves, watch.log_events) == ([], [])
 
 
 async def test_address_is_kept_while_it_still_resolves():
-    with contextlib.closing(Watch(node(1, ""), node(2, "two"))) as watch:
+    with contextlib.closing(Harness(node(1, ""), node(2, "two"))) as watch:
         watch.answers["two"] = ["10.0.0.9", "10.0.0.2"]
         await watch.rounds(4)
         assert watch.moves == []
@@ -116,11 +116,11 @@ async def test_address_is_kept_while_it_still_resolves():
     ],
 )
 async def test_lookup_failure_keeps_the_address_and_is_logged_once(answer, reason):
-    with contextlib.closing(Watch(node(1, ""), node(2, "two"))) as watch:
+    with contextlib.closing(Harness(node(1, ""), node(2, "two"))) as watch:
         watch.answers["two"] = answer
         await watch.until(lambda: watch.log_events)
         await watch.rounds(3)
-        assert [each.text for each in watch.log_events] == [
+        assert [entry.text for entry in watch.log_events] == [
             f"cannot resolve two: {reason}; still using 10.0.0.2"
         ]
         watch.answers["two"] = ["10.0.0.2"]
@@ -132,26 +132,26 @@ async def test_lookup_failure_keeps_the_address_and_is_logged_once(answer, reaso
 
 async def test_late_answer_is_discarded():
     released = threading.Event()
-    asked = []
+    lookups = []
 
-    def late(name, _family):
-        asked.append(name)
+    def slow_resolve(name, _family):
+        lookups.append(name)
         if name == "two" and not released.is_set():
             released.wait(SECONDS_MAX)
             return ["10.0.0.66"]
         return ["10.0.0.99"]
 
     nodes = (node(1, ""), node(2, "two"), node(3, "three"))
-    watch = Watch(*nodes, patience=QUICK, resolve=late)
+    watch = Harness(*nodes, timeout_seconds=PERIOD_SECONDS, resolve=slow_resolve)
     with contextlib.closing(watch):
         await watch.until(lambda: len(watch.log_events) == 2)
         assert [
-            each.text for each in watch.log_events if each.event is LogEvent.NAME_UNRESOLVED
+            entry.text for entry in watch.log_events if entry.event is LogEvent.NAME_UNRESOLVED
         ] == ["cannot resolve two: lookup timed out; still using 10.0.0.2"]
         async with asyncio.timeout(SECONDS_MAX):
-            while asked.count("three") < 10:  # other names are still resolved in every round
-                await asyncio.sleep(QUICK)
-            assert asked.count("two") == 1
+            while lookups.count("three") < 10:  # other names are still resolved in every round
+                await asyncio.sleep(PERIOD_SECONDS)
+            assert lookups.count("two") == 1
             released.set()
             await watch.until(lambda: len(watch.moves) == 2)
         assert watch.moves == [(3, 0, "10.0.0.99"), (2, 0, "10.0.0.99")]
@@ -159,35 +159,35 @@ async def test_late_answer_is_discarded():
 
 async def test_concurrent_lookups_are_limited():
     released = threading.Event()
-    asked = []
+    lookups = []
 
-    def late(name, _family):
-        asked.append(name)
+    def slow_resolve(name, _family):
+        lookups.append(name)
         released.wait(SECONDS_MAX)
         return []
 
     nodes = [node(1, ""), *(node(number, f"name{number}") for number in range(2, 20))]
-    watch = Watch(*nodes, resolve=late)
+    watch = Harness(*nodes, resolve=slow_resolve)
     with contextlib.closing(watch):
         async with asyncio.timeout(SECONDS_MAX):
-            while len(asked) < LOOK_UPS_MAX:
-                await asyncio.sleep(QUICK)
+            while len(lookups) < LOOK_UPS_MAX:
+                await asyncio.sleep(PERIOD_SECONDS)
             assert watch.watch._running == LOOK_UPS_MAX
             released.set()
-            while len(set(asked)) < 18:
-                await asyncio.sleep(QUICK)
+            while len(set(lookups)) < 18:
+                await asyncio.sleep(PERIOD_SECONDS)
 
 
 async def test_close_does_not_wait_for_a_running_lookup():
     released = threading.Event()
     began = threading.Event()
 
-    def late(_name, _family):
+    def slow_resolve(_name, _family):
         began.set()
         released.wait(SECONDS_MAX)
         return ["10.0.0.99"]
 
-    watch = Watch(node(1, ""), node(2, "two"), resolve=late)
+    watch = Harness(node(1, ""), node(2, "two"), resolve=slow_resolve)
     async with asyncio.timeout(SECONDS_MAX):
         while not began.is_set():
             await asyncio.sleep(0)
@@ -197,7 +197,7 @@ async def test_close_does_not_wait_for_a_running_lookup():
     assert time.monotonic() - before < SECONDS_MAX / 2
     released.set()
     for _ in range(20):
-        await asyncio.sleep(QUICK)
+        await asyncio.sleep(PERIOD_SECONDS)
     assert (watch.moves, watch.log_events) == ([], [])
 
 
@@ -207,7 +207,7 @@ async def test_no_lookups_are_scheduled_without_names():
         replace(node(2, "two"), names=()),
         node(3, "", addresses=("10.0.0.3",)),
     )
-    with contextlib.closing(Watch(*nodes)) as watch:
+    with contextlib.closing(Harness(*nodes)) as watch:
         assert not watch.watch._timers
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.conftest import PATIENT, SECONDS_MAX, Ring
+from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
 from unisono._base.config.diagnostics import ConfigErrors
@@ -50,10 +50,10 @@ async def reloaded(ring: Ring, *numbers: int) -> None:
 
 
 async def test_reloaded_token_timeout_takes_effect(ring):
-    ring.start(1, 2, 3, ring=PATIENT)
+    ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
     ring.files = dict.fromkeys((1, 2, 3), with_ring(FASTER))
-    ring.nodes[1].hang_up()
+    ring.nodes[1].on_sighup()
     await reloaded(ring, 1, 2, 3)
     ring.nodes[2].close()
     await ring.until_agreed(1, 3)
@@ -64,7 +64,7 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     ring.files = {1: with_ring(FASTER), 2: broken}
-    ring.nodes[1].hang_up()
+    ring.nodes[1].on_sighup()
     await ring.nodes[1].until(lambda: ring.nodes[1].texts(LogEvent.RELOAD_ENDED) != [])
     assert ring.nodes[1].texts(LogEvent.RELOAD_ENDED) == ["failed; nothing was changed on any node"]
     assert ring.nodes[2].texts(LogEvent.CONFIGURATION_REFUSED) == ["f:3: totem.token: found x"]
@@ -74,10 +74,10 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
 async def test_reload_logs_configuration_warnings(ring):
     ring.start(1)
     await ring.until_agreed(1)
-    ring.nodes[1]._reading._load = lambda _written: Loaded(
+    ring.nodes[1]._reloader._load = lambda _written: Loaded(
         ring.settings(1), ["f:9: quorum.two_node: is off"]
     )
-    ring.nodes[1].hang_up()
+    ring.nodes[1].on_sighup()
     await ring.nodes[1].until(lambda: ring.nodes[1].texts(LogEvent.RELOAD_ENDED) != [])
     assert ring.nodes[1].texts(LogEvent.CONFIG_WARNING) == ["f:9: quorum.two_node: is off"]
 
@@ -85,7 +85,7 @@ async def test_reload_logs_configuration_warnings(ring):
 async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
-    ring.files = {1: with_ring(PATIENT), 2: with_ring(PATIENT)}
+    ring.files = {1: with_ring(LONG_TIMEOUTS), 2: with_ring(LONG_TIMEOUTS)}
     status, output, errors = await unisono("reload", "--instance", str(ring.path(2)))
     assert (status, errors) == (0, "")
     assert "node 1: changed totem.token: 1000 ms -> 60000 ms" in output
@@ -106,7 +106,7 @@ async def test_reload_applies_new_uidgid_entries(ring):
     ring.start(1)
     await ring.until_agreed(1)
     ring.files = {1: lambda s: replace(s, access=AccessSettings(uids=frozenset((7,))))}
-    ring.nodes[1].hang_up()
+    ring.nodes[1].on_sighup()
     await reloaded(ring, 1)
     assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == ["uidgid.uid: nothing -> 7"]
     assert ring.nodes[1]._settings.access.uids == {7}
@@ -122,7 +122,7 @@ async def test_reload_applies_new_log_targets(ring, tmp_path):
         return replace(settings, logging=logging)
 
     ring.files = {1: logged}
-    ring.nodes[1].hang_up()
+    ring.nodes[1].on_sighup()
     await reloaded(ring, 1)
     ring.nodes[1]._log.flush()
     assert "Config reload: done" in file.read_text()
@@ -132,8 +132,8 @@ async def test_reload_applies_new_log_targets(ring, tmp_path):
 
 
 @asynccontextmanager
-async def growing(kind: type[Ring], directory: Path):
-    ring = kind(directory, 2)
+async def two_node_ring(ring_class: type[Ring], directory: Path):
+    ring = ring_class(directory, 2)
     try:
         ring.start(1, 2)
         await ring.until_agreed(1, 2)
@@ -142,32 +142,32 @@ async def growing(kind: type[Ring], directory: Path):
         ring.close()
 
 
-@pytest.mark.parametrize("kind", [Ring, SecureRing])
-async def test_added_node_joins_after_reload(kind, tmp_path):
-    async with growing(kind, tmp_path) as ring:
+@pytest.mark.parametrize("ring_class", [Ring, SecureRing])
+async def test_added_node_joins_after_reload(ring_class, tmp_path):
+    async with two_node_ring(ring_class, tmp_path) as ring:
         ring.size = 3  # every node's file now lists three nodes
         ring.start(3)
         await ring.until_agreed(1, 2)
-        assert list(ring.nodes[1].facts()["members"]) == [1, 2]
-        ring.nodes[1].hang_up()
+        assert list(ring.nodes[1].status_report()["members"]) == [1, 2]
+        ring.nodes[1].on_sighup()
         await reloaded(ring, 1, 2)
         await ring.until_agreed(1, 2, 3)
 
 
-@pytest.mark.parametrize("kind", [Ring, SecureRing])
+@pytest.mark.parametrize("ring_class", [Ring, SecureRing])
 @pytest.mark.long
-async def test_removed_node_is_excluded_after_reload(kind, tmp_path):
-    async with growing(kind, tmp_path) as ring:
+async def test_removed_node_is_excluded_after_reload(ring_class, tmp_path):
+    async with two_node_ring(ring_class, tmp_path) as ring:
         ring.size = 3
-        ring.nodes[1].hang_up()
+        ring.nodes[1].on_sighup()
         await reloaded(ring, 1, 2)
         ring.start(3)
         await ring.until_agreed(1, 2, 3)
         two = ring.settings(1).nodes[:2]
         ring.files = dict.fromkeys((1, 2), lambda settings: replace(settings, nodes=two))
-        ring.nodes[1].hang_up()
+        ring.nodes[1].on_sighup()
         await ring.until_agreed(1, 2)
-        status = ring.nodes[1].facts()["transport"]
+        status = ring.nodes[1].status_report()["transport"]
         assert [peer["node"] for peer in status.get("peers", [])] in ([], [2])
         ring.nodes[3].close()
 
@@ -178,18 +178,20 @@ def renamed(settings: Settings) -> Settings:
     return replace(settings, node_id=NodeId(settings.node_id + 70), nodes=nodes)
 
 
-@pytest.mark.parametrize("kind", [Ring, SecureRing])
-async def test_renumbering_running_nodes_is_refused(kind, tmp_path):
-    async with growing(kind, tmp_path) as ring:
+@pytest.mark.parametrize("ring_class", [Ring, SecureRing])
+async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
+    async with two_node_ring(ring_class, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}
-        before = ring.nodes[1].facts()["ring"]
+        before = ring.nodes[1].status_report()["ring"]
         status, output, errors = await unisono("reload", "--instance", str(ring.path(1)))
         assert (status, errors) == (1, "unisono reload: nothing was changed on any node\n")
         assert output.count("is running and would become node 7") == 4
         assert "needs a restart" not in output
-        ring.files = dict.fromkeys((1, 2), with_ring(PATIENT))  # a reload that both nodes accept
+        ring.files = dict.fromkeys(
+            (1, 2), with_ring(LONG_TIMEOUTS)
+        )  # a reload that both nodes accept
         assert (await unisono("reload", "--instance", str(ring.path(1))))[0] == 0
-        assert ring.nodes[1].facts()["ring"] == before
+        assert ring.nodes[1].status_report()["ring"] == before
 
 
 def with_one_link(settings: Settings) -> Settings:
@@ -202,36 +204,36 @@ def with_one_link(settings: Settings) -> Settings:
 
 
 async def test_removing_a_link_keeps_the_ring(tmp_path):
-    async with growing(SecureRing, tmp_path) as ring:
-        before = ring.nodes[1].facts()["ring"]
+    async with two_node_ring(SecureRing, tmp_path) as ring:
+        before = ring.nodes[1].status_report()["ring"]
         for reloads, edit in enumerate((with_one_link, with_ring(FASTER)), 1):
             ring.files = dict.fromkeys((1, 2), edit)
-            ring.nodes[1].hang_up()  # the second reload shows that the ring still works
+            ring.nodes[1].on_sighup()  # the second reload shows that the ring still works
             node = ring.nodes[1]
             await node.until(
                 lambda node=node, reloads=reloads: len(node.texts(LogEvent.RELOAD_ENDED)) == reloads
             )
-        assert {node.facts()["ring"] for node in ring.nodes.values()} == {before}
+        assert {node.status_report()["ring"] for node in ring.nodes.values()} == {before}
 
 
 # -- reloader --------------------------------------------------------------------------------------
 
 
-class Reader:
+class GatedReloader:
     """A `ConfigReloader` whose load blocks until the test opens `gate`."""
 
-    def __init__(self, settings: Settings, patience: float) -> None:
+    def __init__(self, settings: Settings, timeout_seconds: float) -> None:
         self.settings = settings
         self.gate = threading.Event()
         self.reads = 0
-        self.told: list[ConfigurationRead] = []
-        self.news = asyncio.Event()
-        self.reading = ConfigReloader(
+        self.results: list[ConfigurationRead] = []
+        self.has_result = asyncio.Event()
+        self.reloader = ConfigReloader(
             self.load,
             lambda: settings,
-            self.tell,
+            self.on_result,
             loop=asyncio.get_running_loop(),
-            patience=patience,
+            timeout_seconds=timeout_seconds,
         )
 
     def load(self, _written) -> Loaded:
@@ -239,72 +241,72 @@ class Reader:
         assert self.gate.wait(SECONDS_MAX)
         return Loaded(self.settings, [])
 
-    def tell(self, found: ConfigurationRead) -> None:
-        self.told.append(found)
-        self.news.set()
+    def on_result(self, outcome: ConfigurationRead) -> None:
+        self.results.append(outcome)
+        self.has_result.set()
 
     async def until(self, count: int) -> None:
         async with asyncio.timeout(SECONDS_MAX):
-            while len(self.told) < count:
-                self.news.clear()
-                await self.news.wait()
+            while len(self.results) < count:
+                self.has_result.clear()
+                await self.has_result.wait()
 
 
 async def test_requests_during_a_reload_share_the_next_one(ring):
-    reader = Reader(ring.settings(1), SECONDS_MAX)
+    reader = GatedReloader(ring.settings(1), SECONDS_MAX)
     for ticket in (1, 2, 3):
-        reader.reading.read(ReadConfiguration(ticket))
+        reader.reloader.read(ReadConfiguration(ticket))
     reader.gate.set()
     await reader.until(3)
     assert reader.reads == 2
-    assert [one.ticket for one in reader.told] == [1, 2, 3]
-    assert all(one.changes is not None for one in reader.told)
-    reader.reading.close()
+    assert [outcome.ticket for outcome in reader.results] == [1, 2, 3]
+    assert all(outcome.changes is not None for outcome in reader.results)
+    reader.reloader.close()
 
 
 async def test_excess_reload_requests_are_rejected_immediately(ring):
-    reader = Reader(ring.settings(1), SECONDS_MAX)
+    reader = GatedReloader(ring.settings(1), SECONDS_MAX)
     for ticket in range(RELOADS_WAITING_MAX + 3):
-        reader.reading.read(ReadConfiguration(ticket))
-    assert [one.problems for one in reader.told] == [
+        reader.reloader.read(ReadConfiguration(ticket))
+    assert [outcome.problems for outcome in reader.results] == [
         (f"too many pending reloads (maximum {RELOADS_WAITING_MAX})",)
     ] * 2
     reader.gate.set()
     await reader.until(RELOADS_WAITING_MAX + 3)
     assert reader.reads == 2
-    reader.reading.close()
+    reader.reloader.close()
 
 
 async def test_blocked_reload_times_out_without_a_second_thread(ring):
-    reader = Reader(ring.settings(1), 0.05)
-    reader.reading.read(ReadConfiguration(1))
+    reader = GatedReloader(ring.settings(1), 0.05)
+    reader.reloader.read(ReadConfiguration(1))
     await reader.until(1)
-    assert reader.told[0].problems == ("reading the configuration timed out after 0.05 s",)
-    reader.reading.read(ReadConfiguration(2))
+    assert reader.results[0].problems == ("reading the configuration timed out after 0.05 s",)
+    reader.reloader.read(ReadConfiguration(2))
     await reader.until(2)
     assert reader.reads == 1
     reader.gate.set()
     async with asyncio.timeout(SECONDS_MAX):
-        while reader.reading._thread is not None:
+        while reader.reloader._thread is not None:
             await asyncio.sleep(0)
-    reader.reading.read(ReadConfiguration(3))
+    reader.reloader.read(ReadConfiguration(3))
     await reader.until(3)
-    assert reader.told[2].changes is not None
-    reader.reading.close()
+    assert reader.results[2].changes is not None
+    reader.reloader.close()
 
 
 async def test_unexpected_load_exception_is_reported(ring):
-    reader = Reader(ring.settings(1), SECONDS_MAX)
-    reader.reading = ConfigReloader(
+    reader = GatedReloader(ring.settings(1), SECONDS_MAX)
+    reader.reloader = ConfigReloader(
         lambda _written: json.loads("{"),
         lambda: reader.settings,
-        reader.tell,
+        reader.on_result,
         loop=asyncio.get_running_loop(),
     )
-    reader.reading.read(ReadConfiguration(1))
+    reader.reloader.read(ReadConfiguration(1))
     await reader.until(1)
-    assert "JSONDecodeError" in reader.told[0].problems[0]
-    reader.reading.close()
+    assert "JSONDecodeError" in reader.results[0].problems[0]
+    reader.reloader.close()
 
 
 # -- SIGHUP ----------------------------------------------------------------------------------------

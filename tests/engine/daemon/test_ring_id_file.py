@@ -60,7 +60,7 @@ def test_store_replaces_a_leftover_temporary_file(tmp_path):
 def test_corrupt_file_loads_as_zero(tmp_path, content):
     store = RingIdFile(str(tmp_path), 1)
     store.path.write_bytes(content)
-    assert store.is_damaged
+    assert store.is_corrupt
     assert store.load() == 0
 
 

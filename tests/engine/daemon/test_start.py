@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.daemon.conftest import SECONDS_MAX, Host
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 
 
@@ -58,9 +58,9 @@ def test_config_check_reports_a_missing_address(
     host: Host,
 ) -> None:
     without_address(host)
-    ran = host.run("-t")
-    assert ran.returncode == 1
-    assert ran.stderr.splitlines()[-1] == "unisonod: a start would wait for this"
+    result = host.run("-t")
+    assert result.returncode == 1
+    assert result.stderr.splitlines()[-1] == "unisonod: a start would wait for this"
 
 
 @pytest.mark.long
@@ -115,9 +115,9 @@ def add(host: Host, text: str) -> None:
 def test_config_check_reports_a_port_used_by_another_program(host: Host) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((f"{LOOP}.1.1", 26415))
-        ran = host.run("-t")
-    assert ran.returncode == 1
-    assert f"port 26415 of {LOOP}.1.1 is in use by another program" in ran.stderr
+        result = host.run("-t")
+    assert result.returncode == 1
+    assert f"port 26415 of {LOOP}.1.1 is in use by another program" in result.stderr
     assert host.run().returncode == 0
     host.started.append(int((host.instance / "unisonod.pid").read_text()))
     assert host.run("-t").returncode == 0
@@ -143,9 +143,9 @@ def test_unusable_log_file_fails_check_startup_and_reload(host: Host, tmp_path: 
     good = host.config.read_text()
     add(host, log_file(host, tmp_path / "none" / "below" / "log"))
     bad = host.config.read_text()
-    ran = host.run("-t")
-    assert (ran.returncode, ran.stdout) == (1, "")
-    assert ran.stderr.splitlines()[-1] == (
+    result = host.run("-t")
+    assert (result.returncode, result.stdout) == (1, "")
+    assert result.stderr.splitlines()[-1] == (
         f"unisonod: log file {tmp_path}/none/below/log: directory {tmp_path}/none/below: "
         f"does not exist; run `mkdir -p {tmp_path}/none/below`"
     )
@@ -167,8 +167,8 @@ def test_config_check_accepts_one_missing_state_directory_level(host: Host, tmp_
     command = [one for one in host.command("-t") if one not in ("--instance", str(host.instance))]
     for directory, expected in ((tmp_path / "state", ""), (tmp_path / "a" / "b", "mkdir -p")):
         add(host, f"system {{\n    state_dir: {directory}\n}}\nlogging {{\n")
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
-        lines = [line for line in ran.stderr.splitlines() if "state directory" in line]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+        lines = [line for line in result.stderr.splitlines() if "state directory" in line]
         assert bool(lines) is bool(expected)
         assert expected in "".join(lines)
         assert not directory.exists()

@@ -16,7 +16,7 @@ _worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _networks = count(1)
 
 
-def places(number: int) -> list[str]:
+def unique_addresses(number: int) -> list[str]:
     """Return `number` addresses that no other test uses, in node ID order."""
     network = next(_networks)
     return [f"127.{18 + _worker}.{network}.{host}:{PORT}" for host in range(1, number + 1)]
@@ -27,11 +27,11 @@ async def members(
     tmp_path: Path, number: int = 3, **more: Any
 ) -> AsyncIterator[Sequence[unisono.Node]]:
     """Start a cluster and wait until all its members are in one ring."""
-    peers = places(number)
+    peers = unique_addresses(number)
     async with AsyncExitStack() as stack:
         nodes = [
-            unisono.embedded("test", listen=place, peers=peers, key_file=tmp_path / "key", **more)
-            for place in peers
+            unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key", **more)
+            for address in peers
         ]
         await asyncio.gather(*(stack.enter_async_context(node) for node in nodes))
         for node in nodes:
@@ -39,14 +39,14 @@ async def members(
         yield nodes
 
 
-async def until(node: unisono.Node, is_so: Callable[[dict[str, Any]], object]) -> None:
+async def until(node: unisono.Node, predicate: Callable[[dict[str, Any]], object]) -> None:
     """Wait until the node's status satisfies a predicate."""
     async with asyncio.timeout(SECONDS_MAX):
-        while not is_so(await node.status()):
+        while not predicate(await node.status()):
             await asyncio.sleep(0.005)
 
 
-async def view_of(group: unisono.Group, number: int) -> unisono.View:
+async def wait_for_view(group: unisono.Group, number: int) -> unisono.View:
     """Wait for the next view with `number` members and return it."""
     async with asyncio.timeout(SECONDS_MAX):
         while True:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.embedded.cluster import places
+from tests.engine.embedded.cluster import unique_addresses
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, LockLost, UsageError
 from unisono._cli.local_cluster import await_members, make_daemons
@@ -55,12 +55,12 @@ class Stock(Replicated, version=1):
 @contextmanager
 def cluster(tmp_path: Path, number: int) -> Iterator[Sequence[blocking.Node]]:
     """Open `number` members concurrently, with timeouts generous enough for a busy machine."""
-    peers = places(number)
+    peers = unique_addresses(number)
     nodes = [
         blocking.embedded(
-            "test", listen=place, peers=peers, key_file=tmp_path / "key", timeout=SECONDS_MAX
+            "test", listen=address, peers=peers, key_file=tmp_path / "key", timeout=SECONDS_MAX
         )
-        for place in peers
+        for address in peers
     ]
     with ExitStack() as stack, ThreadPoolExecutor(number) as threads:
         list(threads.map(stack.enter_context, nodes))

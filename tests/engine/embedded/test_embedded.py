@@ -9,7 +9,14 @@ from typing import cast
 import pytest
 
 import unisono
-from tests.engine.embedded.cluster import PORT, SECONDS_MAX, members, places, until, view_of
+from tests.engine.embedded.cluster import (
+    PORT,
+    SECONDS_MAX,
+    members,
+    unique_addresses,
+    until,
+    wait_for_view,
+)
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.values import Reason
 from unisono._engine.embedded import membership, names
@@ -61,7 +68,7 @@ async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
         )
         seen: list[list[bytes]] = []
         for group in groups:
-            await view_of(group, 3)
+            await wait_for_view(group, 3)
             seen.append([])
             while len(seen[-1]) < 60:
                 event = await group.next(SECONDS_MAX)
@@ -74,10 +81,10 @@ async def test_all_members_see_the_same_message_order(tmp_path: Path) -> None:
 async def test_commit_requires_a_majority(
     tmp_path: Path,
 ) -> None:
-    peers = places(3)
+    peers = unique_addresses(3)
     a, b = (
-        unisono.embedded("test", listen=place, peers=peers, key_file=tmp_path / "key")
-        for place in peers[:2]
+        unisono.embedded("test", listen=address, peers=peers, key_file=tmp_path / "key")
+        for address in peers[:2]
     )
     async with a, a.group("orders") as group:
         with pytest.raises(unisono.CommitUnknown):
@@ -93,28 +100,28 @@ async def test_stopped_member_is_seen_leaving(tmp_path: Path) -> None:
         async with first:
             await last.join()
             gone = last.me
-            await view_of(first, 2)
+            await wait_for_view(first, 2)
             await nodes[2].__aexit__(None, None, None)
-            assert (await view_of(first, 1)).left == {gone: Reason.LEAVE}
+            assert (await wait_for_view(first, 1)).left == {gone: Reason.LEAVE}
             await until(nodes[0], lambda status: status["members"] == [1, 2])
         with pytest.raises(UsageError, match="not in the group"):
             await last.send(b"too late")
 
 
 async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
-    peers = places(2)
+    peers = unique_addresses(2)
     node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     async with node, node.group("orders") as group:
         program = await asyncio.create_subprocess_exec(
             sys.executable, "-c", PROGRAM, peers[1], tmp_path / "key", *peers
         )
         try:
-            view = await view_of(group, 2)
+            view = await wait_for_view(group, 2)
         finally:
             program.kill()
             await program.wait()
         (gone,) = (member for member in view.members if member.node_id == 2)
-        assert (await view_of(group, 1)).left == {gone: Reason.NODEDOWN}
+        assert (await wait_for_view(group, 1)).left == {gone: Reason.NODEDOWN}
 
 
 @pytest.mark.parametrize(
@@ -127,7 +134,7 @@ async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
 async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str, is_same_key: bool, reason: str
 ) -> None:
-    peers = places(2)
+    peers = unique_addresses(2)
     here = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     file = tmp_path / ("key" if is_same_key else "key2")
     there = unisono.embedded(name, listen=peers[1], peers=peers, key_file=file)
@@ -138,15 +145,15 @@ async def test_peer_with_wrong_key_or_name_is_rejected_with_a_reason(
 
 
 async def test_port_in_use_raises_config_error(tmp_path: Path) -> None:
-    (place,) = places(1)
-    async with unisono.embedded("test", listen=place):
-        with pytest.raises(ConfigError, match=f"cannot bind to {place}"):
-            await unisono.embedded("test", listen=place).__aenter__()
+    (address,) = unique_addresses(1)
+    async with unisono.embedded("test", listen=address):
+        with pytest.raises(ConfigError, match=f"cannot bind to {address}"):
+            await unisono.embedded("test", listen=address).__aenter__()
 
 
 async def test_closed_node_can_be_reopened() -> None:
-    (place,) = places(1)
-    node = unisono.embedded("test", listen=place)
+    (address,) = unique_addresses(1)
+    node = unisono.embedded("test", listen=address)
     for _ in range(2):
         await node.open()
         assert (await node.status())["members"] == [1]
@@ -157,12 +164,12 @@ async def test_closed_node_can_be_reopened() -> None:
 
 
 async def test_metrics_describe_the_embedded_member() -> None:
-    async with unisono.embedded("test", listen=places(1)[0]) as node:
+    async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
         assert "\nunisono_quorate 1.0\n" in await node.metrics()
 
 
 async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
-    async with unisono.embedded("test", listen=places(1)[0], reconnect=True) as node:
+    async with unisono.embedded("test", listen=unique_addresses(1)[0], reconnect=True) as node:
         carts = await node.replicated("carts", Dict)
         member = cast(EmbeddedNode, node)._member
         assert member is not None
@@ -173,14 +180,14 @@ async def test_objects_fail_instead_of_hanging_after_member_stops() -> None:
 
 
 async def test_listen_address_must_be_one_of_the_peers(tmp_path: Path) -> None:
-    first, second = places(2)
+    first, second = unique_addresses(2)
     node = unisono.embedded("test", listen=second, peers=[first], key_file=tmp_path / "key")
     with pytest.raises(UsageError, match=f"listen: {second} is not one of the peers .{first}"):
         await node.__aenter__()
 
 
 async def test_peer_names_are_resolved(tmp_path: Path) -> None:
-    port = int(places(1)[0].rpartition(":")[2]) + 1
+    port = int(unique_addresses(1)[0].rpartition(":")[2]) + 1
     node = unisono.embedded("test", peers=[f"localhost:{port}"], key_file=tmp_path / "key")
     async with node:
         assert (await node.status())["quorate"]
@@ -189,10 +196,10 @@ async def test_peer_names_are_resolved(tmp_path: Path) -> None:
 async def test_peer_is_found_after_its_name_moves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    here, there, elsewhere = (place.rpartition(":")[0] for place in places(3))
+    here, there, elsewhere = (address.rpartition(":")[0] for address in unique_addresses(3))
     found = {"one.test": here, "two.test": there}
     monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
-    monkeypatch.setattr(membership, "SOON_SECONDS", 0.01)
+    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.01)
     peers = [f"{name}:{PORT}" for name in found]
     one, two = (
         unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")
@@ -206,10 +213,10 @@ async def test_peer_is_found_after_its_name_moves(
 
 
 async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Path) -> None:
-    seed, *others, late = places(4)
+    seed, *others, late = unique_addresses(4)
     nodes = [
-        unisono.embedded("test", listen=place, peers=[seed], size=3, key_file=tmp_path / "key")
-        for place in (seed, *others, late)
+        unisono.embedded("test", listen=address, peers=[seed], size=3, key_file=tmp_path / "key")
+        for address in (seed, *others, late)
     ]
     first, second, third, fourth = nodes
     async with second:
@@ -225,7 +232,7 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
 async def test_forked_child_closes_the_member_sockets() -> None:
     """Inherited sockets would keep the port bound and hide the parent's exit from its peers."""
     program = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", FORKING, *places(1), stderr=asyncio.subprocess.PIPE
+        sys.executable, "-c", FORKING, *unique_addresses(1), stderr=asyncio.subprocess.PIPE
     )
     _, errors = await program.communicate()
     assert program.returncode == 0, errors.decode()

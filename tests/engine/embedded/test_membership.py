@@ -5,13 +5,13 @@ from typing import cast
 
 import pytest
 
-from tests.engine.embedded.test_changing_members import OTHERS, SEED, made
+from tests.engine.embedded.test_dynamic_members import OTHERS, SEED, make_members
 from unisono._base.ids import NodeId
 from unisono._engine.embedded import membership
-from unisono._engine.embedded.changing_members import node_id_of
+from unisono._engine.embedded.dynamic_members import node_id_of
 from unisono._engine.embedded.member import Member
-from unisono._engine.embedded.membership import Membership
-from unisono._engine.embedded.names import Names
+from unisono._engine.embedded.membership import PeerTracker
+from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.settings import make_settings
 
 
@@ -31,25 +31,25 @@ class FormingMember:
     def register_handler(self, *_handler: object) -> None:
         """Ignore the handler."""
 
-    def give_up(self, node: NodeId) -> None:
+    def stop_waiting_for(self, node: NodeId) -> None:
         self.given_up.add(node)
 
 
 async def test_forming_ring_stops_waiting_for_unconnected_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(membership, "PATIENCE_SECONDS", 0)
-    members = made()
+    monkeypatch.setattr(membership, "UNCONNECTED_WAIT_SECONDS", 0)
+    members = make_members()
     members.learn(OTHERS[:2], 0.0)
     heard, silent, gone = map(node_id_of, (SEED, *OTHERS[:2]))
     for node in (heard, gone):
-        members.met(node)
-    members.lost(gone, 1.0)
+        members.mark_connected(node)
+    members.mark_disconnected(gone, 1.0)
     settings = make_settings("test", "", members, {SEED: (SEED.host,)})
     forming = FormingMember([heard, silent, gone])
-    followed = Membership(cast("Member", forming), members, Names(frozenset()), settings)
+    tracker = PeerTracker(cast("Member", forming), members, NameResolver(frozenset()), settings)
     async with asyncio.timeout(20):
         while not forming.given_up:
             await asyncio.sleep(0)
-    await followed.close()
+    await tracker.close()
     assert forming.given_up == {silent, gone}

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.engine.ipc.peers import Served, serving
+from tests.engine.ipc.peers import ServerProcess, run_server
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.wire.ipc import cfg, cmap, cpg, qb, quorum
 from unisono._client.qb_client import QbClient, connect
@@ -71,8 +71,8 @@ def libcpg(probe: str, kind: str) -> dict[str, Any]:
     """Run the probe in each mode, as root and as another user, and then corosync-cpgtool."""
     results: dict[str, Any] = {}
     as_nobody = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups"]
-    with serving(None, kind, "--admit", str(NOBODY), "--pause-every", "5000") as served:
-        descriptors = served.descriptors()
+    with run_server(None, kind, "--admit", str(NOBODY), "--pause-every", "5000") as server_process:
+        descriptors = server_process.descriptors()
         for name, arguments in {
             "small": ["10000", "64"],
             "empty": ["100", "0"],
@@ -83,14 +83,14 @@ def libcpg(probe: str, kind: str) -> dict[str, Any]:
         }.items():
             results[name] = json.loads(run(probe, *arguments))
         results["nobody"] = json.loads(run(*as_nobody, probe, "1000", "500"))
-        results["tool"] = tool_sees_a_group(probe, served)
-        served.await_directories(0)
-        served.await_descriptors(descriptors)
-    results["report"] = served.report
+        results["tool"] = tool_sees_a_group(probe, server_process)
+        server_process.await_directories(0)
+        server_process.await_descriptors(descriptors)
+    results["report"] = server_process.report
     return results
 
 
-def tool_sees_a_group(probe: str, served: Served) -> bool:
+def tool_sees_a_group(probe: str, server_process: ServerProcess) -> bool:
     """Return True if corosync-cpgtool lists a waiting client."""
     client = subprocess.Popen([probe, "1", "1", "hang"], stdout=subprocess.PIPE, text=True)
     assert client.stdout is not None
@@ -98,7 +98,7 @@ def tool_sees_a_group(probe: str, served: Served) -> bool:
         assert client.stdout.readline() == "joined 7\n"
         listed = run("corosync-cpgtool", "-e")
         expected = ["probe", str(client.pid), "7", "(127.0.0.1)"]
-        return listed.split()[-4:] == expected and served.process.poll() is None
+        return listed.split()[-4:] == expected and server_process.process.poll() is None
     finally:
         client.kill()
         client.wait()

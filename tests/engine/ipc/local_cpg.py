@@ -26,7 +26,7 @@ from unisono._base.ipc_interface import (
 from unisono._base.ring_interface import Log
 from unisono._base.wire.ipc import cfg, cpg, qb
 from unisono._base.wire.ipc.shm import HEADER_BYTES
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.directory import sweep
 from unisono._engine.ipc.qb import QbServer
@@ -42,7 +42,7 @@ PAGE_BYTES = 4096
 class LocalCpg:
     """A handler that implements single-node CPG and the two CFG calls that tools use."""
 
-    def __init__(self, uids: frozenset[int], pause_every: int = 0, spoils: bool = False) -> None:
+    def __init__(self, uids: frozenset[int], pause_every: int = 0, corrupts: bool = False) -> None:
         self.clients = Clients()
         self.servers: dict[Service, QbServer] = {}
         self.services: dict[ClientId, Service] = {}
@@ -50,20 +50,20 @@ class LocalCpg:
         self.groups: dict[bytes, dict[ClientId, cpg.Member]] = {}
         self.headers: dict[bytes, cpg.DeliverHeaders] = {}
         self.group_of: dict[ClientId, bytes] = {}
-        self.walks: dict[int, list[tuple[bytes, int, int]]] = {}
+        self.iterations: dict[int, list[tuple[bytes, int, int]]] = {}
         self.handles = itertools.count(1)
         self.uids = uids
         self.pause_every = pause_every
-        self.spoils = spoils
+        self.corrupts = corrupts
         self.multicasts = 0
         self.log_events: Counter[str] = Counter()
 
-    def on_log(self, marked: Log) -> None:
-        self.log_events[marked.event.name] += 1
+    def on_log(self, entry: Log) -> None:
+        self.log_events[entry.event.name] += 1
 
     # -- Handler ---------------------------------------------------------------------------------
 
-    def submitted(self) -> None:
+    def end_batch(self) -> None:
         pass
 
     def admit(self, service: Service, credentials: Credentials) -> int:
@@ -75,8 +75,8 @@ class LocalCpg:
             case ClientConnected(client, service, credentials):
                 self.services[client] = service
                 self.pids[client] = credentials.pid
-                if self.spoils and client > 1:
-                    self.spoil(client, Random(client))
+                if self.corrupts and client > 1:
+                    self.corrupt(client, Random(client))
             case ClientGone(client):
                 self.leave(client, cpg.Reason.PROCDOWN)
                 del self.services[client]
@@ -86,18 +86,18 @@ class LocalCpg:
                 except WireError as reason:
                     self.clients.disconnect(client, str(reason))
 
-    def spoil(self, client: ClientId, dice: Random) -> None:
+    def corrupt(self, client: ClientId, rng: Random) -> None:
         """Keep corrupting a connection's ring files until the server drops it."""
         connection = self.clients.connections.get(client)
         if not isinstance(connection, ShmConnection):
             return
-        ring = dice.choice(connection._rings)
-        if dice.randrange(2):
-            os.ftruncate(ring.header_fd, dice.choice([0, 1, PAGE_BYTES, HEADER_BYTES]))
-            os.ftruncate(ring.data_fd, dice.choice([0, PAGE_BYTES, 1 << 20]))
+        ring = rng.choice(connection._rings)
+        if rng.randrange(2):
+            os.ftruncate(ring.header_fd, rng.choice([0, 1, PAGE_BYTES, HEADER_BYTES]))
+            os.ftruncate(ring.data_fd, rng.choice([0, PAGE_BYTES, 1 << 20]))
         else:
-            os.pwrite(ring.header_fd, dice.randbytes(4), dice.randrange(0, HEADER_BYTES, 4))
-        asyncio.get_running_loop().call_later(dice.random() / 1000, self.spoil, client, dice)
+            os.pwrite(ring.header_fd, rng.randbytes(4), rng.randrange(0, HEADER_BYTES, 4))
+        asyncio.get_running_loop().call_later(rng.random() / 1000, self.corrupt, client, rng)
 
     def serve(self, client: ClientId, message: memoryview) -> None:
         if self.services[client] is Service.CPG:
@@ -148,7 +148,7 @@ class LocalCpg:
             case cpg.Request.FINALIZE:
                 self.reply(client, qb.encode_status(cpg.Response.FINALIZE, CsError.OK))
             case _:
-                self.walk(client, message)
+                self.serve_iteration(client, message)
 
     def join(self, client: ClientId, join: cpg.Join) -> None:
         """Add a client to a group, and send it the ring configuration if it asked for it."""
@@ -212,27 +212,27 @@ class LocalCpg:
             self.notify(member, [header, part.payload])
         self.reply(client, qb.encode_status(cpg.Response.PARTIAL_SEND, CsError.OK))
 
-    def walk(self, client: ClientId, message: memoryview) -> None:
+    def serve_iteration(self, client: ClientId, message: memoryview) -> None:
         """Serve a group iteration request."""
         match qb.message_id(message):
             case cpg.Request.ITERATION_INITIALIZE:
                 cpg.decode_iteration_initialize(message)
                 handle = next(self.handles)
-                self.walks[handle] = [
+                self.iterations[handle] = [
                     (name, member.node_id, member.pid)
                     for name, members in sorted(self.groups.items())
                     for member in members.values()
                 ]
                 self.reply(client, cpg.encode_iteration_initialize_reply(handle))
             case cpg.Request.ITERATION_NEXT:
-                entries = self.walks[cpg.decode_iteration_handle(message)]
+                entries = self.iterations[cpg.decode_iteration_handle(message)]
                 if entries:
                     self.reply(client, cpg.encode_iteration_next_reply(*entries.pop(0)))
                 else:
                     end = cpg.encode_iteration_next_reply(error=CsError.NO_SECTIONS)
                     self.reply(client, end)
             case cpg.Request.ITERATION_FINALIZE:
-                del self.walks[cpg.decode_iteration_handle(message)]
+                del self.iterations[cpg.decode_iteration_handle(message)]
                 self.reply(client, qb.encode_status(cpg.Response.ITERATION_FINALIZE, CsError.OK))
             case _:
                 self.reply(client, qb.encode_status(0, CsError.INVALID_PARAM))
@@ -258,8 +258,8 @@ def make_servers(handler: LocalCpg, kind: str, instance: Path | None = None, **l
 
 async def serve(options: argparse.Namespace) -> None:
     """Serve until standard input is closed."""
-    handler = LocalCpg(frozenset(options.admit), options.pause_every, options.spoil)
-    handler.clients = Clients(Budget(options.descriptors))
+    handler = LocalCpg(frozenset(options.admit), options.pause_every, options.corrupt)
+    handler.clients = Clients(DescriptorBudget(options.descriptors))
     swept = sweep()
     make_servers(
         handler,
@@ -289,7 +289,7 @@ def main() -> None:
     parser.add_argument("kind", choices=["shm", "socket"])
     parser.add_argument("--admit", type=int, action="append", default=[])
     parser.add_argument("--pause-every", type=int, default=0)
-    parser.add_argument("--spoil", action="store_true", help="damage rings of all but client 1")
+    parser.add_argument("--corrupt", action="store_true", help="damage rings of all but client 1")
     parser.add_argument("--instance", type=Path)
     parser.add_argument("--descriptors", type=int, default=1024)
     parser.add_argument("--handshake-seconds", type=float, default=5.0)

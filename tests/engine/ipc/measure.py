@@ -36,7 +36,7 @@ class Loop:
         self.headers = cpg.DeliverHeaders(NAME)
         self.deliver = True
 
-    def submitted(self) -> None:
+    def end_batch(self) -> None:
         pass
 
     def admit(self, *_: object) -> int:

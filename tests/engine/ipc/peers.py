@@ -18,7 +18,7 @@ SERVER = Path(__file__).with_name("local_cpg.py")
 SECONDS_MAX = 40.0
 
 
-class Served:
+class ServerProcess:
     """A running server process. `report` is filled in once it has exited."""
 
     def __init__(self, process: "subprocess.Popen[str]", instance: Path) -> None:
@@ -56,9 +56,9 @@ class Served:
 
 
 @contextmanager
-def serving(
+def run_server(
     instance: Path | None, kind: str, *options: str, survives: bool = True
-) -> Iterator[Served]:
+) -> Iterator[ServerProcess]:
     """Run local_cpg.py and, unless `survives` is false, check that it survives the test.
 
     Without an instance directory it binds libqb's abstract names, which requires a private network
@@ -72,15 +72,15 @@ def serving(
     assert process.stdout is not None
     try:
         assert process.stdout.readline() == "ready\n"
-        served = Served(process, instance or Path())
-        yield served
+        server_process = ServerProcess(process, instance or Path())
+        yield server_process
         if not survives:
             return
         assert process.poll() is None, "the server died"
         out, _ = process.communicate("", timeout=SECONDS_MAX)
         assert process.returncode == 0
-        served.report = json.loads(out)
-        assert served.directories() == []
+        server_process.report = json.loads(out)
+        assert server_process.directories() == []
     finally:
         process.stdin.close()
         process.stdout.close()
@@ -89,9 +89,9 @@ def serving(
         process.wait()
 
 
-def shake_hands(stream: socket.socket, wish: int = 1 << 20) -> qb.ConnectReply:
+def do_handshake(stream: socket.socket, requested_size: int = 1 << 20) -> qb.ConnectReply:
     """Send a connect request and return the reply, without opening the transport."""
-    stream.sendall(qb.encode_connect_request(wish))
+    stream.sendall(qb.encode_connect_request(requested_size))
     return receive_reply(stream)
 
 

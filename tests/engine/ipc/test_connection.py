@@ -8,13 +8,13 @@ import pytest
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import Credentials, Service
 from unisono._base.log_events import LogEvent
-from unisono._engine.ipc.connection import Connection, Owner
+from unisono._engine.ipc.connection import Connection, ConnectionOwner
 from unisono._engine.ipc.stream import StreamServer
 from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX, CLIENT_OUTPUT_BYTES_SLOW
 from unisono._linux.qb.endpoint import instance_endpoint
 
 
-class Unread(Connection):
+class NonReadingConnection(Connection):
     """A connection whose client never reads."""
 
     def start(self) -> None:
@@ -29,7 +29,7 @@ class Unread(Connection):
 
 
 @pytest.mark.parametrize(
-    ("service", "most"),
+    ("service", "limit"),
     [
         (Service.CPG, CLIENT_OUTPUT_BYTES_MAX),
         (Service.STREAM, CLIENT_OUTPUT_BYTES_MAX),
@@ -37,17 +37,17 @@ class Unread(Connection):
         (Service.VOTEQUORUM, CLIENT_OUTPUT_BYTES_SLOW),
     ],
 )
-def test_output_limit_depends_on_service(service: Service, most: int) -> None:
-    owner = Mock(spec=Owner, service=service, handler=Mock())
-    client = Unread(owner, ClientId(1), Credentials(Pid(1), 0, 0))
-    client.queued(most)
+def test_output_limit_depends_on_service(service: Service, limit: int) -> None:
+    owner = Mock(spec=ConnectionOwner, service=service, handler=Mock())
+    client = NonReadingConnection(owner, ClientId(1), Credentials(Pid(1), 0, 0))
+    client.count_output(limit)
     owner.drop.assert_not_called()
-    client.queued(1)
+    client.count_output(1)
     assert owner.drop.call_args.args[1] is LogEvent.CLIENT_TOO_SLOW
     assert owner.handler.submit.called == (service in (Service.CPG, Service.STREAM))
 
 
-class Stopped(Unread):
+class StalledConnection(NonReadingConnection):
     """A connection that asks for a retry on every flush."""
 
     def flush(self) -> None:
@@ -59,13 +59,13 @@ def test_stalled_client_is_retried_less_often_after_a_second(
 ) -> None:
     server = StreamServer(Service.STREAM, instance_endpoint(tmp_path, "s"), Mock())
     server.loop = Mock()
-    client = Stopped(server, ClientId(1), Credentials(Pid(1), 0, 0))
+    client = StalledConnection(server, ClientId(1), Credentials(Pid(1), 0, 0))
     client.flush()
     pauses = []
     for _ in range(300):
-        pause, look = server.loop.call_later.call_args.args
+        pause, callback = server.loop.call_later.call_args.args
         pauses.append(pause)
-        look()
+        callback()
     assert pauses[:4] == [0.001, 0.002, 0.005, 0.005]
     assert sum(pause < 0.05 for pause in pauses) < 210
     client.flush = lambda: None  # type: ignore[method-assign]  # the client has caught up or disconnected

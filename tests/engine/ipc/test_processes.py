@@ -54,7 +54,7 @@ print("ends", flush=True)
 """
 
 
-class Silent:
+class CountingHandler:
     """A handler that only counts events."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Silent:
         self.gone = 0
         self.requests = 0
 
-    def submitted(self) -> None:
+    def end_batch(self) -> None:
         pass
 
     def admit(self, *_: object) -> int:
@@ -82,7 +82,7 @@ class Daemon:
     """One server per transport, sharing a client table."""
 
     def __init__(self, directory: Path) -> None:
-        self.handler, clients = Silent(), Clients()
+        self.handler, clients = CountingHandler(), Clients()
         self.processes = clients.processes
         endpoints = [instance_endpoint(directory, kind) for kind in KINDS]
         self.servers = (
@@ -93,10 +93,10 @@ class Daemon:
         for server in self.servers:
             server.start()
 
-    async def until(self, what: str, count: int) -> None:
-        """Wait until the handler's counter `what` reaches `count`."""
+    async def until(self, counter: str, count: int) -> None:
+        """Wait until the handler's counter `counter` reaches `count`."""
         with anyio.fail_after(SECONDS_MAX):
-            while getattr(self.handler, what) != count:
+            while getattr(self.handler, counter) != count:
                 await anyio.sleep(0.001)
 
 
@@ -150,7 +150,7 @@ async def test_disconnect_of_a_held_client_is_detected(
     else:
         client = await asyncio.to_thread(connect, endpoint)
     await daemon.until("connected", 1)
-    [connection] = [each for server in daemon.servers for each in server.connections]
+    [connection] = [item for server in daemon.servers for item in server.connections]
     await daemon.until("requests", int(kind == "stream"))
     connection.hold(True)
     if kind == "stream":

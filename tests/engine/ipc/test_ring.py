@@ -70,7 +70,7 @@ def word(ring: Ring, offset: int) -> int:
     return struct.unpack("<I", os.pread(ring.header_fd, 4, offset))[0]
 
 
-def scribble(ring: Ring, offset: int, value: int) -> None:
+def write_word(ring: Ring, offset: int, value: int) -> None:
     os.pwrite(ring.header_fd, struct.pack("<I", value), offset)
 
 
@@ -192,27 +192,27 @@ def test_take_from_an_empty_ring_raises_ring_broken(pair: Pair) -> None:
         pair.consumer.take(1)
 
 
-@pytest.mark.parametrize("lie", [0, 1, 2, 1_000, 0xFFFFFFFF])
-def test_take_ignores_a_corrupt_write_index(pair: Pair, lie: int) -> None:
+@pytest.mark.parametrize("bad_index", [0, 1, 2, 1_000, 0xFFFFFFFF])
+def test_take_ignores_a_corrupt_write_index(pair: Pair, bad_index: int) -> None:
     messages = [b"m" * 3_000, b"n" * 3_000]
     pair.put(*messages)
-    scribble(pair.theirs, WRITE_AT, lie)
+    write_word(pair.theirs, WRITE_AT, bad_index)
     assert pair.take(2) == messages
 
 
 def test_take_ignores_an_overwritten_read_index(pair: Pair) -> None:
     pair.put(b"a" * 16, b"b" * 16)
     pair.take(1)
-    scribble(pair.theirs, READ_AT, 0)
+    write_word(pair.theirs, READ_AT, 0)
     assert pair.take(1) == [b"b" * 16]
 
 
-@pytest.mark.parametrize("lie", [0xFFFFFFFF, data_bytes(SMALL, PAGE) // 4, 4_000])
-def test_put_rejects_an_invalid_read_index(pair: Pair, lie: int) -> None:
+@pytest.mark.parametrize("bad_index", [0xFFFFFFFF, data_bytes(SMALL, PAGE) // 4, 4_000])
+def test_put_rejects_an_invalid_read_index(pair: Pair, bad_index: int) -> None:
     """Index 4000 is in unwritten space: the read index may only advance to the write index."""
     message = b"x" * 5_000
     pair.put(*[message] * 3)
-    scribble(pair.ours, READ_AT, lie)
+    write_word(pair.ours, READ_AT, bad_index)
     with pytest.raises(RingBroken):
         pair.put(message)
 
@@ -265,7 +265,7 @@ def test_futex_operations_fail_on_a_truncated_mapping(pair: Pair) -> None:
 
 
 def test_open_ring_rejects_a_wrong_word_size(pair: Pair) -> None:
-    scribble(pair.ours, 8, 77)
+    write_word(pair.ours, 8, 77)
     with pytest.raises(RingBroken):
         open_ring(pair.base, SMALL)
 

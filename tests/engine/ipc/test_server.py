@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.ipc.peers import Served, receive_reply, serving, shake_hands
+from tests.engine.ipc.peers import ServerProcess, do_handshake, receive_reply, run_server
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
@@ -41,14 +41,14 @@ NOBODY = 65_534
 
 
 @pytest.fixture(params=KINDS)
-def served(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path, request.param) as server:
+def server_process(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServerProcess]:
+    with run_server(tmp_path, request.param) as server:
         yield server
 
 
 @pytest.fixture
-def shm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path, "shm") as server:
+def shm(tmp_path: Path) -> Iterator[ServerProcess]:
+    with run_server(tmp_path, "shm") as server:
         yield server
 
 
@@ -67,9 +67,9 @@ def join(client: QbClient, name: bytes = b"g") -> None:
     assert cpg.decode_confchg(event(client)).joined[0].pid == os.getpid()
 
 
-def works(served: Served) -> bool:
+def serves_clients(server_process: ServerProcess) -> bool:
     """Return True if a well-behaved client can call, join, send and receive."""
-    with served.connect() as client:
+    with server_process.connect() as client:
         reply = client.call(cpg.encode_local_get())
         assert cpg.decode_local_get_reply(memoryview(reply)) == (CsError.OK, 7)
         join(client, b"works")
@@ -80,8 +80,8 @@ def works(served: Served) -> bool:
 # -- well-behaved clients --------------------------------------------------------------------------
 
 
-def test_multicasts_are_delivered_in_order(served: Served) -> None:
-    with served.connect() as client:
+def test_multicasts_are_delivered_in_order(server_process: ServerProcess) -> None:
+    with server_process.connect() as client:
         join(client)
         messages = [bytes([n % 256]) * (n * 37 % 5_000) for n in range(2_000)]
         returned = 0
@@ -95,8 +95,8 @@ def test_multicasts_are_delivered_in_order(served: Served) -> None:
         assert client.read_event() is None
 
 
-def test_largest_message_is_delivered(served: Served) -> None:
-    with served.connect() as client:
+def test_largest_message_is_delivered(server_process: ServerProcess) -> None:
+    with server_process.connect() as client:
         join(client)
         payload = os.urandom((1 << 20) - 1_024)
         for _ in range(4):
@@ -105,8 +105,8 @@ def test_largest_message_is_delivered(served: Served) -> None:
             assert cpg.decode_deliver(event(client)).payload == payload
 
 
-def test_oversized_request_raises_usage_error(served: Served) -> None:
-    with served.connect() as client:
+def test_oversized_request_raises_usage_error(server_process: ServerProcess) -> None:
+    with server_process.connect() as client:
         assert client.message_bytes_max == 1 << 20
         with pytest.raises(UsageError):
             client.send_request([bytes((1 << 20) + 1)])
@@ -115,7 +115,11 @@ def test_oversized_request_raises_usage_error(served: Served) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 def test_slow_reader_loses_nothing(tmp_path: Path, kind: str) -> None:
     """The backlog exceeds what a ring or socket holds, so the server must queue and retry."""
-    with serving(tmp_path, kind) as served, served.connect() as slow, served.connect() as sender:
+    with (
+        run_server(tmp_path, kind) as server_process,
+        server_process.connect() as slow,
+        server_process.connect() as sender,
+    ):
         join(slow)
         join(sender)
         payload = os.urandom(50_000)
@@ -131,13 +135,13 @@ def test_slow_reader_loses_nothing(tmp_path: Path, kind: str) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.long
 def test_client_that_never_reads_is_dropped(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind) as served:
-        dead, sender = served.connect(), served.connect()
+    with run_server(tmp_path, kind) as server_process:
+        dead, sender = server_process.connect(), server_process.connect()
         join(dead)
         join(sender)
         payload = bytes(1_000_000)
         deadline = time.monotonic() + SECONDS_MAX
-        while len(served.directories()) == 2:
+        while len(server_process.directories()) == 2:
             assert time.monotonic() < deadline
             sender.try_send([cpg.mcast_header(len(payload)), payload])
             while sender.read_event() is not None:
@@ -146,13 +150,16 @@ def test_client_that_never_reads_is_dropped(tmp_path: Path, kind: str) -> None:
             dead.call(cpg.encode_local_get())
         dead.close()
         sender.close()
-        assert works(served)
-    assert served.report["log_events"]["CLIENT_TOO_SLOW"] == 1
+        assert serves_clients(server_process)
+    assert server_process.report["log_events"]["CLIENT_TOO_SLOW"] == 1
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_pause_sets_flow_control_until_resumed(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind, "--pause-every", "10") as served, served.connect() as client:
+    with (
+        run_server(tmp_path, kind, "--pause-every", "10") as server_process,
+        server_process.connect() as client,
+    ):
         join(client)
         seen = set()
         for number in range(200):
@@ -170,7 +177,7 @@ def test_pause_sets_flow_control_until_resumed(tmp_path: Path, kind: str) -> Non
 
 def test_requests_announced_twice_are_served_once(tmp_path: Path) -> None:
     """Stale data from the previous lap of the ring must not be mistaken for a request."""
-    with serving(tmp_path, "shm") as served, served.connect() as client:
+    with run_server(tmp_path, "shm") as server_process, server_process.connect() as client:
         assert isinstance(client, ShmClient)
         join(client)
         payload = bytes(client._rings[0].word_size * 4 // 8 - 200)
@@ -182,26 +189,26 @@ def test_requests_announced_twice_are_served_once(tmp_path: Path) -> None:
             assert bytes(cpg.decode_deliver(event(client)).payload) == message
         assert client.call(cpg.encode_local_get())
         assert client.read_event() is None
-    assert served.report["log_events"]["CLIENT_MISCOUNTED"] > 0
+    assert server_process.report["log_events"]["CLIENT_MISCOUNTED"] > 0
 
 
-def test_disconnect_request_closes_the_connection(served: Served) -> None:
-    client = served.connect()
+def test_disconnect_request_closes_the_connection(server_process: ServerProcess) -> None:
+    client = server_process.connect()
     client.send_request([qb.encode_request(qb.DISCONNECT)])
     with pytest.raises(ConnectionLost):
         client.read_reply(SECONDS_MAX)
     assert client.closed
     client.close()
-    served.await_directories(0)
+    server_process.await_directories(0)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_killed_server_is_detected_and_its_files_are_swept(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind, survives=False) as served:
-        client = served.connect()
-        other = served.connect()
-        served.process.send_signal(signal.SIGSTOP)
-        killer = threading.Timer(0.1, served.process.kill)
+    with run_server(tmp_path, kind, survives=False) as server_process:
+        client = server_process.connect()
+        other = server_process.connect()
+        server_process.process.send_signal(signal.SIGSTOP)
+        killer = threading.Timer(0.1, server_process.process.kill)
         killer.start()
         with pytest.raises(ConnectionLost):
             client.call(cpg.encode_local_get())
@@ -209,18 +216,18 @@ def test_killed_server_is_detected_and_its_files_are_swept(tmp_path: Path, kind:
         assert client.closed
         with pytest.raises(ConnectionLost):
             event(other)
-        left = served.directories()
+        left = server_process.directories()
         client.close()
         other.close()
-    with serving(tmp_path, kind) as successor:
-        assert works(successor)
+    with run_server(tmp_path, kind) as successor:
+        assert serves_clients(successor)
     assert not [name for name in left if Path("/dev/shm", name).exists()]
 
 
 def test_sweep_removes_only_directories_of_dead_daemons(tmp_path: Path) -> None:
     """Foreign names, live owners, other namespaces, foreign files and symlinks are all kept."""
-    mine = Credentials(Pid(1), os.geteuid(), os.getegid())
-    alive = ConnectionDirectory(mine, 3)
+    credentials = Credentials(Pid(1), os.geteuid(), os.getegid())
+    alive = ConnectionDirectory(credentials, 3)
     name = Path(alive.path).name
     keep = [
         name,
@@ -229,8 +236,8 @@ def test_sweep_removes_only_directories_of_dead_daemons(tmp_path: Path) -> None:
         "unrelated",
     ]
     gone = name.replace(f"qb-{os.getpid()}-", "qb-999999999-")
-    reborn = re.sub(r"\.[0-9a-f]+(\.[0-9a-f]{8})$", r".1\1", name)
-    for entry in [*keep, gone, reborn]:
+    reused_pid = re.sub(r"\.[0-9a-f]+(\.[0-9a-f]{8})$", r".1\1", name)
+    for entry in [*keep, gone, reused_pid]:
         (tmp_path / entry).mkdir()
         (tmp_path / entry / "qb-request-cpg-data").touch()
     link = gone[:-1] + ("0" if gone[-1] != "0" else "1")
@@ -239,7 +246,7 @@ def test_sweep_removes_only_directories_of_dead_daemons(tmp_path: Path) -> None:
     (tmp_path / occupied).mkdir()
     (tmp_path / occupied / "not-ours").touch()
     alive.remove()
-    assert sorted(sweep(str(tmp_path))) == sorted([gone, reborn])
+    assert sorted(sweep(str(tmp_path))) == sorted([gone, reused_pid])
     left = {entry.name for entry in tmp_path.iterdir()}
     assert left == {*keep, link, occupied}
     assert (tmp_path / "unrelated" / "qb-request-cpg-data").exists()
@@ -248,21 +255,21 @@ def test_sweep_removes_only_directories_of_dead_daemons(tmp_path: Path) -> None:
 # -- stalled and vanished clients ------------------------------------------------------------------
 
 
-def test_handshake_aborted_at_any_byte_leaks_nothing(served: Served) -> None:
+def test_handshake_aborted_at_any_byte_leaks_nothing(server_process: ServerProcess) -> None:
     request = qb.encode_connect_request(1 << 20)
-    before = served.descriptors()
+    before = server_process.descriptors()
     for length in range(len(request) + 1):
-        with served.stream() as stream:
+        with server_process.stream() as stream:
             stream.sendall(request[:length])
             if length % 2:
                 stream.shutdown(socket.SHUT_WR)
-    assert works(served)
-    served.await_directories(0)
-    served.await_descriptors(before)
+    assert serves_clients(server_process)
+    server_process.await_directories(0)
+    server_process.await_descriptors(before)
 
 
-def test_handshake_sent_byte_by_byte_succeeds(served: Served) -> None:
-    with served.stream() as stream:
+def test_handshake_sent_byte_by_byte_succeeds(server_process: ServerProcess) -> None:
+    with server_process.stream() as stream:
         for byte in qb.encode_connect_request(1 << 20):
             stream.sendall(bytes([byte]))
         assert receive_reply(stream).error == 0
@@ -270,47 +277,51 @@ def test_handshake_sent_byte_by_byte_succeeds(served: Served) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_stalled_handshake_times_out(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind, "--handshake-seconds", "0.2") as served:
-        before = served.descriptors()
-        with served.stream() as stream:
+    with run_server(tmp_path, kind, "--handshake-seconds", "0.2") as server_process:
+        before = server_process.descriptors()
+        with server_process.stream() as stream:
             stream.sendall(b"\xff\xff")
             stream.settimeout(SECONDS_MAX)
             assert stream.recv(1) == b""
-        served.await_descriptors(before)
+        server_process.await_descriptors(before)
 
 
 @pytest.mark.parametrize(
     "request_bytes",
     [bytes(24), struct.pack("<i4xi4xI4x", -1, 25, 4_096), struct.pack("<i4xi4xI4x", 2, 24, 4_096)],
 )
-def test_invalid_connect_request_closes_the_socket(served: Served, request_bytes: bytes) -> None:
-    with served.stream() as stream:
+def test_invalid_connect_request_closes_the_socket(
+    server_process: ServerProcess, request_bytes: bytes
+) -> None:
+    with server_process.stream() as stream:
         stream.sendall(request_bytes)
         assert stream.recv(1) == b""
-    assert works(served)
+    assert serves_clients(server_process)
 
 
 @pytest.mark.parametrize(
-    ("wish", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)]
+    ("requested_size", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)]
 )
-def test_requested_message_size_is_clamped(served: Served, wish: int, agreed: int) -> None:
-    with served.stream() as stream:
-        assert shake_hands(stream, wish).message_bytes_max == agreed
+def test_requested_message_size_is_clamped(
+    server_process: ServerProcess, requested_size: int, agreed: int
+) -> None:
+    with server_process.stream() as stream:
+        assert do_handshake(stream, requested_size).message_bytes_max == agreed
 
 
-def test_disconnect_after_handshake_leaks_nothing(served: Served) -> None:
-    before = served.descriptors()
+def test_disconnect_after_handshake_leaks_nothing(server_process: ServerProcess) -> None:
+    before = server_process.descriptors()
     for _ in range(10):
-        with served.stream() as stream:
+        with server_process.stream() as stream:
             stream.sendall(qb.encode_connect_request(1 << 20))
     for _ in range(10):
-        with served.stream() as stream:
-            assert shake_hands(stream).error == 0
-    served.await_directories(0)
-    served.await_descriptors(before)
+        with server_process.stream() as stream:
+            assert do_handshake(stream).error == 0
+    server_process.await_directories(0)
+    server_process.await_descriptors(before)
 
 
-def test_disconnect_during_a_request_leaks_nothing(shm: Served) -> None:
+def test_disconnect_during_a_request_leaks_nothing(shm: ServerProcess) -> None:
     """The chunk is truncated at every byte, with and without its wake-up byte."""
     before = shm.descriptors()
     message = cpg.encode_local_get()
@@ -318,19 +329,19 @@ def test_disconnect_during_a_request_leaks_nothing(shm: Served) -> None:
     for length in range(len(chunk) + 1):
         for announce in (b"", b"\0"):
             with shm.stream() as stream:
-                reply = shake_hands(stream)
+                reply = do_handshake(stream)
                 ring = open_ring(reply.request.decode(), reply.message_bytes_max)
                 os.pwrite(ring.data_fd, chunk[:length], 0)
                 stream.sendall(announce)
                 ring.close()
-    assert works(shm)
+    assert serves_clients(shm)
     shm.await_directories(0)
     shm.await_descriptors(before)
 
 
-def test_disconnect_with_queued_output_leaks_nothing(served: Served) -> None:
-    before = served.descriptors()
-    dead, sender = served.connect(), served.connect()
+def test_disconnect_with_queued_output_leaks_nothing(server_process: ServerProcess) -> None:
+    before = server_process.descriptors()
+    dead, sender = server_process.connect(), server_process.connect()
     join(dead)
     join(sender)
     payload = bytes(500_000)
@@ -342,66 +353,70 @@ def test_disconnect_with_queued_output_leaks_nothing(served: Served) -> None:
     join_left = cpg.decode_confchg(event(sender))
     assert join_left.left[0].reason == cpg.Reason.PROCDOWN
     sender.close()
-    served.await_directories(0)
-    served.await_descriptors(before)
+    server_process.await_directories(0)
+    server_process.await_descriptors(before)
 
 
 # -- limits ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("kind", "each"), [("shm", 9), ("socket", 6)])
+@pytest.mark.parametrize(("kind", "per_client"), [("shm", 9), ("socket", 6)])
 def test_user_over_its_limit_is_refused_until_a_client_leaves(
-    tmp_path: Path, kind: str, each: int
+    tmp_path: Path, kind: str, per_client: int
 ) -> None:
     """A user may hold as many descriptors as remain free for the others."""
-    with serving(tmp_path, kind, "--descriptors", str(2 * 3 * each + 2)) as served:
-        before = served.descriptors()
-        clients = [served.connect() for _ in range(3)]
-        served.await_descriptors(before + 3 * (each - 1) + 1)  # the three clients share one pidfd
+    with run_server(tmp_path, kind, "--descriptors", str(2 * 3 * per_client + 2)) as server_process:
+        before = server_process.descriptors()
+        clients = [server_process.connect() for _ in range(3)]
+        server_process.await_descriptors(
+            before + 3 * (per_client - 1) + 1
+        )  # the three clients share one pidfd
         with pytest.raises(ClusterError) as refused:
-            served.connect()
+            server_process.connect()
         assert refused.value.code is CsError.LIBRARY
         clients.pop().close()
-        served.await_directories(2)
-        clients.append(served.connect())
+        server_process.await_directories(2)
+        clients.append(server_process.connect())
         for client in clients:
             client.close()
 
 
-def test_stalled_handshakes_do_not_block_other_clients(served: Served) -> None:
-    silent = [served.stream() for _ in range(400)]
-    assert works(served)
+def test_stalled_handshakes_do_not_block_other_clients(server_process: ServerProcess) -> None:
+    silent = [server_process.stream() for _ in range(400)]
+    assert serves_clients(server_process)
     for stream in silent:
         stream.close()
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_descriptor_exhaustion_during_connect_leaks_nothing(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind) as served:
-        before = served.descriptors()
+    with run_server(tmp_path, kind) as server_process:
+        before = server_process.descriptors()
         outcomes = []
         for spare in range(1, 12):
-            resource.prlimit(served.process.pid, resource.RLIMIT_NOFILE, (before + spare, 4_096))
+            resource.prlimit(
+                server_process.process.pid, resource.RLIMIT_NOFILE, (before + spare, 4_096)
+            )
             try:
-                served.connect().close()
+                server_process.connect().close()
                 outcomes.append(CsError.OK)
             except ClusterError as refused:
                 outcomes.append(refused.code)
-            served.await_directories(0)
-            served.await_descriptors(before)
+            server_process.await_directories(0)
+            server_process.await_descriptors(before)
         assert outcomes[0] is CsError.LIBRARY
         assert outcomes[-1] is CsError.OK
 
 
-def test_server_recovers_from_descriptor_exhaustion(served: Served) -> None:
-    limit = (served.descriptors() + 3, 4_096)
-    resource.prlimit(served.process.pid, resource.RLIMIT_NOFILE, limit)
-    waiting = [served.stream() for _ in range(20)]
+def test_server_recovers_from_descriptor_exhaustion(server_process: ServerProcess) -> None:
+    limit = (server_process.descriptors() + 3, 4_096)
+    resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, limit)
+    waiting = [server_process.stream() for _ in range(20)]
     time.sleep(0.05)
     for stream in waiting:
         stream.close()
-    resource.prlimit(served.process.pid, resource.RLIMIT_NOFILE, (4_096, 4_096))
-    assert works(served)
+    resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, (4_096, 4_096))
+    assert serves_clients(server_process)
 
 
 # -- invalid requests ------------------------------------------------------------------------------
@@ -419,23 +434,25 @@ def test_server_recovers_from_descriptor_exhaustion(served: Served) -> None:
         cpg.encode_mcast(b"hello")[:30],
     ],
 )
-def test_invalid_request_header_drops_only_that_client(served: Served, message: bytes) -> None:
-    with served.connect() as good, served.connect() as bad:
+def test_invalid_request_header_drops_only_that_client(
+    server_process: ServerProcess, message: bytes
+) -> None:
+    with server_process.connect() as good, server_process.connect() as bad:
         join(good)
         bad.try_send([message])
         with pytest.raises(ConnectionLost):
             bad.read_reply(SECONDS_MAX)
         assert good.call(cpg.encode_local_get())
-    assert works(served)
+    assert serves_clients(server_process)
 
 
-def test_trailing_bytes_after_a_request_are_ignored(served: Served) -> None:
-    with served.connect() as client:
+def test_trailing_bytes_after_a_request_are_ignored(server_process: ServerProcess) -> None:
+    with server_process.connect() as client:
         assert client.call(cpg.encode_local_get() + b"trailing")
 
 
-def test_unknown_request_id_returns_invalid_param(served: Served) -> None:
-    with served.connect() as client:
+def test_unknown_request_id_returns_invalid_param(server_process: ServerProcess) -> None:
+    with server_process.connect() as client:
         for ident in (13, 99, -1, -2, -77):
             reply = memoryview(client.call(qb.encode_request(ident)))
             assert qb.decode_status(reply) == CsError.INVALID_PARAM
@@ -444,8 +461,8 @@ def test_unknown_request_id_returns_invalid_param(served: Served) -> None:
 # -- corruption ------------------------------------------------------------------------------------
 
 
-def send_until_dropped(served: Served) -> None:
-    with suppress(ConnectionLost), served.connect() as client:
+def send_until_dropped(server_process: ServerProcess) -> None:
+    with suppress(ConnectionLost), server_process.connect() as client:
         while True:
             client.try_send([cpg.encode_mcast(bytes(3_000))])
             client.read_event()
@@ -453,17 +470,17 @@ def send_until_dropped(served: Served) -> None:
 
 @pytest.mark.long
 def test_corrupt_rings_drop_only_their_own_clients(tmp_path: Path) -> None:
-    with serving(tmp_path, "shm", "--spoil") as served:
-        before = served.descriptors()
-        with served.connect() as good:
+    with run_server(tmp_path, "shm", "--corrupt") as server_process:
+        before = server_process.descriptors()
+        with server_process.connect() as good:
             join(good, b"good")
             for number in range(100):
-                send_until_dropped(served)
+                send_until_dropped(server_process)
                 good.send_request([cpg.mcast_header(4), number.to_bytes(4, "little")])
                 delivered = cpg.decode_deliver(event(good))
                 assert bytes(delivered.payload) == number.to_bytes(4, "little")
-        served.await_directories(0)
-        served.await_descriptors(before)
+        server_process.await_directories(0)
+        server_process.await_descriptors(before)
 
 
 def test_directory_removal_does_not_follow_a_substituted_symlink(tmp_path: Path) -> None:
@@ -471,24 +488,24 @@ def test_directory_removal_does_not_follow_a_substituted_symlink(tmp_path: Path)
     victim = tmp_path / "victim"
     victim.mkdir()
     (victim / "qb-request-cpg-data").touch()
-    mine = Credentials(Pid(os.getpid()), os.getuid(), os.getgid())
-    directory = ConnectionDirectory(mine, 3)
+    credentials = Credentials(Pid(os.getpid()), os.getuid(), os.getgid())
+    directory = ConnectionDirectory(credentials, 3)
     path = Path(directory.path)
-    aside = path.with_name(f"{path.name}-aside")
-    path.rename(aside)
-    (aside / "qb-request-cpg-data").touch()
+    moved = path.with_name(f"{path.name}-aside")
+    path.rename(moved)
+    (moved / "qb-request-cpg-data").touch()
     path.symlink_to(victim)
     directory.remove()
-    assert list(aside.iterdir()) == []
+    assert list(moved.iterdir()) == []
     assert (victim / "qb-request-cpg-data").exists()
     path.unlink()
-    aside.rmdir()
+    moved.rmdir()
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_connection_files_are_private_to_the_client(tmp_path: Path, kind: str) -> None:
-    with serving(tmp_path, kind) as served, served.stream() as stream:
-        reply = shake_hands(stream)
+    with run_server(tmp_path, kind) as server_process, server_process.stream() as stream:
+        reply = do_handshake(stream)
         directory = Path(reply.request.decode()).parent
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
         files = list(directory.iterdir())
@@ -515,8 +532,8 @@ def test_only_the_daemon_can_send_to_client_sockets(
         return Named(fileno=datagram_socket(bytes_max).detach())
 
     monkeypatch.setattr("unisono._client.qb_client.datagram_socket", named)
-    with serving(tmp_path, "socket") as served:
-        assert works(served)
+    with run_server(tmp_path, "socket") as server_process:
+        assert serves_clients(server_process)
     assert len(tried) == 2
 
 
@@ -527,8 +544,8 @@ def test_admitted_user_owns_its_connection_files(tmp_path: Path, kind: str) -> N
     for parent in tmp_path.parents:
         if parent.name.startswith("pytest-"):
             parent.chmod(0o755)
-    with serving(tmp_path, kind, "--admit", str(NOBODY)) as served:
-        with served.connect() as root_client:
+    with run_server(tmp_path, kind, "--admit", str(NOBODY)) as server_process:
+        with server_process.connect() as root_client:
             join(root_client)
             script = (
                 "c = connect(Endpoint('cpg', Path(sys.argv[1])));"
@@ -540,7 +557,7 @@ def test_admitted_user_owns_its_connection_files(tmp_path: Path, kind: str) -> N
             )
             as_nobody(script, str(tmp_path / "cpg"))
         as_nobody("probe_refused(sys.argv[1])", str(tmp_path / "cpg"), uid=NOBODY - 1)
-    assert served.report["log_events"]["CLIENT_REFUSED"] == 1
+    assert server_process.report["log_events"]["CLIENT_REFUSED"] == 1
 
 
 @pytest.mark.root
@@ -550,8 +567,8 @@ def test_refused_users_hold_few_descriptors(tmp_path: Path, kind: str) -> None:
     for parent in tmp_path.parents:
         if parent.name.startswith("pytest-"):
             parent.chmod(0o755)
-    with serving(tmp_path, kind, "--descriptors", "30") as served:
-        before = served.descriptors()
+    with run_server(tmp_path, kind, "--descriptors", "30") as server_process:
+        before = server_process.descriptors()
         script = (
             "import os, sys; from tests.engine.ipc.test_server import *;"
             "held = [socket.socket(socket.AF_UNIX) for _ in range(200)];"
@@ -565,10 +582,10 @@ def test_refused_users_hold_few_descriptors(tmp_path: Path, kind: str) -> None:
         ) as silent:  # fmt: skip
             assert silent.stdout is not None
             assert silent.stdout.readline() == b"connected\n"
-            assert works(served)
-            served.await_descriptors(before + GREETINGS_REFUSED_MAX)
+            assert serves_clients(server_process)
+            server_process.await_descriptors(before + GREETINGS_REFUSED_MAX)
             silent.communicate()
-    assert served.report["log_events"]["CLIENT_REFUSED"] == 200
+    assert server_process.report["log_events"]["CLIENT_REFUSED"] == 200
 
 
 def probe_refused(path: str) -> None:
@@ -580,17 +597,17 @@ def probe_refused(path: str) -> None:
 
 @pytest.mark.root
 def test_datagram_from_another_user_is_ignored(tmp_path: Path) -> None:
-    with serving(tmp_path, "socket") as served:
-        with served.stream() as stream:
-            base = shake_hands(stream).response.decode()
+    with run_server(tmp_path, "socket") as server_process:
+        with server_process.stream() as stream:
+            base = do_handshake(stream).response.decode()
             script = (
                 "s = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM);"
                 "s.connect(abstract_address(sys.argv[1] + '-request'));"
                 "s.send(cpg.encode_local_get())"
             )
             as_nobody(script, base)
-            assert works(served)
-    assert served.report["log_events"]["CLIENT_FOREIGN_DATAGRAM"] == 1
+            assert serves_clients(server_process)
+    assert server_process.report["log_events"]["CLIENT_FOREIGN_DATAGRAM"] == 1
 
 
 def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
@@ -616,10 +633,10 @@ def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
 # -- endpoints ------------------------------------------------------------------------------------
 
 
-def test_listen_refuses_a_socket_in_use(served: Served) -> None:
+def test_listen_refuses_a_socket_in_use(server_process: ServerProcess) -> None:
     with pytest.raises(OSError, match="another daemon listens"):
-        instance_endpoint(served.instance, "cpg").listen()
-    assert works(served)
+        instance_endpoint(server_process.instance, "cpg").listen()
+    assert serves_clients(server_process)
 
 
 def test_listen_replaces_a_stale_socket(tmp_path: Path) -> None:

@@ -41,17 +41,17 @@ class Echo:
 
     def __init__(self) -> None:
         self.server: StreamServer
-        self.told: list[ClientConnected | ClientGone] = []
+        self.notifications: list[ClientConnected | ClientGone] = []
         self.frames: list[bytes] = []
         self.log_events: list[LogEvent] = []
         self.refusal = 0
         self.echo = True
         self.pause_after = 0
 
-    def on_log(self, marked: Log) -> None:
-        self.log_events.append(marked.event)
+    def on_log(self, entry: Log) -> None:
+        self.log_events.append(entry.event)
 
-    def submitted(self) -> None:
+    def end_batch(self) -> None:
         pass
 
     def admit(self, service: Service, credentials: Credentials) -> int:
@@ -68,7 +68,7 @@ class Echo:
         if isinstance(request, ClientBehind):
             return
         if not isinstance(request, ClientRequest):
-            self.told.append(request)
+            self.notifications.append(request)
             return
         self.frames.append(bytes(request.message))
         if self.echo:
@@ -90,7 +90,7 @@ async def echo(tmp_path: Path) -> AsyncIterator[Echo]:
     handler.server.close()
 
 
-async def dial(echo: Echo) -> anyio.abc.SocketStream:
+async def open_stream(echo: Echo) -> anyio.abc.SocketStream:
     assert echo.server.endpoint.path is not None
     return await anyio.connect_unix(echo.server.endpoint.path)
 
@@ -113,32 +113,32 @@ async def until(condition: object) -> None:
 
 async def test_frames_are_echoed_whole_and_in_order(echo: Echo) -> None:
     frames = [frame(os.urandom(size)) for size in (0, 1, 50_000, 7, 1 << 20, 300_000, 0, 12)]
-    async with await dial(echo) as stream, anyio.create_task_group() as tasks:
+    async with await open_stream(echo) as stream, anyio.create_task_group() as tasks:
         tasks.start_soon(stream.send, b"".join(frames))
         assert await read_exactly(stream, sum(map(len, frames))) == b"".join(frames)
-    await until(lambda: len(echo.told) == 2)
+    await until(lambda: len(echo.notifications) == 2)
     assert echo.frames == frames
-    assert isinstance(echo.told[0], ClientConnected)
-    assert echo.told[1] == ClientGone(echo.told[0].client)
+    assert isinstance(echo.notifications[0], ClientConnected)
+    assert echo.notifications[1] == ClientGone(echo.notifications[0].client)
 
 
 async def test_frames_sent_byte_by_byte_are_reassembled(echo: Echo) -> None:
     frames = frame(b"first", 1) + frame(b"second")
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         for byte in frames:
             await stream.send(bytes([byte]))
         assert await read_exactly(stream, len(frames)) == frames
 
 
 @pytest.mark.parametrize("length", [0, 7, STREAM_FRAME_BYTES_MAX + 1, 0xFFFFFFFF])
-@pytest.mark.parametrize("greeted", [False, True])
+@pytest.mark.parametrize("has_handshake", [False, True])
 async def test_invalid_frame_length_drops_only_that_client(
-    echo: Echo, length: int, greeted: bool
+    echo: Echo, length: int, has_handshake: bool
 ) -> None:
-    async with await dial(echo) as good, await dial(echo) as bad:
+    async with await open_stream(echo) as good, await open_stream(echo) as bad:
         await good.send(frame(b"x", 1))
         await read_exactly(good, 9)
-        if greeted:
+        if has_handshake:
             await bad.send(frame(b"", 1))
             await read_exactly(bad, 8)
         await bad.send(struct.pack("<IBBH", length, 4, 0, 0))
@@ -149,11 +149,11 @@ async def test_invalid_frame_length_drops_only_that_client(
 
 
 async def test_stalled_handshake_times_out_unannounced(echo: Echo) -> None:
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(b"\x08\0\0")
         with pytest.raises(anyio.EndOfStream):
             await read_exactly(stream, 1)
-    assert echo.told == []
+    assert echo.notifications == []
 
 
 @pytest.mark.parametrize(
@@ -164,20 +164,20 @@ async def test_refused_peer_receives_an_error_code(
     echo: Echo, refusal: int, error: CsError
 ) -> None:
     echo.refusal = refusal
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(stream_protocol.encode_hello())
         answer = stream_protocol.decode_to_client(memoryview(await read_exactly(stream, 16)))
         assert answer == stream_protocol.Reply(stream_protocol.Kind.HELLO, error)
         with pytest.raises(anyio.EndOfStream):
             await read_exactly(stream, 1)
-    assert echo.told == []
+    assert echo.notifications == []
     assert echo.log_events == [LogEvent.CLIENT_REFUSED]
 
 
 async def test_paused_server_submits_nothing_until_resumed(echo: Echo) -> None:
     echo.pause_after = 3
     frames = [frame(bytes([n])) for n in range(8)]
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(b"".join(frames))
         assert await read_exactly(stream, 27) == b"".join(frames[:3])
         await stream.send(frame(b"later"))
@@ -191,10 +191,10 @@ async def test_unread_output_is_queued_up_to_a_limit(
     echo: Echo,
 ) -> None:
     echo.echo = False
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(frame(b"hello", 1))
-        await until(lambda: echo.told)
-        client = echo.told[0].client
+        await until(lambda: echo.notifications)
+        client = echo.notifications[0].client
         chunk = bytes(1 << 20)
         echo.notify(client, [chunk])
         (connection,) = echo.server.connections
@@ -203,16 +203,16 @@ async def test_unread_output_is_queued_up_to_a_limit(
         await until(lambda: connection.output_bytes == 0)
         for _ in range(CLIENT_OUTPUT_BYTES_MAX // len(chunk) + 1):
             echo.notify(client, [chunk])
-        await until(lambda: len(echo.told) == 2)
+        await until(lambda: len(echo.notifications) == 2)
         assert LogEvent.CLIENT_TOO_SLOW in echo.log_events
 
 
 async def test_queued_small_messages_do_not_pin_their_datagrams(echo: Echo) -> None:
     echo.echo = False
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(frame(b"hello", 1))
-        await until(lambda: echo.told)
-        client = echo.told[0].client
+        await until(lambda: echo.notifications)
+        client = echo.notifications[0].client
         chunk = bytes(1 << 20)
         echo.notify(client, [chunk])
         (connection,) = echo.server.connections
@@ -226,24 +226,24 @@ async def test_queued_small_messages_do_not_pin_their_datagrams(echo: Echo) -> N
 
 
 async def test_disconnect_flushes_pending_output_first(echo: Echo) -> None:
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(frame(b"", 1))
         await read_exactly(stream, 8)
-        client = echo.told[0].client
+        client = echo.notifications[0].client
         echo.notify(client, [b"goodbye"])
         echo.server.clients.disconnect(client, "said so")
-        assert len(echo.told) == 1
+        assert len(echo.notifications) == 1
         assert await read_exactly(stream, 7) == b"goodbye"
         with pytest.raises(anyio.EndOfStream):
             await read_exactly(stream, 1)
-    assert echo.told[1] == ClientGone(client)
+    assert echo.notifications[1] == ClientGone(client)
 
 
 async def test_event_with_many_small_pieces_is_sent_in_full(echo: Echo) -> None:
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(frame(b"", 1))
         await read_exactly(stream, 8)
-        client = echo.told[0].client
+        client = echo.notifications[0].client
         pieces = [bytes([n % 256]) * (n % 5) for n in range(5_000)]
         echo.notify(client, pieces)
         whole = b"".join(pieces)
@@ -254,7 +254,7 @@ async def test_passed_descriptors_are_discarded(echo: Echo) -> None:
     before = set(os.listdir("/proc/self/fd"))
     left, right = socket.socketpair()
     left.close()
-    async with await dial(echo) as stream:
+    async with await open_stream(echo) as stream:
         await stream.send(frame(b"", 1))
         await read_exactly(stream, 8)
         raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)
@@ -270,14 +270,14 @@ def test_decoder_is_independent_of_chunk_boundaries(
     bodies: list[bytes], data: st.DataObject
 ) -> None:
     stream = b"".join(map(frame, bodies))
-    decoder, found, at = FrameDecoder(), [], 0
+    decoder, frames, at = FrameDecoder(), [], 0
     while at < len(stream):
         step = data.draw(st.integers(1, 30))
         decoder.feed(stream[at : at + step])
         at += step
-        while (one := decoder.next()) is not None:
-            found.append(bytes(one))
-    assert found == [frame(body) for body in bodies]
+        while (decoded := decoder.next()) is not None:
+            frames.append(bytes(decoded))
+    assert frames == [frame(body) for body in bodies]
 
 
 @given(st.binary(max_size=200))

@@ -11,7 +11,7 @@ import pytest
 from unisono._base.errors import CsError, WireError
 from unisono._base.wire.ipc import cpg
 from unisono._base.wire.ipc.qb import decode_status
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.directory import SHARED_MEMORY
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
 from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
@@ -41,7 +41,7 @@ def execute(buffers: ZeroCopyBuffers, token: int) -> bytes:
 
 
 def test_allocated_buffer_is_unlinked_and_reread_for_each_send(file: Path) -> None:
-    budget = Budget()
+    budget = DescriptorBudget()
     free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
     with file.open("r+b") as client:
         assert allocate(buffers, file) == CsError.OK
@@ -65,7 +65,7 @@ def test_allocated_buffer_is_unlinked_and_reread_for_each_send(file: Path) -> No
 
 
 def test_buffers_are_limited_and_released_on_close(file: Path) -> None:
-    budget = Budget()
+    budget = DescriptorBudget()
     free, buffers = budget.free, ZeroCopyBuffers(UID, budget)
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(ZERO_COPY_BUFFERS_MAX):
@@ -79,9 +79,9 @@ def test_buffers_are_limited_and_released_on_close(file: Path) -> None:
 
 
 def test_foreign_files_are_left_untouched(file: Path, tmp_path: Path) -> None:
-    assert allocate(ZeroCopyBuffers(UID + 1, Budget()), file) == CsError.ACCESS
+    assert allocate(ZeroCopyBuffers(UID + 1, DescriptorBudget()), file) == CsError.ACCESS
     assert file.exists()
-    buffers = ZeroCopyBuffers(UID, Budget())
+    buffers = ZeroCopyBuffers(UID, DescriptorBudget())
     elsewhere = tmp_path / "corosync_zerocopy-abcdef"
     elsewhere.write_bytes(bytes(SIZE))
     assert allocate(buffers, elsewhere) == CsError.INVALID_PARAM
@@ -94,5 +94,7 @@ def test_foreign_files_are_left_untouched(file: Path, tmp_path: Path) -> None:
 
 def test_file_of_wrong_size_is_refused_and_removed(file: Path) -> None:
     """libcpg ignores the error and would otherwise leave the file behind."""
-    assert allocate(ZeroCopyBuffers(UID, Budget()), file, SIZE + 1) == CsError.INVALID_PARAM
+    assert (
+        allocate(ZeroCopyBuffers(UID, DescriptorBudget()), file, SIZE + 1) == CsError.INVALID_PARAM
+    )
     assert not file.exists()

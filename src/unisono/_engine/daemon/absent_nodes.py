@@ -14,14 +14,22 @@ from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 
-PATIENCE_SECONDS: Final = 30
-LOOK_SECONDS: Final = 5
+ABSENCE_TIMEOUT_SECONDS: Final = 30
+POLL_INTERVAL_SECONDS: Final = 5
 
 
 class AbsentNodes:
     """A periodic check for configured nodes that have never been members."""
 
-    __slots__ = ("_loop", "_members", "_misplaced", "_on_log", "_seconds", "_settings", "_timer")
+    __slots__ = (
+        "_loop",
+        "_members",
+        "_reported_mismatches",
+        "_on_log",
+        "_absent_seconds",
+        "_settings",
+        "_timer",
+    )
 
     def __init__(
         self,
@@ -35,22 +43,24 @@ class AbsentNodes:
         self._members = members
         self._on_log = on_log
         self._loop = loop
-        self._seconds: dict[NodeId, int] = {}
+        self._absent_seconds: dict[NodeId, int] = {}
         """Seconds that each node has been absent; the maximum once it has joined or been reported.
         """
-        self._misplaced: set[tuple[int, int]] = set()
+        self._reported_mismatches: set[tuple[int, int]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Check now and then every `POLL_INTERVAL_SECONDS`."""
-        self.look()
-        self._timer = self._loop.call_later(LOOK_SECONDS, self.start)
+        self.poll()
+        self._timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self.start)
 
-    def is_new(self, node: int, other: int) -> bool:
+    def is_new_mismatch(self, node: int, other: int) -> bool:
         """Return True the first time that `node` is seen at the address configured for `other`."""
-        if (node, other) in self._misplaced or len(self._misplaced) >= NODES_MAX:
+        if (node, other) in self._reported_mismatches or len(
+            self._reported_mismatches
+        ) >= NODES_MAX:
             return False
-        self._misplaced.add((node, other))
+        self._reported_mismatches.add((node, other))
         return True
 
     def close(self) -> None:
@@ -58,46 +68,51 @@ class AbsentNodes:
         if self._timer is not None:
             self._timer.cancel()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Add one interval to each node's absence and report the nodes that have timed out."""
         settings, members = self._settings(), self._members()
-        before = self._seconds
-        self._seconds = {
-            node.node_id: PATIENCE_SECONDS
+        before = self._absent_seconds
+        self._absent_seconds = {
+            node.node_id: ABSENCE_TIMEOUT_SECONDS
             if node.node_id in members
-            else min(before.get(node.node_id, -LOOK_SECONDS) + LOOK_SECONDS, PATIENCE_SECONDS)
+            else min(
+                before.get(node.node_id, -POLL_INTERVAL_SECONDS) + POLL_INTERVAL_SECONDS,
+                ABSENCE_TIMEOUT_SECONDS,
+            )
             for node in settings.nodes
             if node.node_id != settings.node_id
         }
         missing = [
             node
             for node in settings.nodes
-            if self._seconds.get(node.node_id) == PATIENCE_SECONDS
-            and before.get(node.node_id, 0) < PATIENCE_SECONDS
+            if self._absent_seconds.get(node.node_id) == ABSENCE_TIMEOUT_SECONDS
+            and before.get(node.node_id, 0) < ABSENCE_TIMEOUT_SECONDS
             and node.node_id not in members
         ]
         if missing:
-            names = ", ".join(_text(node, settings) for node in missing)
-            self._on_log(Log(LogEvent.NODE_ABSENT, missing[0].node_id, len(missing), _line(names)))
+            names = ", ".join(_format_node(node, settings) for node in missing)
+            self._on_log(
+                Log(LogEvent.NODE_ABSENT, missing[0].node_id, len(missing), _format_warning(names))
+            )
 
 
-def _line(names: str) -> str:
+def _format_warning(names: str) -> str:
     return (
-        f"Not reachable for {PATIENCE_SECONDS} s: {names}. If unisonod is running there, compare "
-        "transport, ringN_addr, nodeid and mcastport in the configuration files, and check that "
-        "firewalls allow UDP"
+        f"Not reachable for {ABSENCE_TIMEOUT_SECONDS} s: {names}. If unisonod is running there, "
+        "compare transport, ringN_addr, nodeid and mcastport in the configuration files, and check "
+        "that firewalls allow UDP"
     )
 
 
-def _text(node: NodeSettings, settings: Settings) -> str:
+def _format_node(node: NodeSettings, settings: Settings) -> str:
     """Format a node and its addresses, as in `node 2 (192.0.2.2:5405)`."""
     linked = settings.transport.linked
     ports = {0: settings.transport.port}
     if linked is not None:
         ports = {link.number: link.port for link in linked.links}
-    where = [
+    endpoints = [
         f"[{address}]:{ports[link]}" if ":" in address else f"{address}:{ports[link]}"
         for link, address in enumerate(node.addresses)
         if address and link in ports
     ]
-    return f"node {node.node_id} ({' '.join(where)})"
+    return f"node {node.node_id} ({' '.join(endpoints)})"

@@ -44,10 +44,10 @@ class BlackboxControl:
     """A daemon's blackbox. It records from `open` onwards, unless the settings disable it."""
 
     __slots__ = (
-        "_asked",
-        "_for_libqb",
+        "_awaiting_dump",
+        "_awaiting_conversion",
         "_dumper",
-        "_is_on",
+        "_is_enabled",
         "_loop",
         "_on_log",
         "_recorder",
@@ -65,51 +65,54 @@ class BlackboxControl:
         report: Callable[[DumpReport], None],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Prepare a blackbox that dumps into `directory`. `on_log` may call back into this object."""
+        """Prepare a blackbox that dumps into `directory`. `on_log` may re-enter this object."""
         cells = min(max(settings.blackbox_bytes // CELL_BYTES, TEXT_CELLS_MAX), BLACKBOX_CELLS_MAX)
-        self._is_on = settings.blackbox
+        self._is_enabled = settings.blackbox
         self._recorder = Blackbox(node_id, cells=cells, announce=on_log)
         self._dumper = CrashDumper(directory, announce=on_log)
         self._on_log = on_log
         self._report = report
         self._loop = loop
-        self._asked: list[DumpAsked] = []
+        self._awaiting_dump: list[DumpAsked] = []
         """Requests waiting for the dump that is being written."""
-        self._for_libqb: list[DumpAsked] = []
+        self._awaiting_conversion: list[DumpAsked] = []
         """Requests whose dump has been written but not yet converted to libqb's format."""
         self._timer: asyncio.TimerHandle | None = None
 
     def open(self) -> None:
         """Start recording, install the fatal signal handlers and start the crash dumper."""
-        if self._is_on and self._recorder.open():
+        if self._is_enabled and self._recorder.open():
             self._recorder.catch_fatal_signals()
             self._start_dumper()
 
     def shortcut(
-        self, counts: dict[LogEvent, int], told: Container[LogEvent], tell: Callable[[Log], None]
+        self,
+        counts: dict[LogEvent, int],
+        logged: Container[LogEvent],
+        slow_path: Callable[[Log], None],
     ) -> Callable[[Log], None]:
         """Return a fast log event handler that counts and records events.
 
         Events that carry text or are in `logged` are passed to `slow_path`, which must record them.
         """
-        if self._is_on:
-            return self._recorder.shortcut(counts, told, tell)
+        if self._is_enabled:
+            return self._recorder.shortcut(counts, logged, slow_path)
 
         def count(entry: Log) -> None:
             counts[entry.event] += 1
-            if entry.text or entry.event in told:
-                tell(entry)
+            if entry.text or entry.event in logged:
+                slow_path(entry)
 
         return count
 
     def record(self, entry: Log) -> None:
         """Record a log event."""
-        if self._is_on:
+        if self._is_enabled:
             self._recorder.record(entry.event, entry.a, entry.b, entry.text)
 
     def listener(self, level: Level, subsystem: str, text: str) -> None:
         """Record a formatted log line."""
-        if self._is_on:
+        if self._is_enabled:
             self._recorder.log(_PRIORITIES.get(level, 2), subsystem, text)
 
     def close(self, *, clean: bool) -> None:
@@ -126,42 +129,42 @@ class BlackboxControl:
         """Return the recorder's state for the status report."""
         return {
             "on": self._recorder.descriptor >= 0,
-            "bytes": self._recorder.ring_bytes if self._is_on else 0,
-            "missed": self._recorder.missed if self._is_on else 0,
+            "bytes": self._recorder.ring_bytes if self._is_enabled else 0,
+            "missed": self._recorder.missed if self._is_enabled else 0,
             "dumper": self._dumper.pid,
         }
 
     # -- on-demand dumps ---------------------------------------------------------------------------
 
-    def asked(self, question: DumpAsked) -> None:
+    def request_dump(self, request: DumpAsked) -> None:
         """Request a dump for a client, and reply once the crash dumper has written it."""
         error = CsError.OK
         if self._dumper.descriptor < 0:
             error = CsError.NOT_SUPPORTED
-        elif not self._asked and not self._dumper.request():
+        elif not self._awaiting_dump and not self._dumper.request():
             error = CsError.TRY_AGAIN
         if error is CsError.OK:
-            self._asked.append(question)
+            self._awaiting_dump.append(request)
         else:
-            self._answer([question], b"", error)
+            self._answer([request], b"", error)
 
     def _on_dumper(self) -> None:
         descriptor = self._dumper.descriptor
         for answer in self._dumper.receive():
             if isinstance(answer, DumpRendered):
-                waiting, self._for_libqb = self._for_libqb, []
+                waiting, self._awaiting_conversion = self._awaiting_conversion, []
                 self._answer(waiting, b"", CsError.OK)
                 continue
-            asked, self._asked = self._asked, []
+            requests, self._awaiting_dump = self._awaiting_dump, []
             if isinstance(answer, DumpMade):
                 self._on_log(Log(LogEvent.BLACKBOX_DUMPED, text=str(answer.path)))
                 body, error = os.fsencode(answer.path), CsError.OK
-                self._for_libqb += [each for each in asked if each.for_libqb]
-                asked = [each for each in asked if not each.for_libqb]
+                self._awaiting_conversion += [request for request in requests if request.for_libqb]
+                requests = [request for request in requests if not request.for_libqb]
             else:
                 self._on_log(Log(LogEvent.BLACKBOX_NOT_DUMPED, text=answer.reason))
                 body, error = answer.reason.encode(), CsError.LIBRARY
-            self._answer(asked, body, error)
+            self._answer(requests, body, error)
         if self._dumper.descriptor < 0:
             # Unregister the closed descriptor. The next dumper's socket may reuse its number and
             # would otherwise never be polled.
@@ -169,8 +172,12 @@ class BlackboxControl:
             self._on_dumper_gone()
 
     def _on_dumper_gone(self) -> None:
-        asked, self._asked, self._for_libqb = self._asked + self._for_libqb, [], []
-        self._answer(asked, b"", CsError.TRY_AGAIN)
+        requests, self._awaiting_dump, self._awaiting_conversion = (
+            self._awaiting_dump + self._awaiting_conversion,
+            [],
+            [],
+        )
+        self._answer(requests, b"", CsError.TRY_AGAIN)
         self._timer = self._loop.call_later(DUMPER_RESTART_SECONDS, self._start_dumper)
 
     def _start_dumper(self) -> None:
@@ -178,6 +185,6 @@ class BlackboxControl:
         if self._dumper.start(self._recorder):
             self._loop.add_reader(self._dumper.descriptor, self._on_dumper)
 
-    def _answer(self, asked: list[DumpAsked], text: bytes, error: CsError) -> None:
-        for question in asked:
-            self._report(DumpReport(question.client, question.request, error, text))
+    def _answer(self, requests: list[DumpAsked], text: bytes, error: CsError) -> None:
+        for request in requests:
+            self._report(DumpReport(request.client, request.request, error, text))

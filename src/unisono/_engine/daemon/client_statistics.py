@@ -29,7 +29,7 @@ def process_name(pid: int) -> str:
         name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
     except OSError:
         return ""
-    return "".join(each if each.isprintable() else "?" for each in name.decode(errors="replace"))
+    return "".join(char if char.isprintable() else "?" for char in name.decode(errors="replace"))
 
 
 class ClientStatistics:
@@ -49,42 +49,42 @@ class ClientStatistics:
         connections = self._clients.connections
         yield _PREFIX + "global.active", U64, len(connections)
         yield _PREFIX + "global.closed", U64, self._closed() - self._cleared
-        for connection in self._asked(prefix):
+        for connection in self._matching_connections(prefix):
             pid, client = connection.credentials.pid, connection.client
-            head = f"{_PREFIX}service{int(connection.owner.service)}.{pid}.0x{client:x}."
-            if prefix.startswith(head) or head.startswith(prefix):
-                yield from self._of(connection, head)
+            key_prefix = f"{_PREFIX}service{int(connection.owner.service)}.{pid}.0x{client:x}."
+            if prefix.startswith(key_prefix) or key_prefix.startswith(prefix):
+                yield from self._connection_keys(connection, key_prefix)
 
     def clear(self) -> None:
         """Reset the count of closed connections."""
         self._cleared = self._closed()
 
     def _closed(self) -> int:
-        return self._clients.met - len(self._clients.connections)
+        return self._clients.total_count - len(self._clients.connections)
 
-    def _asked(self, prefix: str) -> Iterable[Connection]:
+    def _matching_connections(self, prefix: str) -> Iterable[Connection]:
         connections = self._clients.connections
         parts = prefix.split(".")
         if len(parts) > 5:  # the prefix contains a complete client ID
             try:
-                found = connections.get(ClientId(int(parts[4], 16)))
+                connection = connections.get(ClientId(int(parts[4], 16)))
             except ValueError:
-                found = None
-            return () if found is None else (found,)
+                connection = None
+            return () if connection is None else (connection,)
         for client in self._names.keys() - connections.keys():
             del self._names[client]
         return tuple(connections.values())
 
-    def _of(self, connection: Connection, head: str) -> Keys:
+    def _connection_keys(self, connection: Connection, key_prefix: str) -> Keys:
         client = connection.client
         if client not in self._names:
             self._names[client] = self._read_name(connection.credentials.pid)
-        is_unread = connection.is_held or connection.owner.paused
-        yield head + "procname", STRING, self._names[client]
-        yield head + "flow_control", U32, int(is_unread)
-        yield head + "queueing", I32, int(connection.is_behind)
+        is_throttled = connection.is_held or connection.owner.paused
+        yield key_prefix + "procname", STRING, self._names[client]
+        yield key_prefix + "flow_control", U32, int(is_throttled)
+        yield key_prefix + "queueing", I32, int(connection.is_behind)
         if isinstance(connection, QbConnection):
-            yield head + "queued", U32, len(connection.events)
+            yield key_prefix + "queued", U32, len(connection.events)
 
 
 class Pause(NamedTuple):
@@ -101,15 +101,15 @@ class PauseStatistics:
         self._clock = clock
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_KEPT)
 
-    def note(self, delay_ms: int) -> None:
+    def record(self, delay_ms: int) -> None:
         """Record a pause that has just ended."""
         self._pauses.appendleft(Pause(int(self._clock() * 1000), delay_ms))
 
     def keys(self, _prefix: str) -> Keys:
         """Yield the keys of all recorded pauses."""
-        for place, pause in enumerate(self._pauses):
-            yield f"stats.schedmiss.{place}.timestamp", U64, pause.timestamp_ms
-            yield f"stats.schedmiss.{place}.delay", ValueType.FLOAT, pause.delay_ms
+        for index, pause in enumerate(self._pauses):
+            yield f"stats.schedmiss.{index}.timestamp", U64, pause.timestamp_ms
+            yield f"stats.schedmiss.{index}.delay", ValueType.FLOAT, pause.delay_ms
 
     def clear(self) -> None:
         """Discard the recorded pauses."""

@@ -38,10 +38,10 @@ class ExpectedVotesFile:
         except FileNotFoundError:
             return 0
         except OSError as error:
-            self._complain("read", errno_hint(error))
+            self._log_error("read", errno_hint(error))
             return 0
         if len(content) != LAYOUT.size:
-            self._complain("read", f"file has {len(content)} bytes, expected {LAYOUT.size}")
+            self._log_error("read", f"file has {len(content)} bytes, expected {LAYOUT.size}")
             return 0
         votes: int = LAYOUT.unpack(content)[0]
         return votes
@@ -53,8 +53,8 @@ class ExpectedVotesFile:
                 self.path, LAYOUT.pack(effect.votes), mode=FILE_MODE, single_writer=True
             )
         except OSError as error:
-            self._complain("store", errno_hint(error))
+            self._log_error("store", errno_hint(error))
 
-    def _complain(self, what: str, reason: str) -> None:
-        text = f"Cannot {what} the expected votes in {self.path}: {reason}"
+    def _log_error(self, action: str, reason: str) -> None:
+        text = f"Cannot {action} the expected votes in {self.path}: {reason}"
         self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))

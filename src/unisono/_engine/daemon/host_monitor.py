@@ -76,17 +76,17 @@ Effect: TypeAlias = Arm | Feed | Measure | Log
 
 
 class _Resource:
-    __slots__ = ("due", "highest", "kind", "period_ns", "resets", "state", "updated", "value")
+    __slots__ = ("due", "limit", "kind", "period_ns", "triggers_reset", "state", "updated", "value")
 
-    def __init__(self, kind: ValueType, highest: float, period_ns: int, recovery: str) -> None:
+    def __init__(self, kind: ValueType, limit: float, period_ns: int, recovery: str) -> None:
         self.kind = kind
-        self.highest = highest
+        self.limit = limit
         self.period_ns = period_ns
-        self.resets = recovery != "none"
-        self.state = ResourceState.RUNNING if highest else ResourceState.STOPPED
+        self.triggers_reset = recovery != "none"
+        self.state = ResourceState.RUNNING if limit else ResourceState.STOPPED
         self.value: float = 0
         self.updated = Nanos(0)
-        self.due = Nanos(0) if highest else None
+        self.due = Nanos(0) if limit else None
 
 
 class HostMonitor:
@@ -124,7 +124,7 @@ class HostMonitor:
                 self._feed_ns = request.timeout_seconds * SECOND // FEEDS_PER_TIMEOUT
                 self._feed_at = Nanos(now + self._feed_ns)
             case Measured():
-                self._compare(request, self._resources[request.resource], now)
+                self._update_state(request, self._resources[request.resource], now)
 
     def expire(self, now: Nanos) -> None:
         """Request the measurements that are due, and feed the watchdog if the node is healthy."""
@@ -140,7 +140,7 @@ class HostMonitor:
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` must next be called, or None."""
         due = [self._feed_at, *(resource.due for resource in self._resources.values())]
-        return min((one for one in due if one is not None), default=None)
+        return min((time_ns for time_ns in due if time_ns is not None), default=None)
 
     def drain(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""
@@ -151,7 +151,7 @@ class HostMonitor:
     def is_healthy(self) -> bool:
         """Whether no failed resource calls for a reset of this node."""
         return not any(
-            resource.resets and resource.state is ResourceState.FAILED
+            resource.triggers_reset and resource.state is ResourceState.FAILED
             for resource in self._resources.values()
         )
 
@@ -164,15 +164,15 @@ class HostMonitor:
             yield prefix + "poll_period", U64, resource.period_ns // 1_000_000
             yield prefix + "state", STRING, resource.state.value
 
-    def _compare(self, measured: Measured, resource: _Resource, now: Nanos) -> None:
+    def _update_state(self, measured: Measured, resource: _Resource, now: Nanos) -> None:
         resource.value, resource.updated = measured.value, now
-        is_above = measured.value > resource.highest
+        is_above = measured.value > resource.limit
         state = ResourceState.FAILED if is_above else ResourceState.RUNNING
         if state is resource.state:
             return
         resource.state = state
-        text = f"{measured.resource} is {measured.value:g} (limit {resource.highest:g})"
-        if is_above and resource.resets and self._feed_at is not None:
+        text = f"{measured.resource} is {measured.value:g} (limit {resource.limit:g})"
+        if is_above and resource.triggers_reset and self._feed_at is not None:
             text += "; the watchdog will reset this node"
         event = LogEvent.RESOURCE_FAILED if is_above else LogEvent.RESOURCE_RECOVERED
         self._effects.append(Log(event, text=text))

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 from unisono._base.errors import ConfigError
 from unisono._base.ipc_interface import ANSWERING, Service
 from unisono._base.ring_interface import Log
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.directory import sweep
 from unisono._engine.ipc.handler import Handler
@@ -41,7 +41,7 @@ class IpcServers:
         ipc_type: str,
         log_events: Callable[[Log], None],
     ) -> None:
-        clients = self.clients = Clients(Budget.for_process())
+        clients = self.clients = Clients(DescriptorBudget.for_process())
         """The client table shared by all servers."""
         self._servers: dict[Service, AnyServer] = {
             service: QbServer(

@@ -109,10 +109,10 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     loaded, path = daemon.read(read)
     file = daemon.started_in / path
     loaded = with_knet_key(with_absolute_paths(loaded, daemon.started_in), file)
-    read_again = make_config_loader(
+    reload = make_config_loader(
         file, options.node_id, daemon.started_in, daemon.instance, as_corosync=options.corosync
     )
-    files = file, read_again
+    files = file, reload
     settings = loaded.settings
     daemon.detach(daemon.instance.state_dir(settings))
     serve = partial(_serve, loaded, files, daemon.instance)
@@ -141,9 +141,9 @@ async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Runn
         Refused: If the ring sequence cannot be stored.
     """
     settings, log = loaded.settings, running.log
-    if settings.transport.linked is not None and (refused := forbid_core_files()):
+    if settings.transport.linked is not None and (error_text := forbid_core_files()):
         log.write(
-            Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {refused}"
+            Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {error_text}"
         )
     log.write(Level.NOTICE, "MAIN", f"Unisono Cluster Engine {VERSION} starting up")
     for choice in loaded.choices:
@@ -158,10 +158,10 @@ async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Runn
     except RingIdFileError as error:
         raise Refused(str(error), EXIT_RING_ID_FILE) from error
     try:
-        with running.signals(node.stop, node.hang_up):
+        with running.signals(node.stop, node.on_sighup):
             await await_addresses(settings, node.stopped)
             if not node.stopped.done():
-                node.recording.open()  # the crash dumper must not inherit our priority
+                node.blackbox.open()  # the crash dumper must not inherit our priority
                 ask_for_priority(node.on_log, real_time=settings.sched_rr)
                 node.start()
                 running.started(node.formed, node.work)

@@ -37,7 +37,7 @@ from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 from unisono._engine.daemon.host_monitor import RESOURCES
-from unisono._engine.daemon.host_watch import HostMonitorDriver
+from unisono._engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.daemon.ring_id_file import RingIdFile, RingSeqWriter
 from unisono._engine.driver.builder import build_node
@@ -63,11 +63,11 @@ EXIT_RING_ID_FILE = 21
 
 
 def _with_listener(
-    listener: Callable[[Log], None], take: Callable[[Log], None]
+    listener: Callable[[Log], None], handler: Callable[[Log], None]
 ) -> Callable[[Log], None]:
     def on_log(entry: Log) -> None:
         listener(entry)
-        take(entry)
+        handler(entry)
 
     return on_log
 
@@ -76,29 +76,9 @@ class Node:
     """A daemon's ring member. Call `start`, await `stopped`, then call `close`."""
 
     __slots__ = (
-        "_absence",
-        "_core",
-        "_driver",
-        "_engine",
-        "_host",
-        "_ipc",
-        "_leaving",
-        "_log",
-        "_loop",
-        "_network",
-        "_pauses",
-        "_reading",
-        "_ring_seq",
-        "_settings",
-        "_status",
-        "_totem",
-        "counters",
-        "formed",
-        "on_log",
-        "recording",
-        "stopped",
-        "submit",
-        "submitted",
+        "_absent_nodes", "_core", "_driver", "_exit_status", "_host", "_ipc", "_leaving", "_log",
+        "_loop", "_network", "_pauses", "_reloader", "_ring_seq", "_services", "_settings",
+        "_totem", "blackbox", "counters", "end_batch", "formed", "on_log", "stopped", "submit",
     )  # fmt: skip
 
     def __init__(
@@ -130,11 +110,11 @@ class Node:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._leaving = False
-        self._status = 0
+        self._exit_status = 0
         self.counters = Counters()
         self._pauses = PauseStatistics()
         self._ipc = IpcServers(instance, self, ipc_type=settings.ipc_type, log_events=self._on_log)
-        self.recording = BlackboxControl(
+        self.blackbox = BlackboxControl(
             settings.logging,
             settings.node_id,
             Path(instance.state_dir(settings)),
@@ -143,10 +123,10 @@ class Node:
             loop=self._loop,
         )
         """The blackbox, which records once its `open` method has been called."""
-        take = self.recording.shortcut(self.counters.counts, log.told, self._tell)
-        self.on_log = take if listener is None else _with_listener(listener, take)
+        handler = self.blackbox.shortcut(self.counters.counts, log.told, self._record_and_log)
+        self.on_log = handler if listener is None else _with_listener(listener, handler)
         """The handler that counts, records and logs each log event."""
-        log.listener = self.recording.listener
+        log.listener = self.blackbox.listener
         log.later = self._loop.call_later
         self.stopped: asyncio.Future[int] = self._loop.create_future()
         """Resolves to the exit status when the node has stopped."""
@@ -155,27 +135,27 @@ class Node:
         store = RingIdFile(instance.state_dir(settings), settings.node_id)
         self._ring_seq = RingSeqWriter(store, self._on_log, self._loop)
         ring_seq = self._next_ring_seq(store)
-        tracks = settings.quorum.expected_votes_tracking
+        tracks_votes = settings.quorum.expected_votes_tracking
         votes_file = ExpectedVotesFile(instance.state_dir(settings), self._on_log)
         components = build_node(
             lambda: self._settings,
             self._ipc,
             ring_seq=ring_seq,
-            get_status=self.facts,
+            get_status=self.status_report,
             on_log=self.on_log,
             on_failure=self._on_failure,
             clock=clock,
-            highest_expected_votes=votes_file.load() if tracks else 0,
+            highest_expected_votes=votes_file.load() if tracks_votes else 0,
             config_file=config_file,
             load=load,
         )
         self._totem = components.totem
-        self._engine = components.services
+        self._services = components.services
         self._core = components.core
         self._driver = components.driver
         self._network = components.network
-        self._reading = components.reloader
-        statistics = self._engine.cmap.statistics.sources
+        self._reloader = components.reloader
+        statistics = self._services.cmap.statistics.sources
         statistics["totem"] = RingStatistics(lambda: self._totem.statistics(Nanos(clock())))
         statistics["ipc"] = ClientStatistics(self._ipc.clients)
         statistics["schedmiss"] = self._pauses
@@ -186,15 +166,15 @@ class Node:
             clock=clock,
             loop=self._loop,
         )
-        self._engine.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
+        self._services.cmap.provide(RESOURCES, self._host.monitor.cmap_keys)
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
-        self.submit = self._driver.requested
-        self.submitted = self._driver.end_batch
+        self.submit = self._driver.submit_client_event
+        self.end_batch = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
-        self._driver.register_handler(lambda each: self._ring_seq.store(each.seq), StoreRingSeq)
+        self._driver.register_handler(lambda effect: self._ring_seq.store(effect.seq), StoreRingSeq)
         self._driver.register_handler(votes_file.store, StoreExpectedVotes)
-        self._driver.register_handler(self.recording.asked, DumpAsked)
-        self._absence = AbsentNodes(
+        self._driver.register_handler(self.blackbox.request_dump, DumpAsked)
+        self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop
         )
         self._driver.register_handler(self._on_settings, SettingsChanged)
@@ -203,17 +183,17 @@ class Node:
     # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open the network and the IPC servers and start the ring. Raises ConfigError on failure."""
+        """Open the network and IPC servers and start the ring. May raise ConfigError."""
         self._ipc.pause()  # the core resumes the servers when it is ready
         try:
             self._network.open(self._settings)
             if self._network.statistics is not None:
-                self._engine.cmap.statistics.sources["knet"] = self._network.statistics
+                self._services.cmap.statistics.sources["knet"] = self._network.statistics
             self._ipc.start()
         except ConfigError:
             self.close()
             raise
-        self._absence.start()
+        self._absent_nodes.start()
         self._host.start()
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
@@ -223,27 +203,27 @@ class Node:
         if self.stopped.done() or (clean and self._leaving):
             return
         self.on_log(Log(LogEvent.STOPPING, status, text=reason))
-        self._status = status
+        self._exit_status = status
         if not clean or self._network.transport is None:
             self._finish()
             return
         self._leaving = True
-        self._loop.call_later(LEAVE_SECONDS_MAX, self._say_farewell)
+        self._loop.call_later(LEAVE_SECONDS_MAX, self._finish_leaving)
         self._driver.submit(Leave())
 
     def close(self) -> None:
         """Release all resources without notifying the peers. This is idempotent."""
         self._driver.stop()
-        self._host.close(clean=self._status != EXIT_FATAL_ERROR)
-        self._reading.close()
-        self._absence.close()
+        self._host.close(clean=self._exit_status != EXIT_FATAL_ERROR)
+        self._reloader.close()
+        self._absent_nodes.close()
         self._ipc.close()
         self._network.close()
         self._ring_seq.close()
-        self.recording.close(clean=self._status != EXIT_FATAL_ERROR)
+        self.blackbox.close(clean=self._exit_status != EXIT_FATAL_ERROR)
         self._finish()
 
-    def _say_farewell(self) -> None:
+    def _finish_leaving(self) -> None:
         """Notify the peers' transports and stop, after leaving the ring or timing out."""
         if not self.stopped.done():
             self._network.farewell()
@@ -251,7 +231,7 @@ class Node:
 
     def _finish(self) -> None:
         if not self.stopped.done():
-            self.stopped.set_result(self._status)
+            self.stopped.set_result(self._exit_status)
 
     def _on_formed(self, formed: "asyncio.Future[str]") -> None:
         if not (formed.cancelled() or self.stopped.done()):
@@ -259,7 +239,7 @@ class Node:
 
     def _next_ring_seq(self, store: RingIdFile) -> int:
         """Increment, store and return the ring sequence, so that no restart reuses a ring ID."""
-        if store.is_damaged:
+        if store.is_corrupt:
             text = f"{store.path} is corrupt; starting with ring sequence 0"
             self.on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
         seq = store.load() + 1
@@ -269,7 +249,7 @@ class Node:
     def _on_end(self, effect: Left | ShutDown) -> None:
         match effect:
             case Left():
-                self._say_farewell()
+                self._finish_leaving()
             case ShutDown():
                 # Defer the stop: the reply that announces it may not have been flushed yet.
                 self._loop.call_soon(
@@ -283,7 +263,7 @@ class Node:
 
     # -- runtime changes ---------------------------------------------------------------------------
 
-    def hang_up(self) -> None:
+    def on_sighup(self) -> None:
         """Handle SIGHUP: reopen the log files and reload the configuration on all members."""
         self._reopen_logs()
         self._driver.submit(ReloadAsked())
@@ -316,27 +296,29 @@ class Node:
     # -- client admission --------------------------------------------------------------------------
 
     def admit(self, service: Service, credentials: Credentials) -> int:
-        """Return 0 to admit a client, EACCES if it is not allowed, or EAGAIN during a ring change."""
-        if not is_allowed(credentials, service, Role.READ, self._engine.access, os.geteuid()):
+        """Return 0 to admit a client, EACCES if it is denied, or EAGAIN during a ring change."""
+        if not is_allowed(credentials, service, Role.READ, self._services.access, os.geteuid()):
             return errno.EACCES
         answers = service in ANSWERING and self._core.has_agreed
-        return 0 if answers or self._engine.accepting else errno.EAGAIN
+        return 0 if answers or self._services.accepting else errno.EAGAIN
 
     # -- logging and status ------------------------------------------------------------------------
 
     def _on_log(self, entry: Log) -> None:
         self.on_log(entry)  # `on_log` does not exist yet when the first components are created
 
-    def _tell(self, entry: Log) -> None:
+    def _record_and_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(entry.text)
         if entry.event is LogEvent.PAUSE_DETECTED:
-            self._pauses.note(entry.a)
-        self.recording.record(entry)
-        if entry.event is not LogEvent.SOURCE_DIFFERS or self._absence.is_new(entry.a, entry.b):
+            self._pauses.record(entry.a)
+        self.blackbox.record(entry)
+        if entry.event is not LogEvent.SOURCE_DIFFERS or self._absent_nodes.is_new_mismatch(
+            entry.a, entry.b
+        ):
             self._log.on_log(entry)
 
-    def facts(self) -> "DaemonStatus":
+    def status_report(self) -> "DaemonStatus":
         """Return the daemon's section of the status report."""
         totem = self._totem
         return {
@@ -359,7 +341,7 @@ class Node:
             "multicasts_refused": self._core.refused,
             "clients_paused": self._ipc.paused,
             "ring_slowed": self._core.readers.level > 0,
-            "unread": self._unread(),
+            "unread": self._client_backlogs(),
             "clients": self._ipc.counts(),
             "client_descriptors": self._ipc.descriptors(),
             "ring_counters": dict(totem.counters),
@@ -368,8 +350,8 @@ class Node:
                 "reason": self._settings.transport.reason,
                 **self._network.status(),
             },
-            "recorder": self.recording.status(),
-            "ring_seq_trouble": self._ring_seq.trouble,
+            "recorder": self.blackbox.status(),
+            "ring_seq_trouble": self._ring_seq.last_error,
             "log_lines_lost": self._log.lost_lines(),
             "log_events": self.counters.snapshot(),
         }
@@ -381,22 +363,22 @@ class Node:
             return [transport.port]
         return sorted({link.port for link in transport.linked.links})
 
-    def _unread(self) -> "list[ClientBacklog]":
+    def _client_backlogs(self) -> "list[ClientBacklog]":
         """Return the clients with the most unread output, largest backlog first."""
-        behind = [
-            each
-            for each in self._ipc.clients.connections.values()
-            if each.output_bytes > BACKLOG_REPORT_BYTES_MIN
+        backlogged = [
+            connection
+            for connection in self._ipc.clients.connections.values()
+            if connection.output_bytes > BACKLOG_REPORT_BYTES_MIN
         ]
         asleep = self._core.readers.asleep
         return [
             {
-                "client": each.client,
-                "who": self._engine.describe(each.client),
-                "bytes": each.output_bytes,
-                "reads": each.client not in asleep,
+                "client": connection.client,
+                "who": self._services.describe(connection.client),
+                "bytes": connection.output_bytes,
+                "reads": connection.client not in asleep,
             }
-            for each in sorted(behind, key=lambda each: -each.output_bytes)[
+            for connection in sorted(backlogged, key=lambda connection: -connection.output_bytes)[
                 :BACKLOG_REPORT_CLIENTS_MAX
             ]
         ]

@@ -39,12 +39,12 @@ class RingIdFileError(UnisonoError):
 class RingIdFile:
     """The file that holds a node's ring sequence. Call `close` when done."""
 
-    __slots__ = ("_directory", "_spare", "path")
+    __slots__ = ("_directory", "_reserved_fd", "path")
 
     def __init__(self, directory: str, node_id: NodeId) -> None:
         self._directory = Path(directory)
         self.path = self._directory / f"ringid_{node_id}"
-        self._spare = -1
+        self._reserved_fd = -1
         """A reserved descriptor, which is released briefly whenever the file must be opened."""
 
     def load(self) -> int:
@@ -65,7 +65,7 @@ class RingIdFile:
         return seq if seq <= RING_SEQ_STORED_MAX else 0
 
     @property
-    def is_damaged(self) -> bool:
+    def is_corrupt(self) -> bool:
         """Whether the file exists but does not hold a valid ring sequence."""
         try:
             content = self.path.read_bytes()
@@ -83,7 +83,7 @@ class RingIdFile:
         try:
             if not self._overwrite(content):
                 write_atomically(self.path, content, mode=FILE_MODE, single_writer=True)
-            self._spare = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
+            self._reserved_fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
             raise RingIdFileError(
                 f"cannot store the ring sequence in {self.path}: {errno_hint(error)}"
@@ -91,9 +91,9 @@ class RingIdFile:
 
     def close(self) -> None:
         """Release the reserved descriptor. This is idempotent."""
-        if self._spare >= 0:
-            os.close(self._spare)
-            self._spare = -1
+        if self._reserved_fd >= 0:
+            os.close(self._reserved_fd)
+            self._reserved_fd = -1
 
     def _overwrite(self, content: bytes) -> bool:
         """Overwrite the file in place. Return False if it is missing or has the wrong size."""
@@ -126,7 +126,7 @@ class RingSeqWriter:
     sequences, which every node adopts.
     """
 
-    __slots__ = ("_loop", "_on_log", "_seq", "_store", "_timer", "trouble")
+    __slots__ = ("_loop", "_on_log", "_seq", "_store", "_timer", "last_error")
 
     def __init__(
         self, store: RingIdFile, on_log: Callable[[Log], None], loop: asyncio.AbstractEventLoop
@@ -136,7 +136,7 @@ class RingSeqWriter:
         self._loop = loop
         self._seq = 0
         self._timer: asyncio.TimerHandle | None = None
-        self.trouble = ""
+        self.last_error = ""
         """The error that prevents the current sequence from being stored, or "" if it is stored."""
 
     def store(self, seq: int) -> None:
@@ -145,15 +145,15 @@ class RingSeqWriter:
         try:
             self._store.store(seq)
         except RingIdFileError as error:
-            if not self.trouble:
+            if not self.last_error:
                 self._on_log(Log(LogEvent.RING_SEQ_NOT_STORED, seq, text=str(error)))
-            self.trouble = str(error)
+            self.last_error = str(error)
             if self._timer is None:
                 self._timer = self._loop.call_later(RETRY_SECONDS, self._retry)
             return
         self._on_log(Log(LogEvent.RING_SEQ_STORED, seq))
-        if self.trouble:
-            self.trouble = ""
+        if self.last_error:
+            self.last_error = ""
             self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._store.path)))
 
     def close(self) -> None:
@@ -167,5 +167,5 @@ class RingSeqWriter:
 
     def _retry(self) -> None:
         self._timer = None
-        if self.trouble:
+        if self.last_error:
             self.store(self._seq)

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import NodeSettings, Settings
@@ -22,6 +23,9 @@ from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.driver.member_services import MemberServices
 from unisono._engine.driver.network import Network
 from unisono._engine.totem import Totem
+
+if TYPE_CHECKING:
+    from unisono._base.status import DaemonStatus
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +45,7 @@ def build_node(
     clients: LocalClients,
     *,
     ring_seq: int,
-    get_status: Callable[[], dict[str, object]],
+    get_status: "Callable[[], DaemonStatus]",
     on_log: Callable[[Log], None],
     on_failure: Callable[[Exception], None],
     clock: Callable[[], int],

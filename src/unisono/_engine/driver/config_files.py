@@ -73,9 +73,11 @@ def make_config_loader(
 ) -> Load:
     """Return a function that reloads the configuration and rejects one that could not start."""
 
-    def read(asked: ReadConfiguration) -> Loaded:
-        if asked.running is not None:
-            loaded = _with_written(asked.running, asked.written, file, as_corosync=as_corosync)
+    def read(request: ReadConfiguration) -> Loaded:
+        if request.running is not None:
+            loaded = _apply_cmap_writes(
+                request.running, request.written, file, as_corosync=as_corosync
+            )
             return with_absolute_paths(loaded, directory)
         loaded = read_configuration(str(file), node_id, as_corosync=as_corosync)[0]
         loaded = with_absolute_paths(loaded, directory)
@@ -86,7 +88,7 @@ def make_config_loader(
     return read
 
 
-def _with_written(
+def _apply_cmap_writes(
     running: Settings, written: Mapping[str, str | None], file: Path, *, as_corosync: bool
 ) -> Loaded:
     """Return the running configuration with the CMAP keys in `written` applied.
@@ -96,21 +98,21 @@ def _with_written(
     Raises:
         ConfigErrors: If the resulting configuration is invalid.
     """
-    known = _Known(running)
+    host = _RunningHost(running)
     main, extra = running.texts or Texts("", ())
     loaded = load(
         main,
         str(file),
         extra,
-        known,
-        known,
+        host,
+        host,
         environ=os.environ,
         written=written,
         as_corosync=as_corosync,
     )
     settings, knet = loaded.settings, loaded.settings.transport.knet
-    has_other_files = log_files(settings.logging) != log_files(running.logging)
-    if has_other_files and (errors := find_log_file_errors(settings.logging)):
+    log_files_changed = log_files(settings.logging) != log_files(running.logging)
+    if log_files_changed and (errors := find_log_file_errors(settings.logging)):
         raise ConfigErrors(errors)
     if knet is not None and running.transport.knet is not None:
         knet = replace(knet, secret=running.transport.knet.secret)
@@ -119,7 +121,7 @@ def _with_written(
     return replace(loaded, settings=settings, warnings=warnings)
 
 
-class _Known(SystemResolver, ThisHost):
+class _RunningHost(SystemResolver, ThisHost):
     """A resolver and host description that answer from the running settings."""
 
     def __init__(self, running: Settings) -> None:

@@ -22,7 +22,7 @@ from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
 from unisono._engine.limits import RELOADS_WAITING_MAX
 
-PATIENCE_SECONDS: Final = 10.0
+RELOAD_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a reload fails. A result that arrives later is discarded."""
 Load: TypeAlias = Callable[[ReadConfiguration], Loaded]
 """A blocking function that loads and validates the configuration.
@@ -31,7 +31,7 @@ It may raise ConfigErrors, UnisonoError or OSError.
 """
 
 
-class _Found(NamedTuple):
+class _LoadResult(NamedTuple):
     loaded: Loaded | None
     problems: tuple[str, ...]
 
@@ -40,20 +40,20 @@ class ConfigReloader:
     """A queue of reload requests, which are executed in a worker thread."""
 
     __slots__ = (
-        "_asked", "_load", "_loop", "_members", "_patience", "_running", "_tell", "_thread",
-        "_timer", "_waiting", "_warn",
+        "_in_progress", "_load", "_loop", "_members", "_on_result", "_running", "_thread",
+        "_timeout_seconds", "_timer", "_waiting", "_warn",
     )  # fmt: skip
 
     def __init__(
         self,
         load: Load,
         running: Callable[[], Settings],
-        tell: Callable[[ConfigurationRead], None],
+        on_result: Callable[[ConfigurationRead], None],
         *,
         members: Callable[[], Collection[NodeId]] = tuple,
         warn: Callable[[str], None] = lambda _text: None,
         loop: asyncio.AbstractEventLoop,
-        patience: float = PATIENCE_SECONDS,
+        timeout_seconds: float = RELOAD_TIMEOUT_SECONDS,
     ) -> None:
         """Create the reloader.
 
@@ -68,14 +68,14 @@ class ConfigReloader:
         """
         self._load = load
         self._running = running
-        self._tell = tell
+        self._on_result = on_result
         self._members = members
         self._warn = warn
         self._loop = loop
-        self._patience = patience
+        self._timeout_seconds = timeout_seconds
         self._waiting: list[ReadConfiguration] = []
         """Requests for a later reload, since the file may have changed after this one began."""
-        self._asked: list[ReadConfiguration] = []
+        self._in_progress: list[ReadConfiguration] = []
         """Requests that the reload in progress will answer."""
         self._thread: threading.Thread | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -83,7 +83,7 @@ class ConfigReloader:
     def read(self, effect: ReadConfiguration) -> None:
         """Queue a reload. Its result is reported with the ticket of `effect`."""
         if len(self._waiting) >= RELOADS_WAITING_MAX:
-            self._tell(
+            self._on_result(
                 ConfigurationRead(
                     effect.ticket,
                     None,
@@ -97,79 +97,81 @@ class ConfigReloader:
     def close(self) -> None:
         """Discard all pending requests without answering them."""
         self._waiting.clear()
-        self._asked.clear()
+        self._in_progress.clear()
         if self._timer is not None:
             self._timer.cancel()
 
     def _start(self) -> None:
-        if self._asked or not self._waiting:
+        if self._in_progress or not self._waiting:
             return
         first = self._waiting[0]
-        together = list(takewhile(partial(_is_same, first), self._waiting))
-        self._asked, self._waiting = together, self._waiting[len(together) :]
+        batch = list(takewhile(partial(_can_share_reload, first), self._waiting))
+        self._in_progress, self._waiting = batch, self._waiting[len(batch) :]
         if self._thread is not None:
-            self._answer(
-                _Found(None, ("the previous reload is still blocked on a file or host name",))
+            self._report(
+                _LoadResult(None, ("the previous reload is still blocked on a file or host name",))
             )
             return
         # A daemon thread, so that a blocked reload does not delay exit.
         self._thread = threading.Thread(
-            target=self._work, args=(first,), name="reload", daemon=True
+            target=self._run_load, args=(first,), name="reload", daemon=True
         )
         try:
             self._thread.start()
         except RuntimeError as error:  # cannot create another thread
             self._thread = None
-            self._answer(_Found(None, (str(error),)))
+            self._report(_LoadResult(None, (str(error),)))
             return
-        self._timer = self._loop.call_later(self._patience, self._give_up)
+        self._timer = self._loop.call_later(self._timeout_seconds, self._on_timeout)
 
-    def _work(self, asked: ReadConfiguration) -> None:
+    def _run_load(self, request: ReadConfiguration) -> None:
         try:
-            found = _Found(self._load(asked), ())
+            result = _LoadResult(self._load(request), ())
         except ConfigErrors as error:
-            found = _Found(None, tuple(error.errors))
+            result = _LoadResult(None, tuple(error.errors))
         except (UnisonoError, OSError) as error:
-            found = _Found(None, (str(error),))
+            result = _LoadResult(None, (str(error),))
         except Exception as error:  # noqa: BLE001  report it without stopping the ring
-            found = _Found(None, (f"{type(error).__name__}: {error}",))
+            result = _LoadResult(None, (f"{type(error).__name__}: {error}",))
         try:
-            self._loop.call_soon_threadsafe(self._found, found)
+            self._loop.call_soon_threadsafe(self._on_loaded, result)
         except RuntimeError:
             return  # the loop has been closed
 
-    def _found(self, found: _Found) -> None:
+    def _on_loaded(self, result: _LoadResult) -> None:
         self._thread = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-            self._answer(found)
+            self._report(result)
 
-    def _give_up(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
-        self._answer(
-            _Found(None, (f"reading the configuration timed out after {self._patience:g} s",))
+        self._report(
+            _LoadResult(
+                None, (f"reading the configuration timed out after {self._timeout_seconds:g} s",)
+            )
         )
 
-    def _answer(self, found: _Found) -> None:
-        asked, self._asked = self._asked, []
-        changes, problems = None, found.problems
-        if found.loaded is not None:
-            running, read = self._running(), found.loaded.settings
-            problems = conflicts(running, read, self._members())
-            changes = None if problems else compare(running, read)
-            for warning in found.loaded.warnings:
+    def _report(self, result: _LoadResult) -> None:
+        requests, self._in_progress = self._in_progress, []
+        changes, problems = None, result.problems
+        if result.loaded is not None:
+            running, reloaded = self._running(), result.loaded.settings
+            problems = conflicts(running, reloaded, self._members())
+            changes = None if problems else compare(running, reloaded)
+            for warning in result.loaded.warnings:
                 self._warn(warning)
-        for effect in asked:
-            self._tell(ConfigurationRead(effect.ticket, changes, problems))
+        for effect in requests:
+            self._on_result(ConfigurationRead(effect.ticket, changes, problems))
         self._start()
 
 
-def _is_same(one: ReadConfiguration, other: ReadConfiguration) -> bool:
+def _can_share_reload(first: ReadConfiguration, other: ReadConfiguration) -> bool:
     """Return True if a single reload can answer both requests."""
-    return one.written == other.written and one.running is other.running
+    return first.written == other.written and first.running is other.running
 
 
-def no_config_file(_asked: ReadConfiguration) -> Loaded:
+def no_config_file(_request: ReadConfiguration) -> Loaded:
     """Fail a reload. This is the `Load` function of a node without a configuration file."""
     raise UnisonoError("cannot reload: this node was started without a configuration file")

@@ -31,13 +31,13 @@ from unisono._engine.core import NodeCore
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.sockets.interface import Transport
 
-IDLE_NS: Final = 1_000_000
+YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.
 
 The kernel tends to wake a client on the daemon's CPU. There the client would wait for our datagrams
 to be sent, and then for any local daemons that they wake.
 """
-ALONE_NS: Final = 100_000
+BATCHING_IDLE_NS: Final = 100_000
 """Idle time after which requests are sent immediately instead of being batched."""
 
 
@@ -45,9 +45,9 @@ class NodeDriver:
     """The event-loop driver of one node core. Set `transport` before starting the ring."""
 
     __slots__ = (
-        "_has_external_clients", "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_is_asked",
-        "_is_due", "_is_running", "_is_stopped", "_loop", "_notify", "_on_failure", "_on_log",
-        "_sent_ns", "_timer", "transport",
+        "_armed_ns", "_clock", "_core", "_flush", "_handlers", "_has_external_clients",
+        "_is_batch_open", "_is_running", "_is_scheduled", "_is_stopped", "_loop", "_notify",
+        "_on_failure", "_on_log", "_sent_ns", "_timer", "transport",
     )  # fmt: skip
 
     transport: Transport
@@ -86,9 +86,9 @@ class NodeDriver:
         self._timer: asyncio.Handle | None = None
         self._armed_ns = 0
         self._sent_ns = 0
-        self._is_due = False
+        self._is_scheduled = False
         self._is_running = False
-        self._is_asked = False
+        self._is_batch_open = False
         self._is_stopped = False
         clients = ipc.clients
         self._handlers: dict[type, Callable[[Any], None]] = {
@@ -107,10 +107,10 @@ class NodeDriver:
             Log: on_log,
         }
 
-    def register_handler(self, handler: Callable[[Any], None], *kinds: type) -> None:
+    def register_handler(self, handler: Callable[[Any], None], *effect_types: type) -> None:
         """Make `handler` execute effects of the given types, in order with all other effects."""
-        for kind in kinds:
-            self._handlers[kind] = handler
+        for effect_type in effect_types:
+            self._handlers[effect_type] = handler
 
     # -- inputs ------------------------------------------------------------------------------------
 
@@ -120,16 +120,16 @@ class NodeDriver:
             return
         try:
             now = Nanos(self._clock())
-            if self._is_due:  # earlier client requests go first
-                self._carry_out(now)
+            if self._is_scheduled:  # earlier client requests go first
+                self._execute_effects(now)
             receive = self._core.receive
             for datagram in datagrams:
                 receive(datagram, source, now)
-            self._carry_out(now)
+            self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 
-    def requested(
+    def submit_client_event(
         self, request: ClientConnected | ClientRequest | ClientGone | ClientBehind
     ) -> None:
         """Process a client event. A batch of `ClientRequest`s must be followed by `end_batch`."""
@@ -138,27 +138,27 @@ class NodeDriver:
         try:
             now = Nanos(self._clock())
             core = self._core
-            if type(request) is ClientRequest and now - self._sent_ns > ALONE_NS:
-                is_alone = not (self._is_running or self._is_asked or self._is_due)
-                if is_alone and core.relay(request.client, request.message, now):
-                    self._carry_out(now)
+            if type(request) is ClientRequest and now - self._sent_ns > BATCHING_IDLE_NS:
+                is_idle = not (self._is_running or self._is_batch_open or self._is_scheduled)
+                if is_idle and core.relay(request.client, request.message, now):
+                    self._execute_effects(now)
                     return
             if not core.submit(request, now) and not self._is_running:
-                self._carry_out(now)
+                self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         if type(request) is ClientRequest:
-            self._is_asked = True  # `end_batch` will follow
+            self._is_batch_open = True  # `end_batch` will follow
         else:
             self._schedule()
 
     def end_batch(self) -> None:
-        """Run the submitted requests now if the node was idle, or else batch them with later ones."""
-        if not self._is_asked:
+        """Run the submitted requests now if the node was idle, or batch them with later ones."""
+        if not self._is_batch_open:
             return
-        self._is_asked = False
+        self._is_batch_open = False
         now = Nanos(self._clock())
-        if now - self._sent_ns > ALONE_NS:
+        if now - self._sent_ns > BATCHING_IDLE_NS:
             self._run(now)
         else:
             self._schedule()
@@ -175,11 +175,11 @@ class NodeDriver:
         self._run(Nanos(self._clock()))
 
     def _run(self, now: Nanos) -> None:
-        self._is_due = False
+        self._is_scheduled = False
         if self._is_stopped:
             return
         try:
-            self._carry_out(now)
+            self._execute_effects(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 
@@ -191,29 +191,29 @@ class NodeDriver:
 
     # -- effects and timer -------------------------------------------------------------------------
 
-    def _carry_out(self, now: Nanos) -> None:
+    def _execute_effects(self, now: Nanos) -> None:
         self._is_running = True
         handlers, notify = self._handlers, self._notify
         for effect in self._core.drain(now):
-            kind = type(effect)
-            if kind is Notify:  # the common case
+            effect_type = type(effect)
+            if effect_type is Notify:  # the common case
                 notify(effect.client, effect.pieces)
             else:
-                handlers[kind](effect)
+                handlers[effect_type](effect)
         self._is_running = False
         self._flush()
-        self._arm(now)
+        self._arm_timer(now)
 
     def _schedule(self) -> None:
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_scheduled:
+            self._is_scheduled = True
             self._loop.call_soon(self.run)
 
     def _fail(self, error: Exception) -> None:
         self.stop()
         self._on_failure(error)
 
-    def _arm(self, now: Nanos) -> None:
+    def _arm_timer(self, now: Nanos) -> None:
         """Ensure that the timer fires no later than the next deadline. Firing early is harmless."""
         due = self._core.deadline()
         if due is None:
@@ -239,9 +239,9 @@ class NodeDriver:
         self.run()
 
     def _send_all(self, effect: SendAll) -> None:
-        """Flush deliveries to clients, then send the datagrams, so that both proceed in parallel."""
+        """Flush deliveries before sending the datagrams, so that both proceed in parallel."""
         now = self._clock()
-        if self._flush() and self._has_external_clients and now - self._sent_ns > IDLE_NS:
+        if self._flush() and self._has_external_clients and now - self._sent_ns > YIELD_IDLE_NS:
             os.sched_yield()
         self._sent_ns = now
         self.transport.send_all(effect.datagrams)

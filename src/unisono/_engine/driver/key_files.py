@@ -38,18 +38,18 @@ from unisono._linux.key_file import (
 )
 
 _RETIRED_BYTES_MAX: Final = KEYS_RETIRED_MAX * (2 * KID_BYTES + 1)
-_KEYGEN: Final = (
+_KEYGEN_ADVICE: Final = (
     "copy it from another node; if the cluster has none yet, run `unisono keygen` on one node and "
     "copy the file to all nodes"
 )
-_KEYGEN_NODE: Final = (
+_NODE_KEYGEN_ADVICE: Final = (
     "run `unisono keygen --node` on this node and add the line it prints to the "
     "configuration of all nodes"
 )
 
 
 def load_keyring(
-    secure: SecureSettings, cluster: str, config_file: Path, *, alone: bool
+    secure: SecureSettings, cluster: str, config_file: Path, *, single_node: bool
 ) -> Keyring:
     """Load the cluster key, plus the next and previous keys during a rotation, into a keyring.
 
@@ -58,24 +58,24 @@ def load_keyring(
     Raises:
         ConfigError: If a key is missing, invalid or accessible to other users.
     """
-    keys = load_authkeys(secure, cluster, config_file, alone=alone)
+    keys = load_authkeys(secure, cluster, config_file, single_node=single_node)
     ring = Keyring(keys.active.keys)
     keys.put_into(ring)
     return ring
 
 
 def load_authkeys(
-    secure: SecureSettings, cluster: str, config_file: Path, *, alone: bool
+    secure: SecureSettings, cluster: str, config_file: Path, *, single_node: bool
 ) -> Authkeys:
     """Load the same keys as `load_keyring`, but keep the raw secrets that rotation needs."""
-    if alone and not secure.key and not Path(secure.key_file).exists():
+    if single_node and not secure.key and not Path(secure.key_file).exists():
         return Authkeys(Authkey.of(os.urandom(AUTHKEY_BYTES_MIN), cluster))
     active = Authkey.of(active_authkey(secure, config_file), cluster)
     if secure.key:
         return Authkeys(active)
     path = Path(secure.key_file)
-    others = [read_authkey(each) for each in (next_path(path), previous_path(path))]
-    following, previous = (Authkey.of(raw, cluster) if raw else None for raw in others)
+    raw_keys = [read_authkey(file) for file in (next_path(path), previous_path(path))]
+    following, previous = (Authkey.of(raw, cluster) if raw else None for raw in raw_keys)
     return Authkeys(active, following, previous, read_retired(retired_path(path))).settled()
 
 
@@ -106,10 +106,10 @@ def active_authkey(linked: LinkedSettings, config_file: Path) -> bytes:
     if linked.key:
         check_config_file(config_file)
         text = linked.key.encode("utf-8", "surrogateescape")
-        return _checked(text, f"totem.key in {config_file}")
+        return _check_size(text, f"totem.key in {config_file}")
     raw = read_authkey(Path(linked.key_file))
     if raw is None:
-        raise _missing(linked.key_file)
+        raise _missing_key_error(linked.key_file)
     return raw
 
 
@@ -124,12 +124,12 @@ def knet_authkey(knet: KnetSettings, config_file: Path) -> bytes:
     try:
         raw = read_key_file(Path(knet.key_file), AUTHKEY_BYTES_MAX)
     except MissingKeyFile as error:
-        raise _missing(knet.key_file) from error
-    return _checked(raw[:AUTHKEY_BYTES_MAX], f"the key file {knet.key_file}")
+        raise _missing_key_error(knet.key_file) from error
+    return _check_size(raw[:AUTHKEY_BYTES_MAX], f"the key file {knet.key_file}")
 
 
-def _missing(key_file: str) -> ConfigError:
-    return ConfigError(f"the key file {key_file} is missing: {_KEYGEN}")
+def _missing_key_error(key_file: str) -> ConfigError:
+    return ConfigError(f"the key file {key_file} is missing: {_KEYGEN_ADVICE}")
 
 
 def read_authkey(path: Path) -> bytes | None:
@@ -142,11 +142,11 @@ def read_authkey(path: Path) -> bytes | None:
         raw = read_key_file(path, AUTHKEY_BYTES_MAX)
     except MissingKeyFile:
         return None
-    return _checked(raw, f"the key file {path}")
+    return _check_size(raw, f"the key file {path}")
 
 
 def load_static_keys(
-    secure: SecureSettings, nodes: Sequence[NodeSettings], me: NodeId
+    secure: SecureSettings, nodes: Sequence[NodeSettings], local_id: NodeId
 ) -> dict[NodeId, StaticKeys]:
     """Return the static keys for each peer, or an empty dict if per-node keys are not in use.
 
@@ -159,61 +159,65 @@ def load_static_keys(
     try:
         secret = read_key_file(path, KEY_BYTES)
     except MissingKeyFile as error:
-        raise ConfigError(f"{error}: {_KEYGEN_NODE}") from error
+        raise ConfigError(f"{error}: {_NODE_KEYGEN_ADVICE}") from error
     if len(secret) != KEY_BYTES:
         raise ConfigError(f"invalid private key in {path}: expected exactly {KEY_BYTES} bytes")
-    own = X25519PrivateKey.from_private_bytes(secret)
-    public = own.public_key().public_bytes_raw()
+    private_key = X25519PrivateKey.from_private_bytes(secret)
+    public = private_key.public_key().public_bytes_raw()
     for node in nodes:
-        if node.node_id == me and node.public_key != public:
+        if node.node_id == local_id and node.public_key != public:
             raise ConfigError(
-                f"nodelist.node.ust_pubkey of node {me} is not the public key of {path}, "
+                f"nodelist.node.ust_pubkey of node {local_id} is not the public key of {path}, "
                 f"which is {encode_public_key(public)}"
             )
-        if not _is_usable(own, node.public_key):
+        if not _is_usable(private_key, node.public_key):
             raise ConfigError(
                 f"nodelist.node.ust_pubkey of node {node.node_id} is not a valid public key: "
-                f"{_KEYGEN_NODE}"
+                f"{_NODE_KEYGEN_ADVICE}"
             )
     return {
-        node.node_id: StaticKeys(secret, node.public_key) for node in nodes if node.node_id != me
+        node.node_id: StaticKeys(secret, node.public_key)
+        for node in nodes
+        if node.node_id != local_id
     }
 
 
 def check_keys(settings: Settings, config_file: Path) -> list[str]:
     """Validate the configured keys without writing anything, and return one line per error."""
     secure, knet = settings.transport.secure, settings.transport.knet
-    looks: list[Callable[[], object]] = []
+    checks: list[Callable[[], object]] = []
     if secure is not None:
-        is_alone = len(settings.nodes) == 1
-        looks = [
-            partial(load_keyring, secure, settings.cluster_name, config_file, alone=is_alone),
+        is_single_node = len(settings.nodes) == 1
+        checks = [
+            partial(
+                load_keyring, secure, settings.cluster_name, config_file, single_node=is_single_node
+            ),
             partial(load_static_keys, secure, settings.nodes, settings.node_id),
         ]
     elif knet is not None and knet.needs_key:
-        looks = [partial(knet_authkey, knet, config_file)]
+        checks = [partial(knet_authkey, knet, config_file)]
     errors = []
-    for look in looks:
+    for check in checks:
         try:
-            look()
+            check()
         except ConfigError as error:
             errors.append(str(error))
     return errors
 
 
-def _checked(authkey: bytes, what: str) -> bytes:
+def _check_size(authkey: bytes, source: str) -> bytes:
     if not AUTHKEY_BYTES_MIN <= len(authkey) <= AUTHKEY_BYTES_MAX:
         size = str(len(authkey)) if len(authkey) < AUTHKEY_BYTES_MIN else "too many"
         raise ConfigError(
-            f"{what} has {size} bytes: expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
+            f"{source} has {size} bytes: expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
         )
     return authkey
 
 
-def _is_usable(own: X25519PrivateKey, public: bytes) -> bool:
+def _is_usable(private_key: X25519PrivateKey, public: bytes) -> bool:
     """Return False if `public` is a low-order point, which yields a predictable shared secret."""
     try:
-        own.exchange(X25519PublicKey.from_public_bytes(public))
+        private_key.exchange(X25519PublicKey.from_public_bytes(public))
     except ValueError:
         return False
     return True

@@ -36,22 +36,22 @@ Event: TypeAlias = KeyringView | KeyringDelivered | KeyringAsked
 class KeyFiles:
     """The files that hold the active, next and previous keys and the retired fingerprints."""
 
-    __slots__ = ("_path", "_problem", "_stored")
+    __slots__ = ("_path", "_inline_key_error", "_stored")
 
     def __init__(self, secure: SecureSettings, stored: Authkeys) -> None:
         """Track the files named in `secure`, whose current content is `stored`."""
         self._path = Path(secure.key_file)
-        self._problem = ""
+        self._inline_key_error = ""
         if secure.key:
-            self._problem = (
+            self._inline_key_error = (
                 f"the key is set inline (totem.key): write it to {self._path} and remove that line"
             )
         self._stored = stored
 
     def store(self, keys: Authkeys) -> str:
         """Write the keys that have changed. Return an error message, or "" on success."""
-        if self._problem:
-            return self._problem
+        if self._inline_key_error:
+            return self._inline_key_error
         try:
             self._write(keys)
         except OSError as error:
@@ -95,7 +95,7 @@ class KeyringDriver:
         "_reply",
         "_rotation",
         "_timer",
-        "secure",
+        "submit_to_transport",
     )  # fmt: skip
 
     def __init__(
@@ -120,24 +120,24 @@ class KeyringDriver:
         self._clock = clock
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
-        self.secure: Callable[[Tell | KeysChanged], None] = lambda _request: None
+        self.submit_to_transport: Callable[[Tell | KeysChanged], None] = lambda _request: None
 
     # -- inputs ------------------------------------------------------------------------------------
 
-    def take(self, event: Event) -> None:
+    def on_service_event(self, event: Event) -> None:
         """Process a keyring effect from the services, in delivery order."""
         now = Nanos(self._clock())
         if isinstance(event, KeyringAsked):
             self._rotation.submit(event, now)
         else:
             self._rotation.receive(event, now)
-        self._finish(now)
+        self._drain(now)
 
-    def told(self, event: SessionEstablished | KeyReceived) -> None:
+    def on_transport_event(self, event: SessionEstablished | KeyReceived) -> None:
         """Process a session or key event from the secure transport."""
         now = Nanos(self._clock())
         self._rotation.submit(event, now)
-        self._finish(now)
+        self._drain(now)
 
     def reconfigure(self, nodes: Sequence[NodeId]) -> None:
         """Update the list of configured nodes."""
@@ -150,9 +150,9 @@ class KeyringDriver:
 
     # -- effects and timer -------------------------------------------------------------------------
 
-    def _finish(self, now: Nanos) -> None:
+    def _drain(self, now: Nanos) -> None:
         """Execute all pending effects and rearm the timer."""
-        carry_out(self._rotation.drain, partial(self._carry_out, now))
+        carry_out(self._rotation.drain, partial(self._execute, now))
         due = self._rotation.deadline()
         self.close()
         self._timer = None
@@ -163,11 +163,11 @@ class KeyringDriver:
         try:
             now = Nanos(self._clock())
             self._rotation.expire(now)
-            self._finish(now)
+            self._drain(now)
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._on_failure(error)
 
-    def _carry_out(self, now: Nanos, effect: Effect) -> None:
+    def _execute(self, now: Nanos, effect: Effect) -> None:
         match effect:
             case Multicast():
                 self._multicast(effect)
@@ -175,7 +175,7 @@ class KeyringDriver:
                 problem = self._files.store(effect.keys)
                 self._rotation.submit(Stored(effect.keys, problem), now)
             case Tell() | KeysChanged():
-                self.secure(effect)
+                self.submit_to_transport(effect)
             case Progress():
                 frame = stream_protocol.encode_progress(effect.request, _encode(effect.body))
                 self._reply(effect.client, frame)

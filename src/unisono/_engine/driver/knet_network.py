@@ -46,7 +46,11 @@ _LINK_KEYS: Final = [
     for name in names
 ]
 _GAUGES: Final = frozenset(
-    (*LINK_KEYS_U8, "mtu", *(f"latency_{what}" for what in ("min", "max", "ave", "samples")))
+    (
+        *LINK_KEYS_U8,
+        "mtu",
+        *(f"latency_{statistic}" for statistic in ("min", "max", "ave", "samples")),
+    )
 )
 """Statistics that describe a link's current state and are therefore never reset."""
 
@@ -54,7 +58,7 @@ _GAUGES: Final = frozenset(
 class KnetNetwork:
     """The knet sockets and keys of one node."""
 
-    __slots__ = ("_crypto", "_machine", "_reader", "_settings", "statistics", "transport")
+    __slots__ = ("_crypto", "_machine", "_reloader", "_settings", "statistics", "transport")
 
     def __init__(
         self,
@@ -74,7 +78,7 @@ class KnetNetwork:
         """
         self._crypto = knet.crypto
         self._settings = settings
-        self._reader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
+        self._reloader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
         context = KnetContext(settings.node_id, PacketCrypto(*knet.crypto), os.urandom)
         self._machine = KnetTransport(link_config_of(settings), context, Nanos(clock()))
         self.statistics = KnetStatistics(self._machine)
@@ -89,7 +93,7 @@ class KnetNetwork:
             detects_ends=False,  # libknet would mistake the probes for packets
             clock=clock,
         )
-        self.transport.register_handler(self._on_other_crypto, CryptoDiffers)
+        self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)
         driver.register_handler(self._on_step, CryptoStepDue)
 
     def reconfigure(self, settings: Settings, knet: KnetSettings) -> None:
@@ -102,19 +106,19 @@ class KnetNetwork:
     def link_states(self) -> dict[tuple[NodeId, int], LinkState]:
         """Return the state of each link, keyed by peer and link number."""
         return {
-            where: LinkState(is_up=bool(counts["connected"]), mtu_bytes=counts["mtu"])
-            for where, counts in self._machine.link_statistics().items()
+            link: LinkState(is_up=bool(counts["connected"]), mtu_bytes=counts["mtu"])
+            for link, counts in self._machine.link_statistics().items()
         }
 
     def close(self) -> None:
         """Cancel pending reloads. The caller closes the transport."""
-        self._reader.close()
+        self._reloader.close()
 
-    def _on_other_crypto(self, _effect: CryptoDiffers) -> None:
-        self._reader.read(ReadConfiguration(0))
+    def _on_crypto_mismatch(self, _effect: CryptoDiffers) -> None:
+        self._reloader.read(ReadConfiguration(0))
 
-    def _on_read(self, found: ConfigurationRead) -> None:
-        knet = found.changes.settings.transport.knet if found.changes is not None else None
+    def _on_read(self, result: ConfigurationRead) -> None:
+        knet = result.changes.settings.transport.knet if result.changes is not None else None
         # Anyone can trigger this reload with a forged packet, so it must never disable encryption.
         # That requires an explicit reload.
         if knet is not None and knet.needs_key:
@@ -134,22 +138,22 @@ class KnetStatistics:
 
     def _read(self) -> dict[str, Mapping[str, int]]:
         """Return the current counters, grouped by key prefix."""
-        found: dict[str, Mapping[str, int]] = {
+        result: dict[str, Mapping[str, int]] = {
             f"{_PREFIX}node{node}.link{link}.": counts
             for (node, link), counts in self._machine.link_statistics().items()
         }
-        return {f"{_PREFIX}handle.": self._machine.handle_statistics(), **found}
+        return {f"{_PREFIX}handle.": self._machine.handle_statistics(), **result}
 
     def keys(self, prefix: str) -> Keys:
         """Yield all knet statistics if `prefix` can match any of them."""
         if not (prefix.startswith(_PREFIX) or _PREFIX.startswith(prefix)):
             return
-        for start, counts in self._read().items():
-            cleared = self._cleared.get(start, {})
+        for key_prefix, counts in self._read().items():
+            cleared = self._cleared.get(key_prefix, {})
             names = _LINK_KEYS if "enabled" in counts else [(name, U64) for name in HANDLE_KEYS]
             for name, kind in names:
                 before = 0 if name in _GAUGES else cleared.get(name, 0)
-                yield start + name, kind, max(0, counts[name] - before)
+                yield key_prefix + name, kind, max(0, counts[name] - before)
 
     def clear(self) -> None:
         """Reset the counters to zero."""

@@ -14,15 +14,18 @@ if TYPE_CHECKING:
 class MemberServices(ServiceManager):
     """A service manager whose status report includes a section about the host process."""
 
-    __slots__ = ("_facts",)
+    __slots__ = ("_get_status",)
 
     def __init__(
-        self, settings: Settings, facts: "Callable[[], DaemonStatus]", highest_expected: int = 0
+        self,
+        settings: Settings,
+        get_status: "Callable[[], DaemonStatus]",
+        highest_expected: int = 0,
     ) -> None:
         """Create the services. `get_status` returns the "daemon" section of the status report."""
         super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
-        self._facts = facts
+        self._get_status = get_status
 
     def status(self) -> "Status":
         """Return the JSON-serialisable report that `unisono status` displays."""
-        return {**super().status(), "daemon": self._facts()}
+        return {**super().status(), "daemon": self._get_status()}

@@ -31,7 +31,7 @@ class Network:
     """A node's connection to its peers. No socket exists until `open` is called."""
 
     __slots__ = (
-        "_addresses",
+        "_resolver",
         "_clock",
         "_config_file",
         "_driver",
@@ -79,13 +79,13 @@ class Network:
         self._loop = loop
         self._secure: SecureNetwork | None = None
         self._knet: KnetNetwork | None = None
-        self._addresses: PeerResolver | None = None
+        self._resolver: PeerResolver | None = None
         self.transport: Transport | None = None
 
     def open(self, settings: Settings) -> None:
         """Load the keys and open the sockets. Raises ConfigError if either fails."""
         self._driver.transport = self.transport = self._open_transport(settings)
-        self._watch_addresses(settings, self.transport)
+        self._restart_resolver(settings, self.transport)
 
     def _open_transport(self, settings: Settings) -> Transport:
         if settings.transport.linked is None:
@@ -137,7 +137,7 @@ class Network:
         if knet is not None and self._knet is not None:
             self._knet.reconfigure(settings, knet)
         self.transport.reconfigure(settings)
-        self._watch_addresses(settings, self.transport)
+        self._restart_resolver(settings, self.transport)
 
     def farewell(self) -> None:
         """Tell the peers at transport level that this node is shutting down."""
@@ -151,7 +151,7 @@ class Network:
 
     def close(self) -> None:
         """Close the transport without notifying the peers. This is idempotent."""
-        for part in (self._secure, self._knet, self._addresses, self.transport):
+        for part in (self._secure, self._knet, self._resolver, self.transport):
             if part is not None:
                 part.close()
 
@@ -177,9 +177,9 @@ class Network:
 
     # -- name resolution ---------------------------------------------------------------------------
 
-    def _watch_addresses(self, settings: Settings, transport: Transport) -> None:
-        if self._addresses is not None:
-            self._addresses.close()
-        self._addresses = PeerResolver(
+    def _restart_resolver(self, settings: Settings, transport: Transport) -> None:
+        if self._resolver is not None:
+            self._resolver.close()
+        self._resolver = PeerResolver(
             settings, transport.readdress, on_log=self._on_log, loop=self._loop
         )

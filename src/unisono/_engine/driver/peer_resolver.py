@@ -23,7 +23,7 @@ from unisono._engine.limits import LOOK_UPS_MAX
 from unisono._linux.sockets import family_of
 
 RESOLVE_SECONDS: Final = 60.0
-PATIENCE_SECONDS: Final = 10.0
+LOOKUP_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a lookup fails. A result that arrives later is discarded."""
 
 Resolve: TypeAlias = Callable[[str, int], Sequence[str]]
@@ -49,7 +49,7 @@ class _Entry:
     address: str
     has_failed: bool = False
     """Whether the last lookup failed. Only the first of several failures in a row is logged."""
-    is_asked: bool = False
+    is_pending: bool = False
     """Whether a lookup is still running, in which case no other is started."""
 
 
@@ -57,8 +57,8 @@ class PeerResolver:
     """A resolver that looks up all peers' host names every `period` seconds until it is closed."""
 
     __slots__ = (
-        "_entries", "_loop", "_on_log", "_patience", "_period", "_readdress", "_resolve",
-        "_running", "_timers", "_waiting",
+        "_entries", "_loop", "_on_log", "_period", "_readdress", "_resolve", "_running",
+        "_timeout_seconds", "_timers", "_waiting",
     )  # fmt: skip
 
     def __init__(
@@ -70,7 +70,7 @@ class PeerResolver:
         loop: asyncio.AbstractEventLoop,
         resolve: Resolve = look_up,
         period: float = RESOLVE_SECONDS,
-        patience: float = PATIENCE_SECONDS,
+        timeout_seconds: float = LOOKUP_TIMEOUT_SECONDS,
     ) -> None:
         """Schedule the first round of lookups, unless all peers have numeric addresses."""
         self._readdress = readdress
@@ -78,14 +78,14 @@ class PeerResolver:
         self._loop = loop
         self._resolve = resolve
         self._period = period
-        self._patience = patience
-        self._entries = _names(settings)
+        self._timeout_seconds = timeout_seconds
+        self._entries = _named_addresses(settings)
         self._waiting: deque[_Entry] = deque()
         self._running = 0
         """Number of running lookup threads, including those that have timed out."""
         self._timers: set[asyncio.TimerHandle] = set()
         if self._entries:
-            self._after(self._period, self._begin)
+            self._call_later(self._period, self._begin_round)
 
     def close(self) -> None:
         """Cancel all scheduled lookups and ignore the results of running ones."""
@@ -97,45 +97,45 @@ class PeerResolver:
 
     # -- scheduling --------------------------------------------------------------------------------
 
-    def _begin(self) -> None:
-        self._after(self._period, self._begin)
+    def _begin_round(self) -> None:
+        self._call_later(self._period, self._begin_round)
         self._waiting.clear()  # names left over from the last round are queued again below
-        self._waiting.extend(entry for entry in self._entries if not entry.is_asked)
+        self._waiting.extend(entry for entry in self._entries if not entry.is_pending)
         self._start()
 
     def _start(self) -> None:
         while self._waiting and self._running < LOOK_UPS_MAX:
             self._running += 1
             entry = self._waiting.popleft()
-            entry.is_asked = True
-            _LookUp(self, entry).start()
+            entry.is_pending = True
+            _Lookup(self, entry).start()
 
-    def _after(self, seconds: float, what: Callable[[], None]) -> asyncio.TimerHandle:
-        def due() -> None:
+    def _call_later(self, seconds: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        def fire() -> None:
             self._timers.discard(timer)
-            what()
+            callback()
 
-        timer = self._loop.call_later(seconds, due)
+        timer = self._loop.call_later(seconds, fire)
         self._timers.add(timer)
         return timer
 
-    def _ended(self, entry: _Entry) -> None:
-        entry.is_asked = False
+    def _on_lookup_finished(self, entry: _Entry) -> None:
+        entry.is_pending = False
         self._running -= 1
         self._start()
 
     # -- results -----------------------------------------------------------------------------------
 
-    def _found(self, entry: _Entry, addresses: Sequence[str]) -> None:
+    def _on_resolved(self, entry: _Entry, addresses: Sequence[str]) -> None:
         entry.has_failed = False
         if not self._entries or entry.address in addresses:
             return
-        before, entry.address = entry.address, addresses[0]
-        text = f"{entry.name} has moved from {before} to {entry.address}"
+        previous, entry.address = entry.address, addresses[0]
+        text = f"{entry.name} has moved from {previous} to {entry.address}"
         self._on_log(Log(LogEvent.ADDRESS_CHANGED, entry.node, entry.link, text))
         self._readdress(entry.node, entry.link, entry.address)
 
-    def _failed(self, entry: _Entry, reason: str) -> None:
+    def _on_failed(self, entry: _Entry, reason: str) -> None:
         if entry.has_failed or not self._entries:
             return
         entry.has_failed = True
@@ -143,57 +143,57 @@ class PeerResolver:
         self._on_log(Log(LogEvent.NAME_UNRESOLVED, entry.node, entry.link, text))
 
 
-class _LookUp:
+class _Lookup:
     """A single lookup in its own thread. It reports either a result or a timeout, never both."""
 
-    __slots__ = ("_entry", "_is_over", "_timer", "_watch")
+    __slots__ = ("_entry", "_is_finished", "_timer", "_resolver")
 
-    def __init__(self, watch: PeerResolver, entry: _Entry) -> None:
-        self._watch = watch
+    def __init__(self, resolver: PeerResolver, entry: _Entry) -> None:
+        self._resolver = resolver
         self._entry = entry
-        self._is_over = False
-        self._timer = watch._after(watch._patience, self._give_up)
+        self._is_finished = False
+        self._timer = resolver._call_later(resolver._timeout_seconds, self._on_timeout)
 
     def start(self) -> None:
         # Use a daemon thread, because an executor's threads would be joined at exit.
-        thread = threading.Thread(target=self._work, name="look-up", daemon=True)
+        thread = threading.Thread(target=self._run, name="look-up", daemon=True)
         try:
             thread.start()
         except RuntimeError as error:  # cannot create another thread
-            self._watch._loop.call_soon(self._answered, (), str(error))
+            self._resolver._loop.call_soon(self._on_result, (), str(error))
 
-    def _work(self) -> None:
-        watch, entry = self._watch, self._entry
+    def _run(self) -> None:
+        resolver, entry = self._resolver, self._entry
         try:
-            answer: Sequence[str] = watch._resolve(entry.name, family_of(entry.address))
+            answer: Sequence[str] = resolver._resolve(entry.name, family_of(entry.address))
             reason = "" if answer else "no address found"
         except (OSError, UnicodeError) as error:
             answer, reason = (), getattr(error, "strerror", None) or str(error)
         try:
-            watch._loop.call_soon_threadsafe(self._answered, answer, reason)
+            resolver._loop.call_soon_threadsafe(self._on_result, answer, reason)
         except RuntimeError:
             return  # the loop has been closed
 
-    def _answered(self, answer: Sequence[str], reason: str) -> None:
+    def _on_result(self, answer: Sequence[str], reason: str) -> None:
         self._timer.cancel()
-        self._watch._timers.discard(self._timer)
-        if not self._is_over:
-            self._is_over = True
-            self._tell(answer, reason)
-        self._watch._ended(self._entry)
+        self._resolver._timers.discard(self._timer)
+        if not self._is_finished:
+            self._is_finished = True
+            self._report(answer, reason)
+        self._resolver._on_lookup_finished(self._entry)
 
-    def _give_up(self) -> None:
-        self._is_over = True
-        self._tell((), "lookup timed out")
+    def _on_timeout(self) -> None:
+        self._is_finished = True
+        self._report((), "lookup timed out")
 
-    def _tell(self, answer: Sequence[str], reason: str) -> None:
+    def _report(self, answer: Sequence[str], reason: str) -> None:
         if reason:
-            self._watch._failed(self._entry, reason)
+            self._resolver._on_failed(self._entry, reason)
         else:
-            self._watch._found(self._entry, answer)
+            self._resolver._on_resolved(self._entry, answer)
 
 
-def _names(settings: Settings) -> list[_Entry]:
+def _named_addresses(settings: Settings) -> list[_Entry]:
     """Return an entry for each peer address that is configured as a host name."""
     return [
         _Entry(node.node_id, link, name, address)

@@ -59,8 +59,8 @@ class SecureNetwork:
         self._clock = clock
         self._loop = loop
         self._transport: LinkedTransport | None = None
-        alone = len(settings.nodes) == 1
-        keys = load_authkeys(secure, settings.cluster_name, config_file, alone=alone)
+        single_node = len(settings.nodes) == 1
+        keys = load_authkeys(secure, settings.cluster_name, config_file, single_node=single_node)
         self._context = Context(
             settings.node_id,
             settings.cluster_name,
@@ -83,22 +83,28 @@ class SecureNetwork:
             clock=clock,
             loop=loop,
         )
-        driver.register_handler(self._keyring.take, KeyringView, KeyringDelivered, KeyringAsked)
+        driver.register_handler(
+            self._keyring.on_service_event, KeyringView, KeyringDelivered, KeyringAsked
+        )
 
     def open(self, settings: Settings) -> LinkedTransport:
         """Open the sockets and return the transport. Raises ConfigError if that fails."""
         owner = SecureOwner(
-            self._context, self._end_node, self._keyring.told, self._on_failure, self._clock
+            self._context,
+            self._on_node_down,
+            self._keyring.on_transport_event,
+            self._on_failure,
+            self._clock,
         )
         transport = self._transport = open_secure_transport(
             settings, self._driver.received, on_log=self._on_log, loop=self._loop, owner=owner
         )
-        self._keyring.secure = transport.submit
+        self._keyring.submit_to_transport = transport.submit
         return transport
 
     def reconfigure(self, settings: Settings, secure: SecureSettings) -> None:
         """Update the keys for a changed node list. Call this before reconfiguring the transport."""
-        self._learn_static_keys(secure, settings)
+        self._reload_static_keys(secure, settings)
         self._context.config_version = settings.config_version
         self._keyring.reconfigure([node.node_id for node in settings.nodes])
 
@@ -111,7 +117,7 @@ class SecureNetwork:
         """Cancel the key rotation timer. This is idempotent."""
         self._keyring.close()
 
-    def _learn_static_keys(self, secure: SecureSettings, settings: Settings) -> None:
+    def _reload_static_keys(self, secure: SecureSettings, settings: Settings) -> None:
         """Load the static keys of new nodes. The reload has just validated them."""
         try:
             keys = load_static_keys(secure, settings.nodes, settings.node_id)
@@ -120,6 +126,6 @@ class SecureNetwork:
         else:
             self._context.static_keys.update(keys)
 
-    def _end_node(self, node: NodeId) -> None:
+    def _on_node_down(self, node: NodeId) -> None:
         """Exclude a node from the ring because it has exited or is not reachable by all members."""
         self._driver.submit(NodeDown(node))

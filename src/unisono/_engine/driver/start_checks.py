@@ -23,39 +23,39 @@ def find_startup_errors(
 
     Set `is_running` if the caller is the daemon itself, whose ports are already bound.
     """
-    found: list[str] = []
+    errors: list[str] = []
     if settings.transport.linked is not None:
         from unisono._engine.driver.key_files import check_keys  # imports `cryptography`
 
-        found += check_keys(settings, config_file)
+        errors += check_keys(settings, config_file)
     directory = Path(instance.state_dir(settings))
-    if reason := _why_no_directory(directory):
-        found.append(f"state directory {directory}: {reason}")
+    if reason := _check_directory(directory):
+        errors.append(f"state directory {directory}: {reason}")
     if instance.directory is not None and directory.is_dir():
         try:
             check_instance_directory(directory)
         except OSError as error:
-            found.append(f"instance directory {directory}: {error.strerror}")
-    if instance.directory is None and (reason := _why_no_file(instance.pid_file)):
-        found.append(f"pid file {instance.pid_file}: {reason}")
-    found += find_log_file_errors(settings.logging)
+            errors.append(f"instance directory {directory}: {error.strerror}")
+    if instance.directory is None and (reason := _check_file(instance.pid_file)):
+        errors.append(f"pid file {instance.pid_file}: {reason}")
+    errors += find_log_file_errors(settings.logging)
     if not is_running and holder_of(str(instance.pid_file)) is None:
-        found += _port_obstacles(settings)
-    return found
+        errors += _find_port_errors(settings)
+    return errors
 
 
 def find_log_file_errors(settings: LoggingSettings) -> list[str]:
     """Return a message for each log file that cannot be written."""
-    reasons = {path: _why_no_file(Path(path)) for path in log_files(settings)}
+    reasons = {path: _check_file(Path(path)) for path in log_files(settings)}
     return [f"log file {path}: {reason}" for path, reason in reasons.items() if reason]
 
 
-def _port_obstacles(settings: Settings) -> Iterator[str]:
+def _find_port_errors(settings: Settings) -> Iterator[str]:
     transport = settings.transport
     ports = [(transport.bind_address, transport.port)]
     if transport.linked is not None:
-        own = next(node for node in settings.nodes if node.node_id == settings.node_id)
-        ports = [(own.addresses[link.number], link.port) for link in transport.linked.links]
+        local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
+        ports = [(local_node.addresses[link.number], link.port) for link in transport.linked.links]
     for address, port in ports:
         if needs_privileges(port):
             yield f"port {port} requires privileges; choose a mcastport of 1026 or higher"
@@ -67,32 +67,32 @@ def _port_obstacles(settings: Settings) -> Iterator[str]:
             )
 
 
-def _why_no_directory(path: Path) -> str:
+def _check_directory(path: Path) -> str:
     """Return why `path` is unusable as a directory, or "" if it is usable.
 
     The daemon creates a missing directory, but not its parents.
     """
     if path.is_dir():
-        return "" if _may_write(path) else _no_right(path)
+        return "" if _is_writable(path) else _permission_error(path)
     if path.exists():
         return "not a directory"
     if not path.parent.is_dir():
         return f"does not exist; run `mkdir -p {path}`"
-    return "" if _may_write(path.parent) else f"does not exist; run `mkdir {path}` as root"
+    return "" if _is_writable(path.parent) else f"does not exist; run `mkdir {path}` as root"
 
 
-def _why_no_file(path: Path) -> str:
+def _check_file(path: Path) -> str:
     if path.is_dir():
         return "is a directory"
     if path.exists():
-        return "" if os.access(path, os.W_OK, effective_ids=True) else _no_right(path)
-    reason = _why_no_directory(path.parent)
+        return "" if os.access(path, os.W_OK, effective_ids=True) else _permission_error(path)
+    reason = _check_directory(path.parent)
     return f"directory {path.parent}: {reason}" if reason else ""
 
 
-def _may_write(directory: Path) -> bool:
+def _is_writable(directory: Path) -> bool:
     return os.access(directory, os.W_OK | os.X_OK, effective_ids=True)
 
 
-def _no_right(path: Path) -> str:
+def _permission_error(path: Path) -> str:
     return f"uid {os.geteuid()} has no write permission for {path}, or the file system is read-only"

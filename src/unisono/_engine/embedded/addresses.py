@@ -22,26 +22,28 @@ class Peer(NamedTuple):
     port: int
 
     @classmethod
-    def parse(cls, text: str, what: str) -> Self:
+    def parse(cls, text: str, argument: str) -> Self:
         """Parse `10.0.0.1:7000`, `[fd00::1]:7000` or `shop-1.example:7000`.
 
         Raises:
             UsageError: If `text` is invalid. The message names `argument` as its source.
         """
         host, colon, port = str(text).rpartition(":")
-        bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
-        address, name = numeric(bare), host.lower().removesuffix(".")
-        is_host = is_host_name(name) if address is None else (":" in bare) == (bare != host)
+        unbracketed = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+        address, name = numeric(unbracketed), host.lower().removesuffix(".")
+        is_host = (
+            is_host_name(name) if address is None else (":" in unbracketed) == (unbracketed != host)
+        )
         if not (colon and is_host and port.isascii() and port.isdigit()):
             raise UsageError(
-                f"{what}: invalid address {text!r}: expected ADDRESS:PORT, such as "
+                f"{argument}: invalid address {text!r}: expected ADDRESS:PORT, such as "
                 "'10.0.0.1:7000' or '[fd00::1]:7000'"
             )
         if not 0 < int(port) <= PORT_MAX:
-            raise UsageError(f"{what}: invalid port in {text!r}: expected 1 to {PORT_MAX}")
+            raise UsageError(f"{argument}: invalid port in {text!r}: expected 1 to {PORT_MAX}")
         if address is not None and address.is_unspecified:
             raise UsageError(
-                f"{what}: {text!r} is a wildcard address; use the address at which peers can "
+                f"{argument}: {text!r} is a wildcard address; use the address at which peers can "
                 "reach this member"
             )
         return cls(str(address or name), int(port))
@@ -76,15 +78,15 @@ def parse_peers(texts: Iterable[str]) -> tuple[Peer, ...]:
             f"peers: expected a list of addresses, got the string {texts!r}; use [{texts!r}]"
         )
     peers = [Peer.parse(text, "peers") for text in texts]
-    if twice := {str(peer) for peer in peers if peers.count(peer) > 1}:
-        raise UsageError(f"peers: {', '.join(sorted(twice))} is listed more than once")
-    inner = [peer for peer in peers if is_loopback(peer.host)]
-    if inner and any(not (peer.is_name or is_loopback(peer.host)) for peer in peers):
+    if duplicates := {str(peer) for peer in peers if peers.count(peer) > 1}:
+        raise UsageError(f"peers: {', '.join(sorted(duplicates))} is listed more than once")
+    loopback = [peer for peer in peers if is_loopback(peer.host)]
+    if loopback and any(not (peer.is_name or is_loopback(peer.host)) for peer in peers):
         raise UsageError(
-            f"peers: other hosts cannot reach the loopback address {inner[0]}; use this host's "
+            f"peers: other hosts cannot reach the loopback address {loopback[0]}; use this host's "
             "address on their network"
         )
-    return tuple(sorted(peers, key=_order))
+    return tuple(sorted(peers, key=_sort_key))
 
 
 def expand_addresses(peers: Iterable[Peer], addresses: Addresses) -> list[Peer]:
@@ -100,19 +102,23 @@ def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Ad
             local.
     """
     if listen is not None:
-        found = addresses.get(listen, ())
-        if not found:
+        candidates = addresses.get(listen, ())
+        if not candidates:
             raise UsageError(f"listen: cannot resolve {listen.host}")
-        return Peer(next(filter(is_local, found), found[0]), listen.port)
+        return Peer(next(filter(is_local, candidates), candidates[0]), listen.port)
     local: list[Peer] = []
     for peer in peers:
-        places = [place for place in expand_addresses([peer], addresses) if is_local(place.host)]
-        is_both = len(places) == len({family_of(place.host) for place in places})
-        local += places[:1] if is_both else places  # a dual-stack name counts once
+        resolved = [
+            candidate
+            for candidate in expand_addresses([peer], addresses)
+            if is_local(candidate.host)
+        ]
+        is_dual_stack = len(resolved) == len({family_of(candidate.host) for candidate in resolved})
+        local += resolved[:1] if is_dual_stack else resolved  # a dual-stack name counts once
     if not local:
         raise UsageError(
-            f"none of the peers ({listed(peers)}) is an address of this host: set `listen` to the "
-            "address and port at which they can reach this member"
+            f"none of the peers ({format_peers(peers)}) is an address of this host: set `listen` "
+            "to the address and port at which they can reach this member"
         )
     if len(local) > 1:
         raise UsageError(
@@ -127,10 +133,10 @@ def is_local(address: str) -> bool:
     return interface_of(address) is not None
 
 
-def listed(peers: Iterable[Peer]) -> str:
+def format_peers(peers: Iterable[Peer]) -> str:
     """Format peers as a comma-separated list for an error message."""
     return ", ".join(map(str, peers)) or "empty list"
 
 
-def _order(peer: Peer) -> tuple[bool, bytes, str, int]:
+def _sort_key(peer: Peer) -> tuple[bool, bytes, str, int]:
     return peer.is_name, b"" if peer.is_name else peer.packed, peer.host, peer.port

@@ -62,7 +62,7 @@ def embedded(
         ...     counts.get("apples")
         3
     """
-    made = node.embedded(
+    async_node = node.embedded(
         name,
         listen=listen,
         peers=peers,
@@ -71,18 +71,20 @@ def embedded(
         reconnect=reconnect,
         timeout=timeout,
     )
-    assert isinstance(made, node.EmbeddedNode)
-    return EmbeddedNode(made)
+    assert isinstance(async_node, node.EmbeddedNode)
+    return EmbeddedNode(async_node)
 
 
 class EmbeddedNode(Node):
     """A blocking node backed by a member in this process."""
 
-    __slots__ = ("_is_opening", "_made")
+    __slots__ = ("_is_opening", "_async_node")
 
-    def __init__(self, made: node.EmbeddedNode) -> None:
-        super().__init__(None, protocol="stream", reconnect=made.reconnect, timeout=made.timeout)
-        self._made = made
+    def __init__(self, async_node: node.EmbeddedNode) -> None:
+        super().__init__(
+            None, protocol="stream", reconnect=async_node.reconnect, timeout=async_node.timeout
+        )
+        self._async_node = async_node
         self._is_opening = False
 
     def open(self) -> None:
@@ -113,7 +115,7 @@ class EmbeddedNode(Node):
     def open_connection(self, deadline: float) -> StreamConnection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
         loop, _ = self._open_twin()
-        connection = StreamConnection(loop.run(self._made.open_socket))
+        connection = StreamConnection(loop.run(self._async_node.open_socket))
         try:
             greet(connection, deadline)
         except BaseException:
@@ -124,4 +126,4 @@ class EmbeddedNode(Node):
     def _make_twin(self) -> node.EmbeddedNode:
         if not self._is_opening:
             _ = self._opened  # raises UsageError unless the node is open
-        return self._made
+        return self._async_node

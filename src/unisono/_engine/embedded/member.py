@@ -26,8 +26,8 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
 from unisono._engine.driver.builder import build_node
-from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
-from unisono._engine.embedded.program_log import MemberLog
+from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
+from unisono._engine.embedded.member_log import MemberLog
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.in_process import ClientEnd, InProcessServer
 from unisono._engine.limits import LEAVE_SECONDS_MAX
@@ -65,37 +65,37 @@ class Member:
         self._log = log
         log.peers = {node.node_id: node.name for node in settings.nodes}
         self._loop = loop = asyncio.get_running_loop()
-        self._made_at = time.monotonic()
+        self._created_at = time.monotonic()
         self.clients = Clients()
-        self._server = InProcessServer(self, self.clients, log_events=self._take_log)
+        self._server = InProcessServer(self, self.clients, log_events=self._on_log)
         self.formed: asyncio.Future[None] = loop.create_future()
         """Resolves when the first configuration is agreed."""
         self.stopped: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason why the member stopped."""
         self._is_watched = False
         """Whether this member holds a reference to the loop monitor."""
-        self._goodbye: asyncio.TimerHandle | None = None
+        self._leave_timer: asyncio.TimerHandle | None = None
         components = build_node(
             lambda: self._settings,
             self,
             ring_seq=first_ring_seq(),
-            get_status=self._facts,
-            on_log=self._take_log,
+            get_status=self._status_report,
+            on_log=self._on_log,
             on_failure=self._on_failure,
             clock=clock,
             has_external_clients=False,
         )
         self._totem = components.totem
-        self._engine = components.services
+        self._services = components.services
         self._driver = components.driver
         self._network = components.network
-        self._reading = components.reloader
+        self._reloader = components.reloader
         # Implement `Handler` with the driver's bound methods, which saves a call per message.
-        self.submit = self._driver.requested
-        self.submitted = self._driver.end_batch
+        self.submit = self._driver.submit_client_event
+        self.end_batch = self._driver.end_batch
         self._driver.register_handler(self._on_end, Left, ShutDown)
         self._driver.register_handler(
-            self._keep_nothing,
+            self._ignore_effect,
             StoreRingSeq,
             StoreExpectedVotes,
             DumpAsked,
@@ -120,8 +120,8 @@ class Member:
 
     async def stop(self) -> None:
         """Leave the ring cleanly and release all resources."""
-        if not self.stopped.done() and self._goodbye is None:
-            self._goodbye = self._loop.call_later(LEAVE_SECONDS_MAX, self._say_farewell)
+        if not self.stopped.done() and self._leave_timer is None:
+            self._leave_timer = self._loop.call_later(LEAVE_SECONDS_MAX, self._finish_leaving)
             self._driver.submit(Leave())
         try:
             await asyncio.shield(self.stopped)
@@ -131,13 +131,13 @@ class Member:
 
     def close(self, reason: str) -> None:
         """Release all resources without notifying the peers. This is idempotent."""
-        if self._goodbye is not None:
-            self._goodbye.cancel()
+        if self._leave_timer is not None:
+            self._leave_timer.cancel()
         if self._is_watched:
             self._is_watched = False
             unwatch_loop()
         self._driver.stop()
-        self._reading.close()
+        self._reloader.close()
         self._server.close()
         self._network.close()
         if not self.stopped.done():
@@ -178,7 +178,7 @@ class Member:
         """The nodes that the forming ring is still waiting for."""
         return self._totem.awaited
 
-    def give_up(self, node: NodeId) -> None:
+    def stop_waiting_for(self, node: NodeId) -> None:
         """Stop waiting for `node` and form the ring without it."""
         self._driver.submit(NodeDown(node))
 
@@ -189,14 +189,14 @@ class Member:
         assert isinstance(transport, LinkedTransport)
         return transport
 
-    def _facts(self) -> "DaemonStatus":
+    def _status_report(self) -> "DaemonStatus":
         """Return the member's section of the status report, with the same keys as a daemon's."""
         return {
             "version": VERSION,
             "pid": os.getpid(),
             "node_id": self._settings.node_id,
             "nodelist": {str(node.node_id): [node.name] for node in self._settings.nodes},
-            "uptime_seconds": round(time.monotonic() - self._made_at, 3),
+            "uptime_seconds": round(time.monotonic() - self._created_at, 3),
             "state": self._totem.state.value,
             "ring_counters": dict(self._totem.counters),
             "transport": {"kind": self._settings.transport.kind, **self._network.status()},
@@ -224,19 +224,19 @@ class Member:
 
     def _on_end(self, effect: Left | ShutDown) -> None:
         if isinstance(effect, Left):
-            self._say_farewell()
+            self._finish_leaving()
         else:
             self._loop.call_soon(self.close, effect.reason)
 
-    def _say_farewell(self) -> None:
+    def _finish_leaving(self) -> None:
         """Notify the peers' transports and close, after leaving the ring or timing out."""
         self._network.farewell()
         self._loop.call_soon(self.close, "closed by the application")  # more effects may follow
 
-    def _keep_nothing(self, _effect: object) -> None:
+    def _ignore_effect(self, _effect: object) -> None:
         """Ignore an effect that applies only to a daemon."""
 
-    def _take_log(self, entry: Log) -> None:
+    def _on_log(self, entry: Log) -> None:
         if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
             self.formed.set_result(None)
         self._log.on_log(entry)

@@ -17,50 +17,52 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.changing_members import DynamicMembers
-from unisono._engine.embedded.fixed_members import StaticMembers
+from unisono._engine.embedded.dynamic_members import DynamicMembers
 from unisono._engine.embedded.member import Member
-from unisono._engine.embedded.names import Names
+from unisono._engine.embedded.names import NameResolver
+from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.net.links.events import PeerGone
 from unisono._engine.net.ust.events import PeersReceived, SessionEstablished, StrangerGreeted, Tell
 from unisono._engine.net.ust.wire.records import PLACES_MAX, Peers
 
-SOON_SECONDS: Final = 1.0
+INCOMPLETE_REFRESH_SECONDS: Final = 1.0
 """Refresh interval while a member is missing, since it may have moved."""
-LATER_SECONDS: Final = 10.0
-PATIENCE_SECONDS: Final = 0.2
+COMPLETE_REFRESH_SECONDS: Final = 10.0
+UNCONNECTED_WAIT_SECONDS: Final = 0.2
 """Time for which a forming ring waits for a member that has no session with this one."""
 
 
-class Membership:
+class PeerTracker:
     """Background tasks that keep a member's peer list up to date until `close` is called."""
 
     def __init__(
         self,
         member: Member,
         members: StaticMembers | DynamicMembers,
-        names: Names,
+        resolver: NameResolver,
         settings: Settings,
     ) -> None:
         """Start tracking for `member`, which must already be running with `settings`."""
         self._member = member
         self._members = members
-        self._names = names
+        self._resolver = resolver
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[None]] = []
         if isinstance(members, DynamicMembers):
-            listen = member.transport.register_handler
-            listen(partial(self._on_stranger, members), StrangerGreeted)
-            listen(partial(self._on_peers, members), PeersReceived)
-            listen(partial(self._on_session, members), SessionEstablished)
-            listen(lambda effect: members.lost(effect.node, self._loop.time()), PeerGone)
-            self._start(self._hurry(members))
-        if names.are_there or isinstance(members, DynamicMembers):
-            self._start(self._follow())
+            register = member.transport.register_handler
+            register(partial(self._on_unknown_peer, members), StrangerGreeted)
+            register(partial(self._on_peers, members), PeersReceived)
+            register(partial(self._on_session, members), SessionEstablished)
+            register(
+                lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone
+            )
+            self._start(self._skip_unconnected_members(members))
+        if resolver.has_names or isinstance(members, DynamicMembers):
+            self._start(self._refresh_periodically())
 
-    def _start(self, work: Coroutine[None, None, None]) -> None:
-        self._tasks.append(self._loop.create_task(work, name="unisono-members"))
+    def _start(self, coroutine: Coroutine[None, None, None]) -> None:
+        self._tasks.append(self._loop.create_task(coroutine, name="unisono-members"))
 
     async def close(self) -> None:
         """Cancel the background tasks and wait for them."""
@@ -69,30 +71,32 @@ class Membership:
             with suppress(asyncio.CancelledError):
                 await task
 
-    async def _hurry(self, members: DynamicMembers) -> None:
+    async def _skip_unconnected_members(self, members: DynamicMembers) -> None:
         """Keep a forming ring from waiting for departed members known only from stale gossip.
 
         The ring's own timeout is much longer, because it is meant for members that may be alive.
         """
         before: set[NodeId] = set()
         while True:
-            await asyncio.sleep(PATIENCE_SECONDS)
-            awaited = {node for node in self._member.awaited if not members.hears(node)}
+            await asyncio.sleep(UNCONNECTED_WAIT_SECONDS)
+            awaited = {node for node in self._member.awaited if not members.is_connected(node)}
             for node in awaited & before:
-                self._member.give_up(node)
+                self._member.stop_waiting_for(node)
             before = awaited
 
-    async def _follow(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             is_complete = self._member.ring_size >= self._members.count
-            await asyncio.sleep(LATER_SECONDS if is_complete else SOON_SECONDS)
+            await asyncio.sleep(
+                COMPLETE_REFRESH_SECONDS if is_complete else INCOMPLETE_REFRESH_SECONDS
+            )
             if isinstance(self._members, DynamicMembers):
-                self._members.look(self._find_present(), self._loop.time())
-                self._members.forget(self._loop.time())
-                self._tell(self._members.words())
-            self._apply(await self._names.find())
+                self._members.update_reachability(self._responsive_peers(), self._loop.time())
+                self._members.expire(self._loop.time())
+                self._send_gossip(self._members.gossip())
+            self._apply(await self._resolver.resolve_all())
 
-    def _find_present(self) -> set[NodeId]:
+    def _responsive_peers(self) -> set[NodeId]:
         """Return the peers that have at least one link up."""
         peers = self._member.transport.status()["peers"]
         return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
@@ -113,10 +117,10 @@ class Membership:
 
     # -- transport events (calls back into the transport are deferred) -----------------------------
 
-    def _on_stranger(self, members: DynamicMembers, effect: StrangerGreeted) -> None:
+    def _on_unknown_peer(self, members: DynamicMembers, effect: StrangerGreeted) -> None:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
-        if members.greeted(effect.node, source, self._loop.time()):
+        if members.add_unknown_peer(effect.node, source, self._loop.time()):
             self._loop.call_soon(self._apply)
 
     def _on_peers(self, members: DynamicMembers, effect: PeersReceived) -> None:
@@ -127,12 +131,12 @@ class Membership:
             self._loop.call_soon(self._apply)
 
     def _on_session(self, members: DynamicMembers, effect: SessionEstablished) -> None:
-        if words := members.met(effect.node):
-            self._loop.call_soon(self._tell, words)
+        if gossip := members.mark_connected(effect.node):
+            self._loop.call_soon(self._send_gossip, gossip)
 
-    def _tell(self, words: Mapping[NodeId, Sequence[Peer]]) -> None:
+    def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:
         """Send each member the addresses that `gossip` lists for it."""
-        for node, places in words.items():
+        for node, places in gossip.items():
             packed = tuple((place.packed, place.port) for place in places)
             for start in range(0, len(packed), PLACES_MAX):
                 record = Peers(packed[start : start + PLACES_MAX])

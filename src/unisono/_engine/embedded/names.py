@@ -16,56 +16,56 @@ from unisono._engine.limits import LOOK_UPS_MAX
 from unisono._linux.sockets import family_of, source_of
 from unisono._runtime.blocking_calls import BlockingCalls
 
-PATIENCE_SECONDS: Final = 5.0
-ANYWHERE: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
+LOOKUP_TIMEOUT_SECONDS: Final = 5.0
+ROUTE_PROBE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
 """Documentation addresses, used to find the outgoing route when no peer address is known."""
 
 
-class Names:
+class NameResolver:
     """A resolver for a fixed set of peers. Call `close` when done."""
 
-    __slots__ = ("_asked", "_calls", "_names", "_numbers")
+    __slots__ = ("_pending", "_calls", "_names", "_numeric")
 
     def __init__(self, peers: Iterable[Peer]) -> None:
         self._names = [peer for peer in peers if peer.is_name]
-        self._numbers = {peer: (peer.host,) for peer in peers if not peer.is_name}
+        self._numeric = {peer: (peer.host,) for peer in peers if not peer.is_name}
         self._calls = BlockingCalls("unisono-names", LOOK_UPS_MAX) if self._names else None
-        self._asked: set[Peer] = set()
+        self._pending: set[Peer] = set()
         """Peers whose lookup is still running."""
 
     @property
-    def are_there(self) -> bool:
+    def has_names(self) -> bool:
         """Whether any peer is given by name."""
         return bool(self._names)
 
-    async def find(self) -> Addresses:
+    async def resolve_all(self) -> Addresses:
         """Resolve all peers concurrently and return their current addresses."""
-        found = await asyncio.gather(*map(self._look_up, self._names))
+        resolved = await asyncio.gather(*map(self._look_up, self._names))
         return replace_loopback_addresses(
-            {**self._numbers, **dict(zip(self._names, found, strict=True))}
+            {**self._numeric, **dict(zip(self._names, resolved, strict=True))}
         )
 
     async def _look_up(self, peer: Peer) -> tuple[str, ...]:
         assert self._calls is not None
-        if peer in self._asked:
+        if peer in self._pending:
             return ()
-        self._asked.add(peer)
+        self._pending.add(peer)
         try:
-            async with asyncio.timeout(PATIENCE_SECONDS):
-                answer = await self._calls.run(self._ask, peer)
+            async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                answer = await self._calls.run(self._resolve_blocking, peer)
         except (OSError, UnicodeError):  # includes TimeoutError
             return ()
         except RuntimeError:  # cannot create another thread
-            self._asked.discard(peer)
+            self._pending.discard(peer)
             return ()
         return tuple(dict.fromkeys(answer))
 
-    def _ask(self, peer: Peer) -> Sequence[str]:
+    def _resolve_blocking(self, peer: Peer) -> Sequence[str]:
         """Resolve one peer. This runs in a worker thread."""
         try:
             return look_up(peer.host, socket.AF_UNSPEC)
         finally:
-            self._asked.discard(peer)
+            self._pending.discard(peer)
 
     def close(self) -> None:
         """Shut down the worker threads."""
@@ -79,16 +79,23 @@ def replace_loopback_addresses(addresses: Addresses) -> Addresses:
     On Debian, a host's own name resolves to 127.0.1.1, which peers cannot reach. If every peer is
     on loopback, the addresses are returned unchanged.
     """
-    if all(found and all(map(is_loopback, found)) for found in addresses.values()):
+    if all(resolved and all(map(is_loopback, resolved)) for resolved in addresses.values()):
         return addresses
-    outer = [each for found in addresses.values() for each in found if not is_loopback(each)]
+    external = [
+        host for resolved in addresses.values() for host in resolved if not is_loopback(host)
+    ]
 
-    def seen(address: str) -> str:
+    def external_address(address: str) -> str:
         family = family_of(address)
-        target = next((each for each in outer if family_of(each) == family), ANYWHERE[family])
+        target = next(
+            (host for host in external if family_of(host) == family), ROUTE_PROBE_ADDRESSES[family]
+        )
         return source_of(target) or address
 
     return {
-        peer: tuple(seen(each) if peer.is_name and is_loopback(each) else each for each in found)
-        for peer, found in addresses.items()
+        peer: tuple(
+            external_address(host) if peer.is_name and is_loopback(host) else host
+            for host in resolved
+        )
+        for peer, resolved in addresses.items()
     }

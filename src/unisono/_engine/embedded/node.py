@@ -17,15 +17,15 @@ from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import greet
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.addresses import Peer, parse_peers
-from unisono._engine.embedded.changing_members import DynamicMembers
-from unisono._engine.embedded.fixed_members import StaticMembers
+from unisono._engine.embedded.dynamic_members import DynamicMembers
 from unisono._engine.embedded.running_member import (
     NO_KEY_FILE,
-    Plan,
+    MemberSpec,
     RunningMember,
     start_member,
     starter,
 )
+from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.embedded.thread_socket import open_thread_socket
 
 
@@ -83,38 +83,42 @@ def embedded(
         3
     """
     del reconnect
-    listed = parse_peers(peers)
-    own = None if listen is None else Peer.parse(listen, "listen")
+    parsed_peers = parse_peers(peers)
+    local = None if listen is None else Peer.parse(listen, "listen")
     if size is not None and not 0 < size <= NODES_MAX:
         raise UsageError(f"size must be between 1 and {NODES_MAX}, got {size}")
-    if not listed:
-        if own is None:
+    if not parsed_peers:
+        if local is None:
             raise UsageError(
                 "no address given: pass `peers`, or `listen` for a single-member cluster"
             )
-        listed = (own,)
-    if key_file is None and (size or len(listed)) > 1:
+        parsed_peers = (local,)
+    if key_file is None and (size or len(parsed_peers)) > 1:
         raise UsageError(
             f"a cluster with several members requires a key: pass key_file='{name}.key' (the "
             "file is created if it does not exist)"
         )
-    members = StaticMembers(listed, own) if size is None else DynamicMembers(listed, own, size)
-    hosts = frozenset((*listed, own) if own else listed)
+    members = (
+        StaticMembers(parsed_peers, local)
+        if size is None
+        else DynamicMembers(parsed_peers, local, size)
+    )
+    hosts = frozenset((*parsed_peers, local) if local else parsed_peers)
     file = NO_KEY_FILE if key_file is None else Path(key_file)
-    plan = Plan(name, members, hosts, file)
-    return EmbeddedNode(plan, timeout=timeout)
+    spec = MemberSpec(name, members, hosts, file)
+    return EmbeddedNode(spec, timeout=timeout)
 
 
 class EmbeddedNode(Node):
     """A node backed by a member in this process."""
 
-    __slots__ = ("_ending", "_member", "_plan")
+    __slots__ = ("_stop_task", "_member", "_spec")
 
-    def __init__(self, plan: Plan, *, timeout: float) -> None:
+    def __init__(self, spec: MemberSpec, *, timeout: float) -> None:
         super().__init__(None, protocol="stream", reconnect=False, timeout=timeout)
-        self._plan = plan
+        self._spec = spec
         self._member: RunningMember | None = None
-        self._ending: asyncio.Task[None] | None = None
+        self._stop_task: asyncio.Task[None] | None = None
 
     async def __aexit__(
         self,
@@ -134,11 +138,11 @@ class EmbeddedNode(Node):
         """
         if self._member is not None:
             raise UsageError("the node is already open")
-        if self._ending is not None:  # the previous member still holds the address
-            await self._ending
+        if self._stop_task is not None:  # the previous member still holds the address
+            await self._stop_task
         start = starter.get() or start_member
-        self._member = await start(self._plan, now() + self.timeout)
-        if self._plan.members.count > 1:
+        self._member = await start(self._spec, now() + self.timeout)
+        if self._spec.members.count > 1:
             self.hang_seconds_max = self._member.hang_seconds_max
         try:
             await super().open()
@@ -155,15 +159,15 @@ class EmbeddedNode(Node):
                     await group.leave()
         finally:
             self.close()
-            if self._ending is not None:
-                await self._ending
+            if self._stop_task is not None:
+                await self._stop_task
 
     def close(self) -> None:
         """Close all groups. The member then leaves the ring in a background task."""
         super().close()
         member, self._member = self._member, None
         if member is not None:
-            self._ending = asyncio.ensure_future(member.stop())
+            self._stop_task = asyncio.ensure_future(member.stop())
 
     async def open_socket(self) -> socket.socket:
         """Open a socket through which another thread can reach the member."""

@@ -16,22 +16,22 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._client.aio.watched_socket import Socket
 from unisono._engine.embedded.addresses import Addresses, Peer
-from unisono._engine.embedded.changing_members import DynamicMembers
-from unisono._engine.embedded.fixed_members import StaticMembers
+from unisono._engine.embedded.dynamic_members import DynamicMembers
 from unisono._engine.embedded.key_file import ensure_key_file
 from unisono._engine.embedded.member import Member
-from unisono._engine.embedded.membership import Membership
-from unisono._engine.embedded.names import Names
-from unisono._engine.embedded.program_log import MemberLog
+from unisono._engine.embedded.member_log import MemberLog
+from unisono._engine.embedded.membership import PeerTracker
+from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.settings import make_settings
+from unisono._engine.embedded.static_members import StaticMembers
 
 NO_KEY_FILE: Final = Path("/nonexistent")
 """Placeholder for a single-member cluster, which uses an ephemeral key."""
-LOOK_SECONDS: Final = 0.5
+RESOLVE_RETRY_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MemberSpec:
     """The validated arguments of `embedded`."""
 
     name: str
@@ -58,12 +58,12 @@ class RunningMember(Protocol):
         ...
 
 
-Start: TypeAlias = Callable[[Plan, float], Awaitable[RunningMember]]
+Start: TypeAlias = Callable[[MemberSpec, float], Awaitable[RunningMember]]
 """A function that starts a member, given a deadline in event-loop time for forming a ring."""
 starter: Final[ContextVar[Start | None]] = ContextVar("unisono_starter", default=None)
 
 
-async def start_member(plan: Plan, deadline: float) -> RunningMember:
+async def start_member(spec: MemberSpec, deadline: float) -> RunningMember:
     """Start a member and return it once it is in a ring, possibly on its own.
 
     Raises:
@@ -71,31 +71,31 @@ async def start_member(plan: Plan, deadline: float) -> RunningMember:
         ConfigError: If the address or the key file cannot be used.
         UnisonoError: If the member fails or no ring forms before `deadline`.
     """
-    starting = _Starting(plan, deadline)
+    handle = _MemberHandle(spec, deadline)
     try:
-        return await starting.run()
+        return await handle.run()
     except BaseException:
-        await starting.stop()
+        await handle.stop()
         raise
 
 
-class _Starting:
+class _MemberHandle:
     """The owner of a member and its helpers, which can stop them at any stage of start-up."""
 
-    def __init__(self, plan: Plan, deadline: float) -> None:
-        self._plan = plan
+    def __init__(self, spec: MemberSpec, deadline: float) -> None:
+        self._spec = spec
         self._deadline = deadline
-        self._log = MemberLog(plan.name)
-        self._names = Names(plan.hosts)
+        self._log = MemberLog(spec.name)
+        self._resolver = NameResolver(spec.hosts)
         self._member: Member | None = None
-        self._membership: Membership | None = None
+        self._tracker: PeerTracker | None = None
 
     async def run(self) -> RunningMember:
         """Start the member and its peer tracker, and wait for a ring."""
-        settings = self._make_settings(await self._find_place())
+        settings = self._make_settings(await self._resolve_local_address())
         member = self._member = Member(settings, log=self._log)
         member.start()
-        self._membership = Membership(member, self._plan.members, self._names, settings)
+        self._tracker = PeerTracker(member, self._spec.members, self._resolver, settings)
         await self._await_ring(member)
         return self
 
@@ -110,33 +110,33 @@ class _Starting:
 
     async def stop(self) -> None:
         try:
-            if self._membership is not None:
-                await self._membership.close()
+            if self._tracker is not None:
+                await self._tracker.close()
         finally:
-            self._names.close()
+            self._resolver.close()
             if self._member is not None:
                 await self._member.stop()
 
-    async def _find_place(self) -> Addresses:
+    async def _resolve_local_address(self) -> Addresses:
         """Resolve all hosts, retrying until the local address is known. May raise UsageError."""
         now = asyncio.get_running_loop().time
         while True:
-            addresses = await self._names.find()
+            addresses = await self._resolver.resolve_all()
             try:
-                self._plan.members.place(addresses)
+                self._spec.members.locate(addresses)
             except UsageError:  # a new container's own name may take a moment to resolve
-                if all(addresses.values()) or now() + LOOK_SECONDS > self._deadline:
+                if all(addresses.values()) or now() + RESOLVE_RETRY_SECONDS > self._deadline:
                     raise
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(RESOLVE_RETRY_SECONDS)
             else:
                 return addresses
 
     def _make_settings(self, addresses: Addresses) -> Settings:
-        plan = self._plan
-        if plan.key_file != NO_KEY_FILE and ensure_key_file(plan.key_file):
-            text = f"created a new key in {plan.key_file}: copy it to the members on other hosts"
+        spec = self._spec
+        if spec.key_file != NO_KEY_FILE and ensure_key_file(spec.key_file):
+            text = f"created a new key in {spec.key_file}: copy it to the members on other hosts"
             self._log.write(logging.INFO, text)
-        return make_settings(plan.name, str(plan.key_file), plan.members, addresses)
+        return make_settings(spec.name, str(spec.key_file), spec.members, addresses)
 
     async def _await_ring(self, member: Member) -> None:
         waiting = (member.formed, member.stopped)

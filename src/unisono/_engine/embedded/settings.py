@@ -29,7 +29,7 @@ quorum {
 """
 
 
-class _OneNode:
+class _StubHost:
     """A stub resolver and host for loading the default configuration."""
 
     names: Sequence[str] = ()
@@ -77,7 +77,7 @@ class Members(Protocol):
 
 def make_settings(name: str, key_file: str, members: Members, addresses: Addresses) -> Settings:
     """Build the engine settings for an embedded member."""
-    host = _OneNode()
+    host = _StubHost()
     defaults = load(_DEFAULTS, "embedded", (), host, host).settings
     secure = defaults.transport.secure
     assert secure is not None

@@ -10,34 +10,34 @@ from typing import Final
 
 from unisono._client.aio.watched_socket import Socket, WatchedSocket
 
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 
 
 def open_thread_socket(member: Socket) -> socket.socket:
     """Return a new socket that is bridged to the connection `member`. Call this in its loop."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    outside = WatchedSocket(ours)
+    thread_side = WatchedSocket(ours)
 
     def close() -> None:
         member.close()
-        outside.close()
+        thread_side.close()
 
-    _Pump(member, outside, close).start()
-    _Pump(outside, member, close).start()
+    _Pump(member, thread_side, close).start()
+    _Pump(thread_side, member, close).start()
     return theirs
 
 
 class _Pump:
     """A one-way copier between two sockets."""
 
-    __slots__ = ("_close", "_rest", "_source", "_space", "_target")
+    __slots__ = ("_close", "_pending", "_source", "_buffer", "_target")
 
     def __init__(self, source: Socket, target: Socket, close: Callable[[], None]) -> None:
         self._source = source
         self._target = target
         self._close = close
-        self._space = memoryview(bytearray(PIECE_BYTES))
-        self._rest = b""
+        self._buffer = memoryview(bytearray(CHUNK_BYTES))
+        self._pending = b""
 
     def start(self) -> None:
         """Start or resume copying."""
@@ -45,7 +45,7 @@ class _Pump:
 
     def _read(self) -> None:
         try:
-            count = self._source.recv_into(self._space)
+            count = self._source.recv_into(self._buffer)
         except BlockingIOError:
             return
         except OSError:
@@ -53,24 +53,24 @@ class _Pump:
         if not count:
             self._close()
             return
-        self._rest = bytes(self._space[:count])
+        self._pending = bytes(self._buffer[:count])
         if not self._write():
             self._source.watch_input(None)
-            self._target.watch_room(self._go_on)
+            self._target.watch_room(self._on_writable)
 
     def _write(self) -> bool:
         """Write the pending bytes, and return False if some must wait for room."""
         try:
-            count = self._target.sendmsg((self._rest,), (), socket.MSG_NOSIGNAL)
+            count = self._target.sendmsg((self._pending,), (), socket.MSG_NOSIGNAL)
         except BlockingIOError:
             return False
         except OSError:
             self._close()
             return True
-        self._rest = self._rest[count:]
-        return not self._rest
+        self._pending = self._pending[count:]
+        return not self._pending
 
-    def _go_on(self) -> None:
+    def _on_writable(self) -> None:
         if self._write():
             self._target.watch_room(None)
             self.start()

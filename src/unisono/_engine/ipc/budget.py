@@ -16,75 +16,75 @@ REFUSED: Final = -1
 """Pseudo-uid charged for peers that will be rejected once their handshake completes."""
 
 
-class Greeting(Protocol):
+class Handshake(Protocol):
     """A peer that has connected but not yet completed its handshake."""
 
-    def end(self) -> None:
+    def abort(self) -> None:
         """Close the peer's socket and call `remove_handshake`."""
 
 
-class Budget:
+class DescriptorBudget:
     """The file descriptors available to clients, and each user's share of them."""
 
-    __slots__ = ("_greetings", "_held", "free", "limit")
+    __slots__ = ("_handshakes", "_held", "free", "limit")
 
     def __init__(self, limit: int = CLIENT_DESCRIPTORS_MAX) -> None:
         self.limit = limit
         """Maximum number of descriptors for all clients combined."""
         self.free = limit
         self._held: Counter[int] = Counter()
-        self._greetings: dict[int, dict[Greeting, None]] = {}
+        self._handshakes: dict[int, dict[Handshake, None]] = {}
 
     @classmethod
-    def for_process(cls) -> "Budget":
+    def for_process(cls) -> "DescriptorBudget":
         """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         if limit == resource.RLIM_INFINITY:
             return cls()
         return cls(min(limit - min(DESCRIPTORS_RESERVED, limit // 2), CLIENT_DESCRIPTORS_MAX))
 
-    def admits(self, uid: int, descriptors: int) -> bool:
+    def can_acquire(self, uid: int, descriptors: int) -> bool:
         """Return True if `uid` may acquire this many additional descriptors."""
         return self._held[uid] + descriptors <= self.free - descriptors
 
-    def take(self, uid: int, descriptors: int) -> bool:
+    def acquire(self, uid: int, descriptors: int) -> bool:
         """Charge `descriptors` to `uid`, or return False if that would exceed its share."""
-        if not self.admits(uid, descriptors):
+        if not self.can_acquire(uid, descriptors):
             return False
         self._held[uid] += descriptors
         self.free -= descriptors
         return True
 
-    def give_back(self, uid: int, descriptors: int) -> None:
+    def release(self, uid: int, descriptors: int) -> None:
         """Return descriptors charged to `uid` to the budget."""
         self.free += descriptors
         self._held[uid] -= descriptors
         if not self._held[uid]:
             del self._held[uid]
 
-    def add_handshake(self, greeting: Greeting, uid: int) -> bool:
+    def add_handshake(self, handshake: Handshake, uid: int) -> bool:
         """Register a pending handshake, or return False if `uid` has no descriptor left for it.
 
         The user's oldest pending handshakes are aborted to make room, so that idle peers cannot
         lock out new ones.
         """
-        most, cost = _limits(uid)
-        while (waiting := self._greetings.get(uid)) and (
-            len(waiting) >= most or not self.admits(uid, cost)
+        count_max, cost = _limits(uid)
+        while (waiting := self._handshakes.get(uid)) and (
+            len(waiting) >= count_max or not self.can_acquire(uid, cost)
         ):
-            next(iter(waiting)).end()
-        if not self.take(uid, cost):
+            next(iter(waiting)).abort()
+        if not self.acquire(uid, cost):
             return False
-        self._greetings.setdefault(uid, {})[greeting] = None
+        self._handshakes.setdefault(uid, {})[handshake] = None
         return True
 
-    def forget(self, greeting: Greeting, uid: int) -> None:
+    def remove_handshake(self, handshake: Handshake, uid: int) -> None:
         """Unregister a handshake that has completed or been aborted."""
-        waiting = self._greetings[uid]
-        del waiting[greeting]
+        waiting = self._handshakes[uid]
+        del waiting[handshake]
         if not waiting:
-            del self._greetings[uid]
-        self.give_back(uid, _limits(uid)[1])
+            del self._handshakes[uid]
+        self.release(uid, _limits(uid)[1])
 
 
 def _limits(uid: int) -> tuple[int, int]:

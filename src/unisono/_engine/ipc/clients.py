@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from unisono._base.ids import ClientId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.connection import Connection
 from unisono._engine.ipc.processes import ClientProcesses
 
@@ -18,25 +18,25 @@ from unisono._engine.ipc.processes import ClientProcesses
 class Clients:
     """The connected clients of all servers. Calls for a disconnected client are ignored."""
 
-    __slots__ = ("_last", "_to_flush", "budget", "connections", "processes")
+    __slots__ = ("_last_id", "_to_flush", "budget", "connections", "processes")
 
-    def __init__(self, budget: Budget | None = None) -> None:
-        self.budget = budget or Budget()
+    def __init__(self, budget: DescriptorBudget | None = None) -> None:
+        self.budget = budget or DescriptorBudget()
         self.processes = ClientProcesses(self.budget)
         self.connections: dict[ClientId, Connection] = {}
         """Connections by client ID. Only the servers modify this table."""
-        self._last = 0
+        self._last_id = 0
         self._to_flush: dict[Connection, None] = {}
 
     @property
-    def met(self) -> int:
+    def total_count(self) -> int:
         """The number of clients that have ever connected."""
-        return self._last
+        return self._last_id
 
     def next_client_id(self) -> ClientId:
         """Allocate an ID for a new client."""
-        self._last += 1
-        return ClientId(self._last)
+        self._last_id += 1
+        return ClientId(self._last_id)
 
     def reply(self, client: ClientId, message: Buffer) -> None:
         """Send the reply to the oldest unanswered request of `client`."""

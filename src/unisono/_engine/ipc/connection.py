@@ -40,7 +40,7 @@ HANGUP_POLL_SECONDS: Final = 0.25
 _ZERO_COPY: Final = frozenset((cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE))
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """The server interface that a connection relies on."""
 
     handler: Handler
@@ -68,10 +68,10 @@ class Owner(Protocol):
 class Connection(ABC):
     """The server side of one client's connection. `client` identifies it within the daemon."""
 
-    __slots__ = ("_is_ending", "alive", "client", "credentials", "is_behind", "is_held",
+    __slots__ = ("_has_hung_up", "alive", "client", "credentials", "is_behind", "is_held",
                  "output_bytes", "owner", "taken_bytes")  # fmt: skip
 
-    def __init__(self, owner: Owner, client: ClientId, credentials: Credentials) -> None:
+    def __init__(self, owner: ConnectionOwner, client: ClientId, credentials: Credentials) -> None:
         self.owner = owner
         self.client = client
         self.credentials = credentials
@@ -80,7 +80,7 @@ class Connection(ABC):
         """Whether the last flush left output that the client had no room for."""
         self.is_held = False
         """Whether reading is suspended for this client, independently of the server's state."""
-        self._is_ending = False
+        self._has_hung_up = False
         self.output_bytes = 0
         """Bytes queued for the client and not yet sent."""
         self.taken_bytes = 0
@@ -121,16 +121,16 @@ class Connection(ABC):
             return
         try:
             self.flush()
-        except WireError as reason:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
-        except OSError as reason:
-            self.fail(LogEvent.CLIENT_GONE, str(reason))
+        except WireError as error:
+            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
+        except OSError as error:
+            self.fail(LogEvent.CLIENT_GONE, str(error))
 
     def fail(self, event: LogEvent, reason: str) -> None:
         """Drop this connection and log the reason."""
         self.owner.drop(self, event, reason)
 
-    def lasting(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
+    def copy_if_backlogged(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
         """Return `pieces`, or a copy if they are small and likely to stay queued.
 
         A message is a view of the datagram that it arrived in and keeps the whole datagram alive.
@@ -138,7 +138,7 @@ class Connection(ABC):
         is_copied = self.is_behind and length < COPIED_BYTES_MAX
         return (b"".join(pieces),) if is_copied else pieces
 
-    def queued(self, length: int) -> None:
+    def count_output(self, length: int) -> None:
         """Account for `length` bytes of new output, and drop the client if it exceeds its limit."""
         self.output_bytes += length
         if self.output_bytes > CLIENT_OUTPUT_BYTES_SLOW:
@@ -151,12 +151,12 @@ class Connection(ABC):
 
     def _check_output(self) -> None:
         if self.owner.service in ANSWERING:
-            most = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
+            limit = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
         else:
-            most = CLIENT_OUTPUT_BYTES_MAX
+            limit = CLIENT_OUTPUT_BYTES_MAX
             self.owner.handler.submit(ClientBehind(self.client, is_slow=True))
-        if self.output_bytes > most:
-            text = f"client left {self.output_bytes} bytes of messages unread (limit {most})"
+        if self.output_bytes > limit:
+            text = f"client left {self.output_bytes} bytes of messages unread (limit {limit})"
             self.fail(LogEvent.CLIENT_TOO_SLOW, text)
 
     def may_serve(self) -> bool:
@@ -168,7 +168,7 @@ class Connection(ABC):
 
     def hold(self, is_held: bool) -> None:
         """Suspend or resume reading this client's requests. A paused server stays paused."""
-        if is_held is self.is_held or self._is_ending:
+        if is_held is self.is_held or self._has_hung_up:
             return
         self.is_held = is_held
         if is_held:
@@ -179,7 +179,7 @@ class Connection(ABC):
     def release_hold_permanently(self) -> None:
         """Release any hold for good, so that a departed client's remaining requests are served."""
         self.hold(False)
-        self._is_ending = True
+        self._has_hung_up = True
 
 
 class SocketConnection(Connection):
@@ -188,7 +188,11 @@ class SocketConnection(Connection):
     __slots__ = ("_timer", "stream")
 
     def __init__(
-        self, owner: Owner, stream: socket.socket, client: ClientId, credentials: Credentials
+        self,
+        owner: ConnectionOwner,
+        stream: socket.socket,
+        client: ClientId,
+        credentials: Credentials,
     ) -> None:
         super().__init__(owner, client, credentials)
         self.stream = stream
@@ -198,9 +202,9 @@ class SocketConnection(Connection):
         """Suspend or resume reading, and poll for a hang-up while the socket is not being read."""
         super().hold(is_held)
         if self.is_held and self._timer is None:
-            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._look_for_end)
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._poll_for_hangup)
 
-    def _look_for_end(self) -> None:
+    def _poll_for_hangup(self) -> None:
         self._timer = None
         if not (self.alive and self.is_held):
             return
@@ -209,9 +213,9 @@ class SocketConnection(Connection):
         if poll.poll(0):
             self.release_hold_permanently()
         else:
-            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._look_for_end)
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._poll_for_hangup)
 
-    def wait_for_space(self, stream: socket.socket, wait: bool) -> None:
+    def watch_writable(self, stream: socket.socket, wait: bool) -> None:
         """Start or stop waiting for `stream` to become writable in order to flush again."""
         if wait == self.is_behind:
             return
@@ -230,7 +234,7 @@ class QbConnection(SocketConnection):
 
     def __init__(
         self,
-        owner: Owner,
+        owner: ConnectionOwner,
         stream: socket.socket,
         client: ClientId,
         credentials: Credentials,
@@ -259,7 +263,7 @@ class QbConnection(SocketConnection):
     def reply(self, message: Buffer) -> None:
         length = len(message)
         self.replies.append((length, (message,)))
-        self.queued(length)
+        self.count_output(length)
         self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
@@ -270,11 +274,11 @@ class QbConnection(SocketConnection):
                 f"event too large: {length} bytes (negotiated maximum {self.message_bytes_max})",
             )
             return
-        self.events.append((length, self.lasting(pieces, length)))
-        self.queued(length)
+        self.events.append((length, self.copy_if_backlogged(pieces, length)))
+        self.count_output(length)
 
     def submit(self, message: memoryview) -> None:
-        """Validate a request's header and submit the request, or drop the client if it is invalid."""
+        """Validate a request's header and submit it, or drop the client if it is invalid."""
         length = len(message)
         if length < qb.REQUEST_HEADER.size:
             self.fail(
@@ -282,7 +286,7 @@ class QbConnection(SocketConnection):
                 f"request too short: {length} bytes (minimum {qb.REQUEST_HEADER.size})",
             )
             return
-        ident, size = qb.REQUEST_HEADER.unpack_from(message)
+        message_id, size = qb.REQUEST_HEADER.unpack_from(message)
         if size != length:
             if not qb.REQUEST_HEADER.size <= size < length:
                 self.fail(
@@ -291,26 +295,28 @@ class QbConnection(SocketConnection):
                 )
                 return
             message = message[:size]
-        if ident == qb.DISCONNECT:
+        if message_id == qb.DISCONNECT:
             self.fail(LogEvent.CLIENT_GONE, "client requested a disconnect")
             return
-        if self.zero_copy is not None and ident in _ZERO_COPY:
-            self._serve_zero_copy(self.zero_copy, ident, message)
+        if self.zero_copy is not None and message_id in _ZERO_COPY:
+            self._serve_zero_copy(self.zero_copy, message_id, message)
             return
         self.owner.handler.submit(ClientRequest(self.client, message))
 
-    def _serve_zero_copy(self, buffers: ZeroCopyBuffers, ident: int, message: memoryview) -> None:
+    def _serve_zero_copy(
+        self, buffers: ZeroCopyBuffers, message_id: int, message: memoryview
+    ) -> None:
         try:
-            if ident == cpg.Request.ZC_EXECUTE:
-                whole = memoryview(buffers.read(message))
-                self.owner.handler.submit(ClientRequest(self.client, whole))
+            if message_id == cpg.Request.ZC_EXECUTE:
+                request = memoryview(buffers.read(message))
+                self.owner.handler.submit(ClientRequest(self.client, request))
             else:
-                do = buffers.allocate if ident == cpg.Request.ZC_ALLOC else buffers.free
-                self.reply(do(message))
+                operation = buffers.allocate if message_id == cpg.Request.ZC_ALLOC else buffers.free
+                self.reply(operation(message))
         except (OSError, WireError):
             self.reply(qb.encode_status(cpg.Response.MCAST, CsError.INVALID_PARAM))
 
-    def sent(self, queue: deque[Message], count: int) -> None:
+    def pop_sent(self, queue: deque[Message], count: int) -> None:
         """Remove the first `count` messages from `queue` and account for them as sent."""
         size = sum(queue.popleft()[0] for _ in range(count))
         self.output_bytes -= size

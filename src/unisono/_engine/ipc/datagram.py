@@ -18,7 +18,7 @@ from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_AT, FLOW_CRITICAL, FLOW_OPEN
-from unisono._engine.ipc.connection import Owner, QbConnection
+from unisono._engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono._engine.ipc.shm import REQUESTS_PER_BATCH_MAX
 from unisono._linux.credentials import pass_credentials, receive_with_credentials
@@ -38,7 +38,7 @@ class DatagramConnection(QbConnection):
         "_base",
         "_control_fd",
         "_directory",
-        "_heard",
+        "_is_connected",
         "_request",
         "_sockets",
         "_transmit",
@@ -46,7 +46,7 @@ class DatagramConnection(QbConnection):
 
     def __init__(
         self,
-        owner: Owner,
+        owner: ConnectionOwner,
         stream: socket.socket,
         client: ClientId,
         credentials: Credentials,
@@ -54,7 +54,7 @@ class DatagramConnection(QbConnection):
     ) -> None:
         """Create the sockets and the control file. On OSError, nothing is left behind."""
         super().__init__(owner, stream, client, credentials, message_bytes_max)
-        self._heard = False
+        self._is_connected = False
         self._control_fd = -1
         files_owner = owner_of(credentials)
         self._directory = ConnectionDirectory(credentials, stream.fileno())
@@ -100,24 +100,24 @@ class DatagramConnection(QbConnection):
 
     def flush(self) -> None:
         """Send queued events, then replies, until the sockets would block."""
-        if not self._heard:
+        if not self._is_connected:
             return
         while self.events:
             try:
                 self._transmit.sendmsg(self.events[0][1], [], socket.MSG_NOSIGNAL)
             except BlockingIOError:
-                self.wait_for_space(self._transmit, True)
+                self.watch_writable(self._transmit, True)
                 break
-            self.sent(self.events, 1)
+            self.pop_sent(self.events, 1)
         else:
-            self.wait_for_space(self._transmit, False)
+            self.watch_writable(self._transmit, False)
         while self.replies:
             try:
                 self._request.sendmsg(self.replies[0][1], [], socket.MSG_NOSIGNAL)
             except BlockingIOError:
                 self.owner.retry(self)
                 return
-            self.sent(self.replies, 1)
+            self.pop_sent(self.replies, 1)
 
     def close(self) -> None:
         """Close the sockets and remove the control file."""
@@ -157,14 +157,14 @@ class DatagramConnection(QbConnection):
         try:
             budget = REQUEST_BYTES_PER_BATCH_MAX
             for _ in range(REQUESTS_PER_BATCH_MAX):
-                taken = self._take_request()
-                budget -= taken
-                if not taken or budget <= 0:
+                size = self._receive_request()
+                budget -= size
+                if not size or budget <= 0:
                     break
         finally:
             self.owner.end_batch()
 
-    def _take_request(self) -> int:
+    def _receive_request(self) -> int:
         """Receive and submit one request. Return its size, or 0 if none can be read now."""
         if not self.may_serve():
             return 0
@@ -172,29 +172,27 @@ class DatagramConnection(QbConnection):
             data, sender = receive_with_credentials(self._request, self.message_bytes_max)
         except BlockingIOError:
             return 0
-        except OSError as reason:
-            self.fail(LogEvent.CLIENT_GONE, str(reason))
+        except OSError as error:
+            self.fail(LogEvent.CLIENT_GONE, str(error))
             return 0
         if not self._is_from_client(sender):
             self.owner.on_log(LogEvent.CLIENT_FOREIGN_DATAGRAM, self, "")
-        elif self._heard or self._connect_back():
+        elif self._is_connected or self._connect_to_client():
             self.submit(memoryview(data))
         return max(1, len(data))
 
     def _is_from_client(self, sender: Credentials | None) -> bool:
-        mine = self.credentials
-        return sender is not None and (sender.uid, sender.gid) == (mine.uid, mine.gid)
+        expected = self.credentials
+        return sender is not None and (sender.uid, sender.gid) == (expected.uid, expected.gid)
 
-    def _connect_back(self) -> bool:
+    def _connect_to_client(self) -> bool:
         """Connect to the client's sockets, after which the kernel rejects all other senders."""
         try:
             self._request.connect(abstract_address(f"{self._base}-response"))
             self._transmit.connect(abstract_address(f"{self._base}-event"))
-        except OSError as reason:
-            self.fail(
-                LogEvent.CLIENT_MALFORMED, f"cannot connect to the client's sockets: {reason}"
-            )
+        except OSError as error:
+            self.fail(LogEvent.CLIENT_MALFORMED, f"cannot connect to the client's sockets: {error}")
             return False
-        self._heard = True
+        self._is_connected = True
         self.flush_or_drop()
         return self.alive

@@ -22,11 +22,11 @@ DIRECTORY_MODE: Final = 0o700
 """Stricter than libqb's mode, which would let the client's group replace the ring files."""
 _OPEN_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _SERVICE: Final = r"[a-z0-9]{1,32}"
-_OURS: Final = re.compile(
+_DIRECTORY_NAME: Final = re.compile(
     r"qb-(?P<pid>[0-9]{1,10})-[0-9]{1,10}-[0-9]{1,10}"
     r"-unisono\.(?P<space>[0-9a-f]{1,16})\.(?P<start>[0-9a-f]{1,16})\.[0-9a-f]{8}"
 )
-_FILE: Final = re.compile(
+_FILE_NAME: Final = re.compile(
     rf"qb-(?:control-{_SERVICE}|(?:request|response|event)-{_SERVICE}-(?:header|data))"
 )
 SWEEP_MAX: Final = 65_536
@@ -59,7 +59,7 @@ class ConnectionDirectory:
 
     def remove(self) -> None:
         """Remove the connection's files and the directory, ignoring errors. Call this only once."""
-        _empty(self.fd)
+        _remove_files(self.fd)
         os.close(self.fd)
         with contextlib.suppress(OSError):
             Path(self.path).rmdir()
@@ -81,7 +81,7 @@ def sweep(shared_memory: str = SHARED_MEMORY) -> list[str]:
     removed: list[str] = []
     with contextlib.suppress(OSError), os.scandir(shared_memory) as entries:
         for _, entry in zip(range(SWEEP_MAX), entries, strict=False):
-            match = _OURS.fullmatch(entry.name)
+            match = _DIRECTORY_NAME.fullmatch(entry.name)
             if match and _is_dead(match) and _remove_stale(entry.path):
                 removed.append(entry.name)
     return removed
@@ -99,7 +99,7 @@ def _remove_stale(path: str) -> bool:
     except OSError:
         return False
     try:
-        _empty(fd)
+        _remove_files(fd)
         Path(path).rmdir()
     except OSError:
         return False
@@ -108,7 +108,7 @@ def _remove_stale(path: str) -> bool:
     return True
 
 
-def _empty(fd: int) -> None:
+def _remove_files(fd: int) -> None:
     """Unlink a connection's regular files from the open directory `fd`.
 
     Ownership is reclaimed first, because root cannot write to a client's directory without
@@ -119,7 +119,7 @@ def _empty(fd: int) -> None:
         os.fchmod(fd, stat.S_IRWXU)
     with contextlib.suppress(OSError):
         for name in os.listdir(fd):
-            if not _FILE.fullmatch(name):
+            if not _FILE_NAME.fullmatch(name):
                 continue
             with contextlib.suppress(OSError):
                 if stat.S_ISREG(os.stat(name, dir_fd=fd, follow_symlinks=False).st_mode):

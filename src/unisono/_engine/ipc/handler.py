@@ -28,7 +28,7 @@ class Handler(Protocol):
         """Process one request. This may call back into the server for any client."""
         ...
 
-    def submitted(self) -> None:
+    def end_batch(self) -> None:
         """Signal that all requests from one read have been submitted."""
         ...
 

@@ -32,7 +32,7 @@ from unisono._engine.ipc.stream import FrameDecoder
 from unisono._engine.limits import IN_PROCESS_BYTES_MAX
 
 Watcher: TypeAlias = Callable[[], object] | None
-_ROOM_BYTES: Final = IN_PROCESS_BYTES_MAX // 4
+_LOW_WATER_BYTES: Final = IN_PROCESS_BYTES_MAX // 4
 """Unread input at or below which a blocked writer is woken."""
 
 
@@ -55,15 +55,15 @@ class ClientEnd:
             BlockingIOError: If the member has too much unread input. Nothing is sent.
             BrokenPipeError: If the member has closed the connection.
         """
-        return self._connection.take(b"".join(pieces))
+        return self._connection.write(b"".join(pieces))
 
-    def watch_input(self, call: Watcher) -> None:
+    def watch_input(self, callback: Watcher) -> None:
         """Set the callback to run whenever the connection is readable. None removes it."""
-        self._connection.watch_input(call)
+        self._connection.watch_input(callback)
 
-    def watch_room(self, call: Watcher) -> None:
+    def watch_room(self, callback: Watcher) -> None:
         """Set the callback to run whenever the connection is writable. None removes it."""
-        self._connection.watch_room(call)
+        self._connection.watch_room(callback)
 
     def close(self) -> None:
         """Close the connection. Requests that were already sent are still served."""
@@ -77,7 +77,7 @@ class InProcessConnection(Connection):
     """The member's end of an in-process connection."""
 
     __slots__ = (
-        "_decoder", "_has_hung_up", "_is_known", "_on_input", "_on_room", "_output",
+        "_decoder", "_has_hung_up", "_is_announced", "_on_readable", "_on_writable", "_output",
         "_unread_bytes",
     )  # fmt: skip
 
@@ -88,20 +88,22 @@ class InProcessConnection(Connection):
         self._unread_bytes = 0
         """Bytes sent by the client that the member has not yet consumed."""
         self._has_hung_up = False
-        self._is_known = False
+        self._is_announced = False
         """Whether `ClientConnected` has been submitted for this client."""
-        self._on_input: Watcher = None
-        self._on_room: Watcher = None
+        self._on_readable: Watcher = None
+        self._on_writable: Watcher = None
 
     # -- client side -------------------------------------------------------------------------------
 
-    def take(self, data: bytes) -> int:
+    def write(self, data: bytes) -> int:
         """Accept bytes from the client, serve any complete frames, and return the length."""
         if not self.alive:
             raise BrokenPipeError("the embedded member has closed this connection")
         if self._unread_bytes >= IN_PROCESS_BYTES_MAX:
             raise BlockingIOError
-        frame = self._decoder.whole(data) if self._is_known and self.may_serve() else None
+        frame = (
+            self._decoder.as_single_frame(data) if self._is_announced and self.may_serve() else None
+        )
         if frame is None:
             self._decoder.feed(data)
             self._unread_bytes += len(data)
@@ -113,41 +115,41 @@ class InProcessConnection(Connection):
 
     def read_into(self, buffer: memoryview) -> int:
         """Copy as much queued output into `buffer` as fits, and return the byte count."""
-        output, at, space = self._output, 0, len(buffer)
-        while output and at < space:
+        output, offset, capacity = self._output, 0, len(buffer)
+        while output and offset < capacity:
             piece = output[0]
-            count = min(len(piece), space - at)
+            count = min(len(piece), capacity - offset)
             if count == len(piece):
-                buffer[at : at + count] = piece
+                buffer[offset : offset + count] = piece
                 output.popleft()
             else:
                 rest = memoryview(piece)
-                buffer[at:space] = rest[:count]
+                buffer[offset:capacity] = rest[:count]
                 output[0] = rest[count:]
-            at += count
-        self.output_bytes -= at
-        self.taken_bytes += at
-        if not at and self.alive:
+            offset += count
+        self.output_bytes -= offset
+        self.taken_bytes += offset
+        if not offset and self.alive:
             raise BlockingIOError
-        return at
+        return offset
 
-    def watch_input(self, call: Watcher) -> None:
-        """Set the read callback. Output that is already queued is signalled in a later iteration."""
-        self._on_input = call
-        if call is not None and (self._output or not self.alive):
-            self.owner.loop.call_soon(self.flush_or_drop if self.alive else self._hand_over)
+    def watch_input(self, callback: Watcher) -> None:
+        """Set the read callback. Output already queued is signalled in a later iteration."""
+        self._on_readable = callback
+        if callback is not None and (self._output or not self.alive):
+            self.owner.loop.call_soon(self.flush_or_drop if self.alive else self._notify_readable)
 
-    def watch_room(self, call: Watcher) -> None:
+    def watch_room(self, callback: Watcher) -> None:
         """Set the write callback. It never runs before this call has returned."""
-        self._on_room = call
-        if call is not None:
-            self.owner.loop.call_soon(self._tell_room)
+        self._on_writable = callback
+        if callback is not None:
+            self.owner.loop.call_soon(self._notify_writable)
 
     def hang_up(self) -> None:
         """Close the client's end and serve the remaining requests."""
         if self.owner.loop.is_closed():  # the member stopped together with the loop
             return
-        self._on_input = self._on_room = None
+        self._on_readable = self._on_writable = None
         self._has_hung_up = True
         self.release_hold_permanently()
         self._serve()
@@ -163,17 +165,17 @@ class InProcessConnection(Connection):
 
     def reply(self, message: Buffer) -> None:
         self._output.append(message)
-        self.queued(len(message))
+        self.count_output(len(message))
         self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
         length = sum(map(len, pieces))
-        self._output.extend(self.lasting(pieces, length))
-        self.queued(length)
+        self._output.extend(self.copy_if_backlogged(pieces, length))
+        self.count_output(length)
 
     def flush(self) -> None:
         """Deliver output for as long as the client keeps reading, then update `is_behind`."""
-        self._hand_over()
+        self._notify_readable()
         if bool(self._output) is self.is_behind:
             return
         if self.is_behind:
@@ -183,25 +185,25 @@ class InProcessConnection(Connection):
 
     def close(self) -> None:
         """Let the client read the remaining output, followed by EOF."""
-        self.owner.loop.call_soon(self._hand_over)
-        self.owner.loop.call_soon(self._tell_room)
+        self.owner.loop.call_soon(self._notify_readable)
+        self.owner.loop.call_soon(self._notify_writable)
 
     # -- internals ---------------------------------------------------------------------------------
 
-    def _hand_over(self) -> None:
+    def _notify_readable(self) -> None:
         """Run the read callback while it makes progress, and once more to signal EOF if closed."""
-        left = -1
-        while self._on_input is not None and self._output and self.output_bytes != left:
-            left = self.output_bytes
-            self._on_input()
-        if self._on_input is not None and not self.alive:
-            self._on_input()
+        remaining = -1
+        while self._on_readable is not None and self._output and self.output_bytes != remaining:
+            remaining = self.output_bytes
+            self._on_readable()
+        if self._on_readable is not None and not self.alive:
+            self._on_readable()
 
     def _serve(self) -> None:
         """Submit buffered frames until none is complete or the client may no longer be served."""
         submit, served = self.owner.handler.submit, False
-        if not self._is_known and self.may_serve():
-            self._is_known = True
+        if not self._is_announced and self.may_serve():
+            self._is_announced = True
             submit(ClientConnected(self.client, self.owner.service, self.credentials))
         try:
             while self.may_serve() and (frame := self._decoder.next()) is not None:
@@ -212,14 +214,16 @@ class InProcessConnection(Connection):
             self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
         if served:
             self.owner.end_batch()
-            if self._on_room is not None:
-                self.owner.loop.call_soon(self._tell_room)
+            if self._on_writable is not None:
+                self.owner.loop.call_soon(self._notify_writable)
         if self._has_hung_up and (self.may_serve() or not self._unread_bytes):
             self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
 
-    def _tell_room(self) -> None:
-        if self._on_room is not None and (self._unread_bytes <= _ROOM_BYTES or not self.alive):
-            self._on_room()
+    def _notify_writable(self) -> None:
+        if self._on_writable is not None and (
+            self._unread_bytes <= _LOW_WATER_BYTES or not self.alive
+        ):
+            self._on_writable()
 
 
 class InProcessServer:
@@ -264,14 +268,14 @@ class InProcessServer:
     def close(self) -> None:
         """Close all connections."""
         for connection in list(self._connections):
-            self._end(connection)
+            self._close_connection(connection)
 
     # -- called by connections ---------------------------------------------------------------------
 
     def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
         """Close a connection and submit `ClientGone` in a later loop iteration."""
         if connection.alive:
-            self._end(connection)
+            self._close_connection(connection)
             self.on_log(event, connection, reason)
             self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
 
@@ -282,13 +286,13 @@ class InProcessServer:
     def end_batch(self) -> None:
         """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
-        self.handler.submitted()
+        self.handler.end_batch()
 
     def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
         """Emit a log event about a client."""
         self._log_events(Log(event, connection.client, self.service, reason))
 
-    def _end(self, connection: Connection) -> None:
+    def _close_connection(self, connection: Connection) -> None:
         connection.alive = False
         del self._connections[connection], self.clients.connections[connection.client]
         connection.close()

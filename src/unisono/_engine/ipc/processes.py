@@ -13,7 +13,7 @@ import socket
 from contextlib import suppress
 
 from unisono._base.ids import Pid
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.connection import Connection, SocketConnection
 from unisono._linux.syscalls import pidfd_open
 
@@ -23,7 +23,7 @@ class ClientProcesses:
 
     __slots__ = ("_budget", "_connections", "_descriptors")
 
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, budget: DescriptorBudget) -> None:
         self._budget = budget
         self._connections: dict[Pid, dict[Connection, socket.socket]] = {}
         self._descriptors: dict[Pid, tuple[int, int]] = {}
@@ -39,19 +39,19 @@ class ClientProcesses:
         pid, loop = connection.credentials.pid, connection.owner.loop
         self._connections.setdefault(pid, {})[connection] = connection.stream
         uid = connection.credentials.uid
-        if pid in self._descriptors or not self._budget.take(uid, 1):
+        if pid in self._descriptors or not self._budget.acquire(uid, 1):
             return
         try:
             descriptor = pidfd_open(pid)
-        except OSError as reason:  # old kernel, sandbox or other pid namespace
-            self._budget.give_back(uid, 1)
-            if isinstance(reason, ProcessLookupError):
-                _end(connection.stream)
+        except OSError as error:  # old kernel, sandbox or other pid namespace
+            self._budget.release(uid, 1)
+            if isinstance(error, ProcessLookupError):
+                _shut_down_reading(connection.stream)
         else:
             self._descriptors[pid] = descriptor, uid
-            loop.add_reader(descriptor, self._on_end, pid, loop)
+            loop.add_reader(descriptor, self._on_exit, pid, loop)
 
-    def forget(self, connection: Connection) -> None:
+    def unwatch(self, connection: Connection) -> None:
         """Stop monitoring a closed connection."""
         pid = connection.credentials.pid
         connections = self._connections[pid]
@@ -60,20 +60,20 @@ class ClientProcesses:
             del self._connections[pid]
             self._close(pid, connection.owner.loop)
 
-    def _on_end(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
+    def _on_exit(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
         self._close(pid, loop)
         for stream in self._connections[pid].values():
-            _end(stream)
+            _shut_down_reading(stream)
 
     def _close(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
         if pid in self._descriptors:
             descriptor, uid = self._descriptors.pop(pid)
             loop.remove_reader(descriptor)
             os.close(descriptor)
-            self._budget.give_back(uid, 1)
+            self._budget.release(uid, 1)
 
 
-def _end(stream: socket.socket) -> None:
+def _shut_down_reading(stream: socket.socket) -> None:
     """Make `stream` report EOF once its buffered data has been read."""
     with suppress(OSError):
         stream.shutdown(socket.SHUT_RD)

@@ -20,7 +20,7 @@ from unisono._base.wire.ipc import qb
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.datagram import DatagramConnection
 from unisono._engine.ipc.handler import Handler, ignore_log
-from unisono._engine.ipc.server import Greeting, Server
+from unisono._engine.ipc.server import Handshake, Server
 from unisono._engine.ipc.shm import ShmConnection
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
 from unisono._linux.credentials import pass_credentials, receive_with_credentials
@@ -30,15 +30,15 @@ SHM: Final = "shm"
 SOCKET: Final = "socket"
 
 
-class QbHandshake(Greeting):
+class QbHandshake(Handshake):
     """A libqb peer whose connect request has not yet arrived in full."""
 
-    __slots__ = ("_data", "credentials", "wish")
+    __slots__ = ("_data", "credentials", "requested_size")
 
     def __init__(self, stream: socket.socket) -> None:
         super().__init__(stream)
         self.credentials: Credentials | None = None
-        self.wish = 0
+        self.requested_size = 0
         self._data = b""
 
     def read(self) -> bool:
@@ -55,14 +55,14 @@ class QbHandshake(Greeting):
         self._data += data
         if len(self._data) < qb.CONNECT_REQUEST.size:
             return False
-        self.wish = qb.decode_connect_request(memoryview(self._data))
+        self.requested_size = qb.decode_connect_request(memoryview(self._data))
         return True
 
 
 class QbServer(Server[QbHandshake]):
     """A libqb server for one service. `kind` selects the transport: "shm" or "socket"."""
 
-    _credentials = True
+    _passes_credentials = True
 
     def __init__(
         self,
@@ -86,25 +86,25 @@ class QbServer(Server[QbHandshake]):
         self._transport = {SHM: ShmConnection, SOCKET: DatagramConnection}[kind]
         self._client_descriptors = self._transport.descriptors
 
-    def _greet(self, stream: socket.socket) -> QbHandshake:
+    def _begin_handshake(self, stream: socket.socket) -> QbHandshake:
         # SO_PASSCRED is inherited from the listener. Setting it here would miss data that arrived
         # before accept() returned.
         return QbHandshake(stream)
 
-    def _welcome(self, greeting: QbHandshake) -> None:
-        peer, stream = greeting.credentials, greeting.stream
+    def _finish_handshake(self, handshake: QbHandshake) -> None:
+        peer, stream = handshake.credentials, handshake.stream
         assert peer is not None
-        code = self._refusal(greeting, peer)
-        if not code and (code := self._connect(stream, peer, greeting.wish)):
-            self._refused(peer, code)
+        code = self._check_admission(handshake, peer)
+        if not code and (code := self._connect(stream, peer, handshake.requested_size)):
+            self._log_refusal(peer, code)
         if code:
             refusal = qb.ConnectReply(-code, 0, 0, 0, b"", b"", b"")
             _send_whole(stream, qb.encode_connect_reply(refusal))
             stream.close()
 
-    def _connect(self, stream: socket.socket, peer: Credentials, wish: int) -> int:
+    def _connect(self, stream: socket.socket, peer: Credentials, requested_size: int) -> int:
         """Create the connection and send the connect reply. Return 0, or an errno on failure."""
-        size = min(max(wish, IPC_MESSAGE_BYTES_MIN), IPC_MESSAGE_BYTES_MAX)
+        size = min(max(requested_size, IPC_MESSAGE_BYTES_MIN), IPC_MESSAGE_BYTES_MAX)
         try:
             connection = self._transport(self, stream, self.clients.next_client_id(), peer, size)
         except OSError as reason:
@@ -117,7 +117,7 @@ class QbServer(Server[QbHandshake]):
         pass_credentials(stream, False)
         if self.service is Service.CPG:
             connection.zero_copy = ZeroCopyBuffers(peer.uid, self.clients.budget)
-        self._adopt(connection)
+        self._register_connection(connection)
         return 0
 
 

@@ -41,10 +41,10 @@ _REFUSALS: Final = {
 }
 
 
-class Greeting(ABC):
+class Handshake(ABC):
     """A peer that has connected but not yet sent its complete first message."""
 
-    __slots__ = ("holder", "owner", "refusal", "stream", "timer")
+    __slots__ = ("charged_uid", "owner", "refusal", "stream", "timer")
 
     owner: "Server[Any]"
 
@@ -53,10 +53,10 @@ class Greeting(ABC):
         self.timer: asyncio.TimerHandle | None = None
         self.refusal = 0
         """The errno to reject the peer with once its handshake completes, or 0."""
-        self.holder = REFUSED
+        self.charged_uid = REFUSED
         """The uid that this handshake is charged to."""
 
-    def end(self) -> None:
+    def abort(self) -> None:
         """Close the socket and unregister the handshake."""
         self.owner.abort_handshake(self)
 
@@ -68,13 +68,13 @@ class Greeting(ABC):
         """
 
 
-_Greeting = TypeVar("_Greeting", bound=Greeting)
+_HandshakeT = TypeVar("_HandshakeT", bound=Handshake)
 
 
-class Server(ABC, Generic[_Greeting]):
+class Server(ABC, Generic[_HandshakeT]):
     """Base class of the socket servers. Call `start` in a running event loop, and later `close`."""
 
-    _credentials: ClassVar[bool]
+    _passes_credentials: ClassVar[bool]
     """Whether accepted sockets report the sender of each message (SO_PASSCRED)."""
     _client_descriptors: int
     """Number of descriptors charged for each connection."""
@@ -101,33 +101,33 @@ class Server(ABC, Generic[_Greeting]):
         self._handshake_seconds_max = handshake_seconds_max
         self._listener: socket.socket | None = None
         self._acceptor: Acceptor
-        self._greetings: dict[_Greeting, None] = {}
+        self._handshakes: dict[_HandshakeT, None] = {}
         self._connections: dict[Connection, None] = {}
-        self._stuck: dict[Connection, None] = {}
+        self._blocked: dict[Connection, None] = {}
         self._retry_timer: asyncio.TimerHandle | None = None
         self._retry_step = 0
 
     # -- implemented by subclasses -----------------------------------------------------------------
 
     @abstractmethod
-    def _greet(self, stream: socket.socket) -> _Greeting:
+    def _begin_handshake(self, stream: socket.socket) -> _HandshakeT:
         """Create the handshake state for an accepted socket. Raising OSError closes the socket."""
 
     @abstractmethod
-    def _welcome(self, greeting: _Greeting) -> None:
-        """Finish a handshake: pass a connection to `_adopt`, or reject the peer and close it."""
+    def _finish_handshake(self, handshake: _HandshakeT) -> None:
+        """Register a connection for the peer, or reject the peer and close its socket."""
 
     # -- called by the owner -----------------------------------------------------------------------
 
     def start(self) -> None:
         """Start listening. Raises OSError if the address cannot be bound."""
         self.loop = asyncio.get_running_loop()
-        self._listener = self.endpoint.listen(credentials=self._credentials)
+        self._listener = self.endpoint.listen(credentials=self._passes_credentials)
         self._acceptor = Acceptor(self._listener, self._on_accept)
         self._acceptor.start()
 
     def pause(self) -> None:
-        """Stop reading requests until `resume`. Meanwhile libcpg fails multicasts with TRY_AGAIN."""
+        """Stop reading requests until `resume`. libcpg then fails multicasts with TRY_AGAIN."""
         if not self.paused:
             self.paused = True
             for connection in list(self._connections):
@@ -157,8 +157,8 @@ class Server(ABC, Generic[_Greeting]):
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None
-        for greeting in list(self._greetings):
-            self.abort_handshake(greeting)
+        for handshake in list(self._handshakes):
+            self.abort_handshake(handshake)
         for connection in list(self._connections):
             connection.alive = False
             self._release(connection)
@@ -170,7 +170,7 @@ class Server(ABC, Generic[_Greeting]):
         if not connection.alive:
             return
         connection.alive = False
-        self._stuck.pop(connection, None)
+        self._blocked.pop(connection, None)
         self._release(connection)
         self.on_log(event, connection, reason)
         self.loop.call_soon(self.handler.submit, ClientGone(connection.client))
@@ -178,11 +178,11 @@ class Server(ABC, Generic[_Greeting]):
     def end_batch(self) -> None:
         """Flush new events and tell the handler that the batch of requests is complete."""
         self.clients.flush()
-        self.handler.submitted()
+        self.handler.end_batch()
 
     def retry(self, connection: Connection) -> None:
         """Schedule another flush for a connection whose ring or socket was full."""
-        self._stuck[connection] = None
+        self._blocked[connection] = None
         if self._retry_timer is None:
             pause = RETRY_SECONDS[self._retry_step]
             self._retry_step = min(self._retry_step + 1, len(RETRY_SECONDS) - 1)
@@ -192,35 +192,37 @@ class Server(ABC, Generic[_Greeting]):
         """Emit a log event about a client."""
         self._log_events(Log(event, connection.client, self.service, reason))
 
-    def abort_handshake(self, greeting: _Greeting) -> None:
+    def abort_handshake(self, handshake: _HandshakeT) -> None:
         """Close the socket of a peer that has not completed its handshake."""
-        self._forget_greeting(greeting)
-        greeting.stream.close()
+        self._unregister_handshake(handshake)
+        handshake.stream.close()
 
     # -- helpers for subclasses --------------------------------------------------------------------
 
-    def _refusal(self, greeting: _Greeting, peer: Credentials) -> int:
+    def _check_admission(self, handshake: _HandshakeT, peer: Credentials) -> int:
         """Return 0 to admit a peer that has completed its handshake, or an errno to reject it."""
-        if greeting.refusal:
-            return greeting.refusal  # already logged when the peer connected
+        if handshake.refusal:
+            return handshake.refusal  # already logged when the peer connected
         code = self.handler.admit(self.service, peer)
-        if not code and not self._budget.admits(peer.uid, self._client_descriptors):
+        if not code and not self._budget.can_acquire(peer.uid, self._client_descriptors):
             code = EMFILE
         if code:
-            self._refused(peer, code)
+            self._log_refusal(peer, code)
         return code
 
-    def _refused(self, peer: Credentials, code: int) -> None:
-        why = _REFUSALS.get(code, os.strerror(code))
-        self._log_events(Log(LogEvent.CLIENT_REFUSED, code, self.service, f"uid {peer.uid}: {why}"))
+    def _log_refusal(self, peer: Credentials, code: int) -> None:
+        reason = _REFUSALS.get(code, os.strerror(code))
+        self._log_events(
+            Log(LogEvent.CLIENT_REFUSED, code, self.service, f"uid {peer.uid}: {reason}")
+        )
 
-    def _adopt(self, connection: SocketConnection) -> None:
+    def _register_connection(self, connection: SocketConnection) -> None:
         """Register a connection, announce it to the handler and start reading from it."""
         peer = connection.credentials
         self._connections[connection] = None
         self.clients.connections[connection.client] = connection
-        is_paid = self._budget.take(peer.uid, self._client_descriptors)
-        assert is_paid, "the descriptor budget was checked when the peer was admitted"
+        is_acquired = self._budget.acquire(peer.uid, self._client_descriptors)
+        assert is_acquired, "the descriptor budget was checked when the peer was admitted"
         self.clients.processes.watch(connection)
         self.on_log(LogEvent.CLIENT_CONNECTED, connection, f"pid {peer.pid} uid {peer.uid}")
         self.handler.submit(ClientConnected(connection.client, self.service, peer))
@@ -234,58 +236,58 @@ class Server(ABC, Generic[_Greeting]):
 
     def _on_retry(self) -> None:
         self._retry_timer = None
-        stuck, self._stuck = self._stuck, {}
-        before = sum(connection.output_bytes for connection in stuck)
-        for connection in stuck:
+        blocked, self._blocked = self._blocked, {}
+        before = sum(connection.output_bytes for connection in blocked)
+        for connection in blocked:
             connection.flush_or_drop()
-        if not self._stuck or sum(connection.output_bytes for connection in stuck) < before:
+        if not self._blocked or sum(connection.output_bytes for connection in blocked) < before:
             self._retry_step = 0
 
     def _on_accept(self, stream: socket.socket, _address: object) -> None:
         try:
-            self._await_greeting(self._greet(stream), peer_credentials(stream))
+            self._register_handshake(self._begin_handshake(stream), peer_credentials(stream))
         except OSError:
             stream.close()
 
-    def _await_greeting(self, greeting: _Greeting, peer: Credentials) -> None:
+    def _register_handshake(self, handshake: _HandshakeT, peer: Credentials) -> None:
         """Charge a new peer to its user, or to `REFUSED`, and wait for its first message."""
-        greeting.owner = self
+        handshake.owner = self
         code = self.handler.admit(self.service, peer)
         if code in (0, EAGAIN):  # EAGAIN may no longer apply when the handshake completes
-            greeting.holder = peer.uid
-            code = 0 if self._budget.add_handshake(greeting, peer.uid) else EMFILE
+            handshake.charged_uid = peer.uid
+            code = 0 if self._budget.add_handshake(handshake, peer.uid) else EMFILE
         if code:
-            greeting.holder = REFUSED
-            greeting.refusal = code
-            self._refused(peer, code)
-            self._budget.add_handshake(greeting, REFUSED)
-        self._greetings[greeting] = None
-        greeting.timer = self.loop.call_later(
-            self._handshake_seconds_max, self.abort_handshake, greeting
+            handshake.charged_uid = REFUSED
+            handshake.refusal = code
+            self._log_refusal(peer, code)
+            self._budget.add_handshake(handshake, REFUSED)
+        self._handshakes[handshake] = None
+        handshake.timer = self.loop.call_later(
+            self._handshake_seconds_max, self.abort_handshake, handshake
         )
-        self.loop.add_reader(greeting.stream, self._on_greeting, greeting)
+        self.loop.add_reader(handshake.stream, self._on_handshake_readable, handshake)
 
-    def _on_greeting(self, greeting: _Greeting) -> None:
+    def _on_handshake_readable(self, handshake: _HandshakeT) -> None:
         try:
-            if not greeting.read():
+            if not handshake.read():
                 return
         except BlockingIOError:
             return
         except (OSError, WireError):
-            self.abort_handshake(greeting)
+            self.abort_handshake(handshake)
             return
-        self._forget_greeting(greeting)
-        self._welcome(greeting)
+        self._unregister_handshake(handshake)
+        self._finish_handshake(handshake)
 
     def _release(self, connection: Connection) -> None:
         del self._connections[connection], self.clients.connections[connection.client]
-        self.clients.processes.forget(connection)
+        self.clients.processes.unwatch(connection)
         connection.close()
-        self._budget.give_back(connection.credentials.uid, self._client_descriptors)
+        self._budget.release(connection.credentials.uid, self._client_descriptors)
 
-    def _forget_greeting(self, greeting: _Greeting) -> None:
-        del self._greetings[greeting]
-        self._budget.forget(greeting, greeting.holder)
-        self.loop.remove_reader(greeting.stream)
-        if greeting.timer is not None:
-            greeting.timer.cancel()
+    def _unregister_handshake(self, handshake: _HandshakeT) -> None:
+        del self._handshakes[handshake]
+        self._budget.remove_handshake(handshake, handshake.charged_uid)
+        self.loop.remove_reader(handshake.stream)
+        if handshake.timer is not None:
+            handshake.timer.cancel()

@@ -16,7 +16,7 @@ from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import FLOW_CRITICAL, FLOW_OPEN
-from unisono._engine.ipc.connection import Owner, QbConnection
+from unisono._engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono._engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken, create_ring
 
@@ -31,20 +31,20 @@ class ShmConnection(QbConnection):
     descriptors = 9  # stream, pidfd, directory, two files per ring
 
     __slots__ = (
-        "_debt",
+        "_unsent_wakeups",
         "_directory",
         "_events",
-        "_in_debt",
-        "_owed",
+        "_is_awaiting_writable",
+        "_announced",
         "_replies",
         "_requests",
         "_rings",
-        "_taken",
+        "_pending_requests",
     )
 
     def __init__(
         self,
-        owner: Owner,
+        owner: ConnectionOwner,
         stream: socket.socket,
         client: ClientId,
         credentials: Credentials,
@@ -68,10 +68,10 @@ class ShmConnection(QbConnection):
         self._requests = Consumer(self._rings[0])
         self._replies = Producer(self._rings[1])
         self._events = Producer(self._rings[2])
-        self._owed = 0
-        self._taken: deque[memoryview] = deque()
-        self._debt = 0
-        self._in_debt = False
+        self._announced = 0
+        self._pending_requests: deque[memoryview] = deque()
+        self._unsent_wakeups = 0
+        self._is_awaiting_writable = False
 
     @property
     def kind(self) -> int:
@@ -90,7 +90,7 @@ class ShmConnection(QbConnection):
         """Resume reading, starting with requests that were announced before `stop`."""
         self.owner.loop.add_reader(self.stream, self._on_stream)
         self._set_flow(FLOW_OPEN)
-        if self._owed or self._taken:
+        if self._announced or self._pending_requests:
             self.owner.loop.call_soon(self._serve)
 
     def stop(self) -> None:
@@ -102,12 +102,12 @@ class ShmConnection(QbConnection):
         """Write queued events, then replies, until their rings are full."""
         if self.events:
             count = self._events.put(self.events)
-            self.sent(self.events, count)
+            self.pop_sent(self.events, count)
             if count:
-                self._debt += count
-                self._pay()
+                self._unsent_wakeups += count
+                self._send_wakeups()
         if self.replies:
-            self.sent(self.replies, self._replies.put(self.replies))
+            self.pop_sent(self.replies, self._replies.put(self.replies))
         if self.events or self.replies:
             if not self.is_behind:
                 self.mark_behind()
@@ -137,8 +137,8 @@ class ShmConnection(QbConnection):
     def _set_flow(self, level: int) -> None:
         try:
             self._rings[0].set_flow_control(level)
-        except WireError as reason:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
+        except WireError as error:
+            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
 
     def _on_stream(self) -> None:
         try:
@@ -150,51 +150,53 @@ class ShmConnection(QbConnection):
         if not count:
             self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
             return
-        self._owed += count
+        self._announced += count
         self._serve()
 
     def _serve(self) -> None:
         """Submit announced requests until none is left or the client may no longer be served."""
-        owner, taken = self.owner, self._taken
+        owner, pending = self.owner, self._pending_requests
         try:
             while self.may_serve():
-                if not taken:
-                    if self._owed:
-                        self._check_owed()
-                    if not self._owed:
+                if not pending:
+                    if self._announced:
+                        self._cap_announced()
+                    if not self._announced:
                         break
-                    taken.extend(self._requests.take(self._owed))
-                    self._owed -= len(taken)
-                self.submit(taken.popleft())
-        except WireError as reason:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
+                    pending.extend(self._requests.take(self._announced))
+                    self._announced -= len(pending)
+                self.submit(pending.popleft())
+        except WireError as error:
+            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
         finally:
             owner.end_batch()
 
-    def _check_owed(self) -> None:
+    def _cap_announced(self) -> None:
         """Cap the announced count at the number of requests in the ring, logging any excess."""
-        found = self._requests.committed
-        if found < self._owed:
+        committed = self._requests.committed
+        if committed < self._announced:
             self.owner.on_log(
                 LogEvent.CLIENT_MISCOUNTED,
                 self,
-                f"announced {self._owed} requests but wrote {found}",
+                f"announced {self._announced} requests but wrote {committed}",
             )
-            self._owed = found
+            self._announced = committed
 
-    def _pay(self) -> None:
+    def _send_wakeups(self) -> None:
         """Send one wake-up byte per committed event, deferring any that the stream cannot take."""
         with suppress(BlockingIOError):
-            self._debt -= self.stream.send(_WAKE_BYTES[: self._debt], socket.MSG_NOSIGNAL)
-        if self._debt and not self._in_debt:
-            self._in_debt = True
+            self._unsent_wakeups -= self.stream.send(
+                _WAKE_BYTES[: self._unsent_wakeups], socket.MSG_NOSIGNAL
+            )
+        if self._unsent_wakeups and not self._is_awaiting_writable:
+            self._is_awaiting_writable = True
             self.owner.loop.add_writer(self.stream, self._on_writable)
-        elif self._in_debt and not self._debt:
-            self._in_debt = False
+        elif self._is_awaiting_writable and not self._unsent_wakeups:
+            self._is_awaiting_writable = False
             self.owner.loop.remove_writer(self.stream)
 
     def _on_writable(self) -> None:
         try:
-            self._pay()
-        except OSError as reason:
-            self.fail(LogEvent.CLIENT_GONE, str(reason))
+            self._send_wakeups()
+        except OSError as error:
+            self.fail(LogEvent.CLIENT_GONE, str(error))

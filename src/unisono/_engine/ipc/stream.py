@@ -22,8 +22,8 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
-from unisono._engine.ipc.connection import Owner, SocketConnection
-from unisono._engine.ipc.server import Greeting, Server
+from unisono._engine.ipc.connection import ConnectionOwner, SocketConnection
+from unisono._engine.ipc.server import Handshake, Server
 from unisono._engine.limits import BUSY_READ_BYTES
 from unisono._linux.credentials import peer_credentials
 
@@ -31,7 +31,7 @@ FRAME: Final = Struct("<IBBH")
 """Frame header: total length, kind, flags and a zero field."""
 assert FRAME.size == 8
 _LENGTH: Final = Struct("<I")
-_NOTHING: Final = memoryview(b"")
+_EMPTY: Final = memoryview(b"")
 RECEIVE_BYTES: Final = 256 * 1024
 """Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
@@ -47,71 +47,73 @@ _REFUSALS: Final = {
 class FrameDecoder:
     """An incremental frame decoder. The frames that it returns are views of immutable bytes."""
 
-    __slots__ = ("_at", "_have", "_need", "_parts", "_view")
+    __slots__ = ("_offset", "_buffered_bytes", "_needed_bytes", "_parts", "_view")
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []
-        self._have = 0
-        self._need = FRAME.size
-        self._view = _NOTHING
-        self._at = 0
+        self._buffered_bytes = 0
+        self._needed_bytes = FRAME.size
+        self._view = _EMPTY
+        self._offset = 0
 
-    def whole(self, data: bytes) -> memoryview | None:
+    def as_single_frame(self, data: bytes) -> memoryview | None:
         """Return `data` as a frame if it is exactly one and nothing is buffered.
 
         Otherwise return None; the caller must then pass `data` to `feed`.
         """
         length = len(data)
-        if self._have or length < FRAME.size or _LENGTH.unpack_from(data)[0] != length:
+        if self._buffered_bytes or length < FRAME.size or _LENGTH.unpack_from(data)[0] != length:
             return None
         return memoryview(data)
 
     def feed(self, data: bytes) -> None:
         """Append received bytes to the buffer."""
         self._parts.append(data)
-        self._have += len(data)
+        self._buffered_bytes += len(data)
 
     def next(self) -> memoryview | None:
         """Return the next complete frame, or None. Raises WireError if its length is invalid."""
-        if self._have < self._need:
-            if not self._have:
-                self._view = _NOTHING
-                self._at = 0
+        if self._buffered_bytes < self._needed_bytes:
+            if not self._buffered_bytes:
+                self._view = _EMPTY
+                self._offset = 0
             return None
         if self._parts:
-            self._unite()
-        view, at = self._view, self._at
-        if self._have >= FRAME.size:
-            length = _LENGTH.unpack_from(view, at)[0]
+            self._join_parts()
+        view, offset = self._view, self._offset
+        if self._buffered_bytes >= FRAME.size:
+            length = _LENGTH.unpack_from(view, offset)[0]
             if not FRAME.size <= length <= STREAM_FRAME_BYTES_MAX:
                 raise WireError(
                     f"invalid frame length {length}: expected {FRAME.size} to "
                     f"{STREAM_FRAME_BYTES_MAX} bytes"
                 )
-            if length <= self._have:
-                self._at = at + length
-                self._have -= length
-                self._need = FRAME.size
-                return view[at : at + length]
-            self._need = length
-        self._keep()
+            if length <= self._buffered_bytes:
+                self._offset = offset + length
+                self._buffered_bytes -= length
+                self._needed_bytes = FRAME.size
+                return view[offset : offset + length]
+            self._needed_bytes = length
+        self._copy_partial_frame()
         return None
 
-    def _unite(self) -> None:
+    def _join_parts(self) -> None:
         """Join the unconsumed bytes and the newly received ones into a single view."""
-        rest = self._view[self._at :]
-        whole = self._parts[0] if not rest and len(self._parts) == 1 else None
-        self._view = memoryview(whole if whole is not None else b"".join([rest, *self._parts]))
+        rest = self._view[self._offset :]
+        only_part = self._parts[0] if not rest and len(self._parts) == 1 else None
+        self._view = memoryview(
+            only_part if only_part is not None else b"".join([rest, *self._parts])
+        )
         self._parts.clear()
-        self._at = 0
+        self._offset = 0
 
-    def _keep(self) -> None:
+    def _copy_partial_frame(self) -> None:
         """Copy an incomplete frame, so that it does not keep the preceding data alive."""
-        self._view = memoryview(bytes(self._view[self._at :]))
-        self._at = 0
+        self._view = memoryview(bytes(self._view[self._offset :]))
+        self._offset = 0
 
 
-class StreamHandshake(Greeting):
+class StreamHandshake(Handshake):
     """A stream peer whose first frame has not yet arrived in full."""
 
     __slots__ = ("credentials", "decoder", "first")
@@ -138,11 +140,15 @@ class StreamConnection(SocketConnection):
     __slots__ = ("_decoder", "_first", "_is_busy", "_output")
 
     def __init__(
-        self, owner: Owner, greeting: StreamHandshake, client: ClientId, credentials: Credentials
+        self,
+        owner: ConnectionOwner,
+        handshake: StreamHandshake,
+        client: ClientId,
+        credentials: Credentials,
     ) -> None:
-        super().__init__(owner, greeting.stream, client, credentials)
-        self._decoder = greeting.decoder
-        self._first = greeting.first
+        super().__init__(owner, handshake.stream, client, credentials)
+        self._decoder = handshake.decoder
+        self._first = handshake.first
         self._output: deque[Buffer] = deque()
         self._is_busy = False
 
@@ -157,24 +163,24 @@ class StreamConnection(SocketConnection):
 
     def reply(self, message: Buffer) -> None:
         self._output.append(message)
-        self.queued(len(message))
+        self.count_output(len(message))
         self.flush_or_drop()
 
     def notify(self, pieces: Sequence[Buffer]) -> None:
         length = sum(map(len, pieces))
-        self._output.extend(self.lasting(pieces, length))
-        self.queued(length)
+        self._output.extend(self.copy_if_backlogged(pieces, length))
+        self.count_output(length)
 
     def flush(self) -> None:
         """Send queued output until the socket would block."""
         output = self._output
         while output:
-            is_all = len(output) <= GATHER_PIECES_MAX
-            batch = output if is_all else list(islice(output, GATHER_PIECES_MAX))
+            fits_in_one_call = len(output) <= GATHER_PIECES_MAX
+            batch = output if fits_in_one_call else list(islice(output, GATHER_PIECES_MAX))
             try:
                 count = self.stream.sendmsg(batch, (), socket.MSG_NOSIGNAL)
             except BlockingIOError:
-                self.wait_for_space(self.stream, True)
+                self.watch_writable(self.stream, True)
                 return
             self.taken_bytes += count
             self.output_bytes -= count
@@ -186,7 +192,7 @@ class StreamConnection(SocketConnection):
             if count:
                 output[0] = memoryview(output[0])[count:]
         if self.is_behind:
-            self.wait_for_space(self.stream, False)
+            self.watch_writable(self.stream, False)
 
     def close(self) -> None:
         self.owner.loop.remove_reader(self.stream)
@@ -206,7 +212,11 @@ class StreamConnection(SocketConnection):
             self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
             return
         self._is_busy = len(data) >= BUSY_READ_BYTES
-        frame = self._decoder.whole(data) if self._first is None and self.may_serve() else None
+        frame = (
+            self._decoder.as_single_frame(data)
+            if self._first is None and self.may_serve()
+            else None
+        )
         if frame is None:
             self._decoder.feed(data)
             self._serve()
@@ -233,17 +243,19 @@ class StreamConnection(SocketConnection):
 class StreamServer(Server[StreamHandshake]):
     """The server for clients that use the stream protocol."""
 
-    _credentials = False
+    _passes_credentials = False
     _client_descriptors = 2  # stream, pidfd
 
-    def _greet(self, stream: socket.socket) -> StreamHandshake:
+    def _begin_handshake(self, stream: socket.socket) -> StreamHandshake:
         return StreamHandshake(stream)
 
-    def _welcome(self, greeting: StreamHandshake) -> None:
-        peer, stream = greeting.credentials, greeting.stream
-        code = self._refusal(greeting, peer)
+    def _finish_handshake(self, handshake: StreamHandshake) -> None:
+        peer, stream = handshake.credentials, handshake.stream
+        code = self._check_admission(handshake, peer)
         if not code:
-            self._adopt(StreamConnection(self, greeting, self.clients.next_client_id(), peer))
+            self._register_connection(
+                StreamConnection(self, handshake, self.clients.next_client_id(), peer)
+            )
             return
         error = _REFUSALS.get(code, CsError.LIBRARY)
         with suppress(OSError):

@@ -18,7 +18,7 @@ from typing import Final
 from unisono._base.errors import CsError, WireError
 from unisono._base.wire.ipc import cpg
 from unisono._base.wire.ipc.qb import encode_status
-from unisono._engine.ipc.budget import Budget
+from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.directory import SHARED_MEMORY
 from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
 
@@ -33,7 +33,7 @@ class ZeroCopyBuffers:
 
     __slots__ = ("_budget", "_files", "_uid")
 
-    def __init__(self, uid: int, budget: Budget) -> None:
+    def __init__(self, uid: int, budget: DescriptorBudget) -> None:
         self._uid = uid
         self._budget = budget
         self._files: dict[int, int] = {}
@@ -46,21 +46,21 @@ class ZeroCopyBuffers:
         name = path.decode("ascii", "replace")
         if _FILE.fullmatch(name):
             with suppress(OSError):
-                error = self._take(name, map_bytes)
+                error = self._claim_file(name, map_bytes)
         return encode_status(_REPLY, error)
 
-    def _take(self, path: str, map_bytes: int) -> CsError:
+    def _claim_file(self, path: str, map_bytes: int) -> CsError:
         descriptor = os.open(path, _OPEN)
         token = 0
         try:
-            facts = os.fstat(descriptor)
-            if not stat.S_ISREG(facts.st_mode) or facts.st_uid != self._uid:
+            file_stat = os.fstat(descriptor)
+            if not stat.S_ISREG(file_stat.st_mode) or file_stat.st_uid != self._uid:
                 return CsError.ACCESS
             Path(path).unlink()
-            if facts.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_AT:
+            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_AT:
                 return CsError.INVALID_PARAM
             is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
-            if is_full or not self._budget.take(self._uid, 1):
+            if is_full or not self._budget.acquire(self._uid, 1):
                 return CsError.NO_RESOURCES
             token = int.from_bytes(os.urandom(8)) >> 1 | 1
             self._files[token] = descriptor
@@ -84,10 +84,10 @@ class ZeroCopyBuffers:
         descriptor = self._files.get(cpg.decode_zc_execute(message))
         if descriptor is None:
             raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
-        head = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_AT)
-        guarantee, payload_bytes = cpg.decode_zc_header(head)
-        at = cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
-        payload = os.pread(descriptor, payload_bytes, at)
+        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_AT)
+        guarantee, payload_bytes = cpg.decode_zc_header(header)
+        offset = cpg.ZC_MESSAGE_AT + cpg.MCAST_HEADER_BYTES
+        payload = os.pread(descriptor, payload_bytes, offset)
         if len(payload) != payload_bytes:
             raise WireError(
                 f"truncated zero-copy buffer: got {len(payload)} bytes, expected {payload_bytes}"
@@ -105,5 +105,5 @@ class ZeroCopyBuffers:
             return False
         with suppress(OSError):
             os.close(descriptor)
-        self._budget.give_back(self._uid, 1)
+        self._budget.release(self._uid, 1)
         return True

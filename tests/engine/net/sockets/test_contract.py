@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError

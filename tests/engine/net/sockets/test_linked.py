@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.standin import ENVELOPE, StandIn, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.engine.daemon.places import LOOP
+from tests.engine.daemon.loopback import LOOP
 from tests.engine.net.sockets.standin import secure_transport
 from tests.engine.net.sockets.test_contract import Inbox
 from unisono._base.config.settings import NodeSettings, Settings

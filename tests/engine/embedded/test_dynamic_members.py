@@ -2,8 +2,8 @@
 
 from unisono._base.limits import NODES_MAX
 from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.changing_members import (
-    FORGET_SECONDS,
+from unisono._engine.embedded.dynamic_members import (
+    EXPIRY_SECONDS,
     MISSING_MAX,
     DynamicMembers,
     node_id_of,
@@ -13,9 +13,9 @@ OWN, SEED = Peer("127.0.0.1", 7000), Peer("10.0.0.1", 7000)
 OTHERS = [Peer(f"10.0.0.{host}", 7000) for host in (2, 3, 4)]
 
 
-def made() -> DynamicMembers:
+def make_members() -> DynamicMembers:
     members = DynamicMembers((SEED,), OWN, 3)
-    members.place({OWN: (OWN.host,), SEED: (SEED.host,)})
+    members.locate({OWN: (OWN.host,), SEED: (SEED.host,)})
     members.nodes({SEED: (SEED.host,)})
     return members
 
@@ -31,65 +31,68 @@ def test_node_ids_are_distinct_nonzero_and_31_bit() -> None:
 
 
 def test_new_member_and_existing_members_are_introduced() -> None:
-    members = made()
-    assert members.met(node_id_of(SEED)) == {}, "there are no other members"
-    assert members.greeted(node_id_of(OTHERS[0]), OTHERS[0], 0.0)
-    assert members.met(node_id_of(OTHERS[0])) == {
+    members = make_members()
+    assert members.mark_connected(node_id_of(SEED)) == {}, "there are no other members"
+    assert members.add_unknown_peer(node_id_of(OTHERS[0]), OTHERS[0], 0.0)
+    assert members.mark_connected(node_id_of(OTHERS[0])) == {
         node_id_of(SEED): [OTHERS[0]],
         node_id_of(OTHERS[0]): [SEED],
     }
     assert known(members) == {str(SEED), str(OTHERS[0])}
-    assert members.words() == {
+    assert members.gossip() == {
         node_id_of(SEED): [OTHERS[0]],
         node_id_of(OTHERS[0]): [SEED],
     }
 
 
 def test_peer_whose_id_does_not_match_its_address_is_ignored() -> None:
-    members = made()
-    assert not members.greeted(node_id_of(OTHERS[0]), OTHERS[1], 0.0)
+    members = make_members()
+    assert not members.add_unknown_peer(node_id_of(OTHERS[0]), OTHERS[1], 0.0)
     assert known(members) == {str(SEED)}
 
 
 def test_unconfirmed_members_are_not_gossiped_and_expire() -> None:
-    members = made()
-    members.met(node_id_of(SEED))
+    members = make_members()
+    members.mark_connected(node_id_of(SEED))
     assert members.learn(OTHERS, 10.0)
     assert not members.learn(OTHERS, 10.0), "already known"
-    assert members.met(node_id_of(OTHERS[0])).keys() == {node_id_of(SEED), node_id_of(OTHERS[0])}
-    assert not members.forget(10.0 + FORGET_SECONDS)
-    assert members.forget(10.1 + FORGET_SECONDS)
+    assert members.mark_connected(node_id_of(OTHERS[0])).keys() == {
+        node_id_of(SEED),
+        node_id_of(OTHERS[0]),
+    }
+    assert not members.expire(10.0 + EXPIRY_SECONDS)
+    assert members.expire(10.1 + EXPIRY_SECONDS)
     assert known(members) == {str(SEED), str(OTHERS[0])}
-    members.lost(node_id_of(OTHERS[0]), 100.0)
-    members.lost(node_id_of(SEED), 100.0)
-    assert not members.forget(101.0 + FORGET_SECONDS), "they may be partitioned"
+    members.mark_disconnected(node_id_of(OTHERS[0]), 100.0)
+    members.mark_disconnected(node_id_of(SEED), 100.0)
+    assert not members.expire(101.0 + EXPIRY_SECONDS), "they may be partitioned"
     assert members.learn((Peer(f"10.1.0.{host}", 1) for host in range(MISSING_MAX)), 100.0)
-    assert members.forget(101.0 + FORGET_SECONDS)
+    assert members.expire(101.0 + EXPIRY_SECONDS)
     assert known(members) == {str(SEED)}, "configured peers never expire"
 
 
 def test_addresses_of_the_other_ip_family_are_ignored() -> None:
     members = DynamicMembers((SEED,), OWN, 3)
-    members.place({OWN: (OWN.host,)})
+    members.locate({OWN: (OWN.host,)})
     members.nodes({SEED: (SEED.host, "fd00::1")})
     assert known(members) == {str(SEED)}
 
 
 def test_number_of_known_members_is_bounded() -> None:
-    members = made()
+    members = make_members()
     members.learn((Peer(f"10.1.{net}.{host}", 1) for net in range(9) for host in range(99)), 0.0)
     assert len(known(members)) == NODES_MAX
 
 
 def test_silently_failed_member_expires() -> None:
-    members = made()
-    for place in (SEED, *OTHERS):
-        members.learn([place], 0.0)
-        members.met(node_id_of(place))
-    gone, *rest = (node_id_of(place) for place in (*OTHERS, SEED))
-    members.lost(rest[0], 0.0)  # a false report of a failure
-    for now in range(int(FORGET_SECONDS) + 3):
-        members.look({*rest}, float(now))
-        members.forget(float(now))
-    assert known(members) == {str(place) for place in (SEED, *OTHERS[1:])}
-    assert gone not in members.words()
+    members = make_members()
+    for address in (SEED, *OTHERS):
+        members.learn([address], 0.0)
+        members.mark_connected(node_id_of(address))
+    gone, *rest = (node_id_of(address) for address in (*OTHERS, SEED))
+    members.mark_disconnected(rest[0], 0.0)  # a false report of a failure
+    for now in range(int(EXPIRY_SECONDS) + 3):
+        members.update_reachability({*rest}, float(now))
+        members.expire(float(now))
+    assert known(members) == {str(address) for address in (SEED, *OTHERS[1:])}
+    assert gone not in members.gossip()

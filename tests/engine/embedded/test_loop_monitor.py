@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from unisono._engine.embedded import loop_watch
-from unisono._engine.embedded.loop_watch import unwatch_loop, watch_loop
+from unisono._engine.embedded import loop_monitor
+from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
 
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2
@@ -27,10 +27,10 @@ async def test_blocking_line_is_reported_once(
     try:
         compute_until(caplog, "The event loop has been blocked")
         unwatch_loop()
-        assert loop_watch._watches, "the second reference keeps the monitor alive"
+        assert loop_monitor._monitors, "the second reference keeps the monitor alive"
     finally:
         unwatch_loop()
-    assert not loop_watch._watches
+    assert not loop_monitor._monitors
     (line,) = (record.message for record in caplog.records)
-    assert "compute_until (test_loop_watch.py:" in line
+    assert "compute_until (test_loop_monitor.py:" in line
     assert "remove it after 0.2 s" in line

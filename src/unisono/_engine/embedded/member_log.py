@@ -19,7 +19,7 @@ LOGGER: Final = logging.getLogger("unisono")
 _DEBUG, _INFO, _WARNING = logging.DEBUG, logging.INFO, logging.WARNING
 
 
-class Line(NamedTuple):
+class Template(NamedTuple):
     """A log level and a message template.
 
     The template may use the event's {a}, {b} and {text}, as well as {members}, {majority} and
@@ -30,44 +30,44 @@ class Line(NamedTuple):
     text: str
 
 
-MAJORITY: Final = {
+QUORUM_MESSAGES: Final = {
     True: "Majority reached",
     False: "No majority: operations cannot be committed on this member",
 }
-OWN_LINES: Final = {
-    LogEvent.DATAGRAM_UNLISTED_SOURCE: Line(
+EMBEDDED_TEMPLATES: Final = {
+    LogEvent.DATAGRAM_UNLISTED_SOURCE: Template(
         _WARNING,
         "{text} has the cluster key but is not a listed peer: add it to the peers of every member",
     ),
-    LogEvent.SOCKET_BUFFER_REFUSED: Line(
+    LogEvent.SOCKET_BUFFER_REFUSED: Template(
         _INFO, "Socket buffers are limited to {a} bytes: raise net.core.rmem_max and wmem_max"
     ),
-    LogEvent.PAUSE_DETECTED: Line(
+    LogEvent.PAUSE_DETECTED: Template(
         _WARNING, "The event loop was blocked for {a} ms: this member may have been removed"
     ),
-    LogEvent.TOKEN_LOST: Line(_INFO, "A member has failed"),
-    LogEvent.MEMBER_SILENT: Line(_INFO, "{peer} is unreachable"),
-    LogEvent.LINK_DOWN: Line(_INFO, "{peer} is not responding"),
-    LogEvent.LINK_UP: Line(_INFO, "{peer} answers"),
-    LogEvent.NO_ANSWER: Line(
+    LogEvent.TOKEN_LOST: Template(_INFO, "A member has failed"),
+    LogEvent.MEMBER_SILENT: Template(_INFO, "{peer} is unreachable"),
+    LogEvent.LINK_DOWN: Template(_INFO, "{peer} is not responding"),
+    LogEvent.LINK_UP: Template(_INFO, "{peer} answers"),
+    LogEvent.NO_ANSWER: Template(
         _INFO, "No response from {peer}: it is not running, or a firewall is dropping UDP"
     ),
-    LogEvent.VIEW_INSTALLED: Line(_DEBUG, "{text}"),
-    LogEvent.SYNC_FINISHED: Line(_DEBUG, "All members are synchronised"),
-    LogEvent.MEMBERS_AGREED: Line(_INFO, "Members: {members}"),
-    LogEvent.QUORUM_CHANGED: Line(_INFO, "{majority}"),
-    LogEvent.NODE_ID_TWICE: Line(logging.ERROR, "Two processes are running as {peer}"),
+    LogEvent.VIEW_INSTALLED: Template(_DEBUG, "{text}"),
+    LogEvent.SYNC_FINISHED: Template(_DEBUG, "All members are synchronised"),
+    LogEvent.MEMBERS_AGREED: Template(_INFO, "Members: {members}"),
+    LogEvent.QUORUM_CHANGED: Template(_INFO, "{majority}"),
+    LogEvent.NODE_ID_TWICE: Template(logging.ERROR, "Two processes are running as {peer}"),
 }
 """Replacements for daemon messages that would be misleading in an application."""
-LINES: Final = {
-    event: Line(_INFO if message.level == Level.NOTICE else int(message.level), message.text)
+TEMPLATES: Final = {
+    event: Template(_INFO if message.level == Level.NOTICE else int(message.level), message.text)
     for event, message in LOG_MESSAGES.items()
     if message.level >= _DEBUG
-} | OWN_LINES
+} | EMBEDDED_TEMPLATES
 REASONS: Final = {
     "key-differs": "has a different key: copy one member's key file to all others",
-    "cluster-name": "has the same key but a different cluster name or peer list: use the same on all "
-    "members",
+    "cluster-name": "has the same key but a different cluster name or peer list: use the same on "
+    "all members",
     "retired-key": "uses a retired key: copy this member's key file to it",
     "protocol-version": "runs a different version of unisono: upgrade all members to the same one",
     "wrong-address": "has another node ID in its own peer list: use one list on all members",
@@ -88,20 +88,22 @@ class MemberLog:
 
     def on_log(self, entry: Log) -> None:
         """Log an event, subject to the logger's level and the rate limit."""
-        line = LINES.get(entry.event)
-        if line is None or not LOGGER.isEnabledFor(line.level):
+        template = TEMPLATES.get(entry.event)
+        if template is None or not LOGGER.isEnabledFor(template.level):
             return
         if self._rate_limit.admit(entry) is None:
             return
-        words = {
+        fields = {
             "peer": f"peer {self.peers.get(entry.a, entry.a)}",
-            "members": ", ".join(map(self._find_peer, entry.text.partition(":")[2].split())),
-            "majority": MAJORITY[entry.a > 0],
+            "members": ", ".join(map(self._peer_name, entry.text.partition(":")[2].split())),
+            "majority": QUORUM_MESSAGES[entry.a > 0],
         }
-        text = _explained(line.text.format(a=entry.a, b=entry.b, text=entry.text, **words))
-        self.write(line.level, text[:1].upper() + text[1:])
+        text = _reword_rejection(
+            template.text.format(a=entry.a, b=entry.b, text=entry.text, **fields)
+        )
+        self.write(template.level, text[:1].upper() + text[1:])
 
-    def _find_peer(self, number: str) -> str:
+    def _peer_name(self, number: str) -> str:
         return self.peers.get(int(number), number) if number.isdecimal() else number
 
     def write(self, level: int, text: str) -> None:
@@ -114,9 +116,9 @@ class MemberLog:
         LOGGER.critical(text, self._name, exc_info=error)
 
 
-def _explained(text: str) -> str:
+def _reword_rejection(text: str) -> str:
     """Reword the daemon's message about a rejected peer for an application."""
-    found = _DIGEST.match(text)
-    if found is None or found[2] not in REASONS:
+    match = _DIGEST.match(text)
+    if match is None or match[2] not in REASONS:
         return text
-    return f"Rejected: {found[1]} {REASONS[found[2]]}"
+    return f"Rejected: {match[1]} {REASONS[match[2]]}"

@@ -37,8 +37,8 @@ def load_15min() -> float:
 
 def memory_used() -> float:
     """Return the percentage of memory that is not available to applications."""
-    found = {name: int(size) for name, size in _MEMORY.findall(Path("/proc/meminfo").read_bytes())}
-    return round(100 * (1 - found[b"MemAvailable"] / found[b"MemTotal"]))
+    sizes = {name: int(size) for name, size in _MEMORY.findall(Path("/proc/meminfo").read_bytes())}
+    return round(100 * (1 - sizes[b"MemAvailable"] / sizes[b"MemTotal"]))
 
 
 SENSORS: Final[dict[str, Callable[[], float]]] = {
@@ -68,7 +68,7 @@ class HostMonitorDriver:
         self._loop = loop
         self._arm = arm
         self._watchdog: Watchdog | None = None
-        self._unknown: set[str] = set()
+        self._unmeasurable: set[str] = set()
         """Resources whose last measurement failed. Repeated failures are not logged."""
         self._timer: asyncio.TimerHandle | None = None
 
@@ -124,12 +124,12 @@ class HostMonitorDriver:
         try:
             value = SENSORS[resource]()
         except OSError as error:
-            if resource not in self._unknown:
-                self._unknown.add(resource)
+            if resource not in self._unmeasurable:
+                self._unmeasurable.add(resource)
                 text = f"cannot measure {resource}: {errno_hint(error)}"
                 self._on_log(Log(LogEvent.RESOURCE_FAILED, text=text))
             return
-        self._unknown.discard(resource)
+        self._unmeasurable.discard(resource)
         self.monitor.submit(Measured(resource, value), now)
         self._on_measured()
 

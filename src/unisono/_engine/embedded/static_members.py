@@ -9,7 +9,7 @@ from hashlib import sha256
 from unisono._base.config.settings import NodeSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
-from unisono._engine.embedded.addresses import Addresses, Peer, find_local_address, listed
+from unisono._engine.embedded.addresses import Addresses, Peer, find_local_address, format_peers
 from unisono._linux.sockets import family_of
 
 
@@ -21,7 +21,7 @@ class StaticMembers:
     def __init__(self, peers: tuple[Peer, ...], listen: Peer | None) -> None:
         self._peers = peers
         self._listen = listen
-        self._own = Peer("", 0)
+        self._local = Peer("", 0)
         self.node_id = NodeId(0)
         """The local node ID, which is set by `locate`."""
         self._addresses: dict[int, str] = {}
@@ -37,16 +37,16 @@ class StaticMembers:
         """The part of the cluster identity that all members must share besides name and key."""
         return sha256("\n".join(map(str, self._peers)).encode()).hexdigest()
 
-    def place(self, addresses: Addresses) -> None:
+    def locate(self, addresses: Addresses) -> None:
         """Determine which peer is this member. Raises UsageError if none is."""
-        own = self._own = find_local_address(self._peers, self._listen, addresses)
-        for number, peer in enumerate(self._peers, 1):
-            if peer == self._listen or (peer.port == own.port and own.host in addresses[peer]):
-                self.node_id = NodeId(number)
+        local = self._local = find_local_address(self._peers, self._listen, addresses)
+        for node_id, peer in enumerate(self._peers, 1):
+            if peer == self._listen or (peer.port == local.port and local.host in addresses[peer]):
+                self.node_id = NodeId(node_id)
                 return
         raise UsageError(
-            f"listen: {own} is not one of the peers ({listed(self._peers)}): use one of them, or "
-            "add it to the peers of every member"
+            f"listen: {local} is not one of the peers ({format_peers(self._peers)}): use one of "
+            "them, or add it to the peers of every member"
         )
 
     def nodes(self, addresses: Addresses) -> tuple[NodeSettings, ...]:
@@ -55,18 +55,20 @@ class StaticMembers:
         Raises:
             UsageError: If a peer's name resolves to more than one address.
         """
-        family = family_of(self._own.host)
+        family = family_of(self._local.host)
         nodes = []
-        for number, peer in enumerate(self._peers, 1):
-            found = [each for each in addresses[peer] if family_of(each) == family]
-            if number == self.node_id:
-                found = [self._own.host]
-            elif len(found) > 1:
+        for node_id, peer in enumerate(self._peers, 1):
+            candidates = [
+                candidate for candidate in addresses[peer] if family_of(candidate) == family
+            ]
+            if node_id == self.node_id:
+                candidates = [self._local.host]
+            elif len(candidates) > 1:
                 raise UsageError(
-                    f"{peer.host} resolves to {len(found)} addresses: set `size` to the number of "
-                    "members, or use a separate name for each member"
+                    f"{peer.host} resolves to {len(candidates)} addresses: set `size` to the "
+                    "number of members, or use a separate name for each member"
                 )
-            address = found[0] if found else self._addresses.get(number, "")
-            self._addresses[number] = address
-            nodes.append(NodeSettings(NodeId(number), str(peer), (address,), port=peer.port))
+            address = candidates[0] if candidates else self._addresses.get(node_id, "")
+            self._addresses[node_id] = address
+            nodes.append(NodeSettings(NodeId(node_id), str(peer), (address,), port=peer.port))
         return tuple(nodes)

@@ -1,0 +1,163 @@
+"""Dynamic membership: at most `size` members at a time, at addresses not known in advance.
+
+Members are discovered from the configured peers, from gossip and from incoming handshakes, much as
+with the join address of HashiCorp's memberlist. A node ID is derived from the member's address, so
+IDs need no coordination and gossip cannot bind an ID to a wrong address. A member gossips only
+about peers that it is connected to, so departed members are eventually forgotten everywhere.
+
+Quorum does not depend on the known members: it is always a majority of `size`, like expected_votes
+in votequorum(5).
+"""
+
+from collections.abc import Iterable, Set
+from hashlib import sha256
+from typing import Final
+
+from unisono._base.config.settings import NodeSettings
+from unisono._base.ids import NodeId
+from unisono._base.limits import NODES_MAX
+from unisono._engine.embedded.addresses import Addresses, Peer, expand_addresses, find_local_address
+from unisono._linux.sockets import family_of
+
+EXPIRY_SECONDS: Final = 30.0
+"""Time after which an unreachable member that is not among the configured peers may expire."""
+MISSING_MAX: Final = NODES_MAX // 2
+"""Maximum number of unreachable members to retain, which leaves room for new ones."""
+
+
+def node_id_of(peer: Peer) -> NodeId:
+    """Derive the node ID for a numeric address: 31 bits of its hash, and never 0."""
+    digest = sha256(peer.packed + peer.port.to_bytes(2, "big")).digest()
+    return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
+
+
+class DynamicMembers:
+    """The members that this one knows about, in a cluster with dynamic membership."""
+
+    welcomes_strangers = True
+
+    def __init__(self, peers: tuple[Peer, ...], listen: Peer | None, size: int) -> None:
+        self._peers = peers
+        self._listen = listen
+        self.count = size
+        self._local = Peer("", 0)
+        self.node_id = NodeId(0)
+        """The local node ID, which is set by `locate`."""
+        self._seeds: set[NodeId] = set()
+        """The members that the configured peers currently resolve to."""
+        self._addresses: dict[NodeId, Peer] = {}
+        self._last_seen: dict[NodeId, float | None] = {}
+        """The time at which each member was last reachable, or None while it is connected."""
+        self._unresponsive_since: dict[NodeId, float] = {}
+        """For each connected member that has stopped responding, the time at which it stopped."""
+
+    @property
+    def identity(self) -> str:
+        """The part of the cluster identity that all members must share besides name and key."""
+        return f"size {self.count}"
+
+    def locate(self, addresses: Addresses) -> None:
+        """Determine the local address and node ID. Raises UsageError if that is not possible."""
+        self._local = find_local_address(self._peers, self._listen, addresses)
+        self.node_id = node_id_of(self._local)
+
+    def nodes(self, addresses: Addresses | None = None) -> tuple[NodeSettings, ...]:
+        """Return all known members, first adding any that appear in newly resolved `addresses`."""
+        if addresses is not None:
+            family = family_of(self._local.host)
+            peers = expand_addresses(self._peers, addresses)
+            peers = [peer for peer in peers if family_of(peer.host) == family]
+            self._seeds = set(map(node_id_of, peers))
+            self.learn(peers, 0.0)
+        all_members = {**self._addresses, self.node_id: self._local}
+        return tuple(
+            NodeSettings(node, str(peer), (peer.host,), port=peer.port)
+            for node, peer in sorted(all_members.items())
+        )
+
+    def learn(self, peers: Iterable[Peer], now: float) -> bool:
+        """Add possible members at the given addresses, and return True if any is new."""
+        before = len(self._addresses)
+        for peer in peers:
+            node = node_id_of(peer)
+            if node == self.node_id or node in self._addresses or len(self._addresses) >= NODES_MAX:
+                continue
+            self._addresses[node] = peer
+            self._last_seen[node] = now
+        return len(self._addresses) > before
+
+    def add_unknown_peer(self, node: NodeId, source: Peer, now: float) -> bool:
+        """Add an unknown peer that holds the key.
+
+        Return True if it is new and its ID fits `source`.
+        """
+        return node == node_id_of(source) and self.learn([source], now)
+
+    def mark_connected(self, node: NodeId) -> dict[NodeId, list[Peer]]:
+        """Mark `node` as connected, and return the addresses to gossip, keyed by recipient."""
+        if node not in self._addresses:
+            return {}
+        self._last_seen[node] = None
+        others = [
+            other
+            for other, last_seen in self._last_seen.items()
+            if last_seen is None and other != node
+        ]
+        introductions = {other: [self._addresses[node]] for other in others}
+        return (
+            {**introductions, node: [self._addresses[other] for other in others]} if others else {}
+        )
+
+    def gossip(self) -> dict[NodeId, list[Peer]]:
+        """Return the addresses to gossip periodically, by recipient, in case of message loss."""
+        connected = [node for node, last_seen in self._last_seen.items() if last_seen is None]
+        return {
+            node: [self._addresses[other] for other in connected if other != node]
+            for node in connected
+            if len(connected) > 1
+        }
+
+    def mark_disconnected(self, node: NodeId, now: float) -> None:
+        """Record that the session with `node` has ended."""
+        if node in self._last_seen:
+            self._last_seen[node] = now
+
+    def update_reachability(self, present: Set[NodeId], now: float) -> None:
+        """Update reachability from the nodes that respond now, to detect silent failures."""
+        unreachable = [
+            node
+            for node, last_seen in self._last_seen.items()
+            if last_seen is None and node not in present
+        ]
+        self._unresponsive_since = {
+            node: self._unresponsive_since.get(node, now) for node in unreachable
+        }
+        self._last_seen.update(dict.fromkeys(self._last_seen.keys() & present))
+        for node, since in self._unresponsive_since.items():
+            if now - since > EXPIRY_SECONDS:
+                self._last_seen[node] = since
+
+    def is_connected(self, node: NodeId) -> bool:
+        """Return True if there is a session with `node`."""
+        return node in self._last_seen and self._last_seen[node] is None
+
+    def expire(self, now: float) -> bool:
+        """Remove long-unreachable members, and return True if there were any.
+
+        While the cluster is incomplete, up to `MISSING_MAX` of them are retained: they may only be
+        partitioned, and no other member may know their addresses.
+        """
+        unreachable = {
+            node: last_seen for node, last_seen in self._last_seen.items() if last_seen is not None
+        }
+        is_complete = len(self._last_seen) - len(unreachable) >= self.count - 1
+        if not is_complete and len(unreachable) <= MISSING_MAX:
+            return False
+        expired = [
+            node
+            for node, last_seen in unreachable.items()
+            if now - last_seen > EXPIRY_SECONDS and node not in self._seeds
+        ]
+        for node in expired:
+            del self._addresses[node], self._last_seen[node]
+        return bool(expired)
