@@ -149,7 +149,8 @@ class Service:
         """The current connection, registered with the service's epoll descriptor."""
         connection = self.session.connection
         if connection is not self._polled and connection.core.lost is None:
-            self._polled = connection  # epoll dropped the old socket on close
+            # Closing the old socket has removed it from the epoll set.
+            self._polled = connection
             self._poll.register(connection.fileno(), select.EPOLLIN)
         return connection
 
