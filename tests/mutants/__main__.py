@@ -1,4 +1,4 @@
-"""Hunt every mutant, print one line for each, write the results.
+"""Search for a seed that catches each mutant, and record the results in results.json.
 
 Usage: python -m tests.mutants [--jobs J] [--seeds N] [--dry] [MUTANT ...]
 """
@@ -17,8 +17,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
     parser.add_argument("mutants", nargs="*", metavar="MUTANT", help="default: all")
     parser.add_argument("--jobs", type=int, default=1, help="processes to use (default 1)")
-    parser.add_argument("--seeds", type=int, default=SEEDS_MAX, help="seeds to try for each")
-    parser.add_argument("--dry", action="store_true", help="write nothing")
+    parser.add_argument("--seeds", type=int, default=SEEDS_MAX, help="seeds to try per mutant")
+    parser.add_argument("--dry", action="store_true", help="do not update results.json")
     options = parser.parse_args(arguments)
     if unknown := set(options.mutants) - MUTANTS.keys():
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")

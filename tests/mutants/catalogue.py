@@ -1,4 +1,4 @@
-"""Catalogue: every mutant, by the package of the product in which it is wrong."""
+"""The catalogue of all mutants, grouped by the component that they modify."""
 
 from typing import Final
 
@@ -31,6 +31,6 @@ PACKAGES: Final[dict[str, tuple[Mutant, ...]]] = {
     "fencing": FENCING,
 }
 MUTANTS: Final = {mutant.name: mutant for package in PACKAGES.values() for mutant in package}
-"""By name."""
+"""All mutants, by name."""
 PACKAGE_OF: Final = {mutant.name: name for name, package in PACKAGES.items() for mutant in package}
-"""The package of each mutant's name."""
+"""The component of each mutant, by mutant name."""

@@ -1,8 +1,8 @@
-"""Hunt: the first seed at which a mutant is noticed, and who noticed it.
+"""The search for the first seed at which a mutant is caught.
 
-Invariants:  a seed that fails without the mutant shows nothing about it; what a checker says goes
-             before an exception or a livelock, as long as it comes soon after; a run is bounded by
-             what is simulated, so that the verdict is the same on every machine.
+A seed that also fails without the mutant is skipped. A checker violation is preferred to an
+exception or a livelock if one is found soon afterwards. Runs are limited by the number of simulated
+calls rather than by real time, so the result is the same on every machine.
 """
 
 import time
@@ -21,18 +21,18 @@ from unisono.testing._simulator.trace import Record
 
 SEEDS_MAX: Final = 2_000
 PATIENCE_SEEDS: Final = 100
-"""Seeds beyond the first exception or livelock in which a checker may still speak up."""
+"""The number of further seeds searched for a violation after an exception or livelock."""
 CALLS_MAX: Final = 60_000
-"""Simulated calls of one run, above those of any right one: a mutant may keep the ring busy."""
+"""The call limit per run. It exceeds any correct run, and stops mutants that keep the ring busy."""
 INSTANT_CALLS_MAX: Final = 1_000
-"""Those at one instant: there a ring of one spins, which takes ten times as long."""
+"""The call limit per instant, kept low because a spinning one-node ring is ten times as slow."""
 ACCIDENTS: Final = {"exception", "livelock"}
-"""Ways to be noticed that are no property."""
+"""The kinds of failure that are not property violations."""
 
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """A mutant was noticed: by whom, and at which seed."""
+    """The checker and seed that caught a mutant."""
 
     checker: str
     seed: int
@@ -40,41 +40,39 @@ class Catch:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """How a hunt ended; `catch` is None when the mutant survived, or could not be planted."""
+    """The result of a search. `catch` is None if the mutant survived or could not be applied."""
 
     mutant: str
     catch: Catch | None
     seconds: float
     problem: str = ""
-    """Why it could not be planted."""
+    """The reason why the mutant could not be applied."""
 
 
 class _Bounded:
-    """A watcher of one run that lets it do only so much; more is a livelock."""
+    """A watcher that lowers the scheduler's call limits for one run."""
 
-    def __call__(self, record: Record) -> None:
-        """What happens does not matter here."""
+    def __call__(self, record: Record) -> None: ...
 
     def tap(self, cluster: Cluster) -> None:
-        """The run is about to begin."""
         cluster.scheduler.calls_max = CALLS_MAX
         cluster.scheduler.instant_calls_max = INSTANT_CALLS_MAX
 
 
 class Verdict(Protocol):
-    """What came of a run; `name` is that of a property that does not hold, or empty."""
+    """The outcome of a run of either the ring simulator or the fencing simulator."""
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The name of the violated property, or "" if there is none."""
 
     @property
     def text(self) -> str:
-        """What happened."""
+        """The failure message."""
 
 
 def _run(mutant: Mutant, seed: int) -> Verdict:
-    """The seed as this mutant wants it, with or without the mutant."""
+    """Run a seed with the stack and profile that suit the mutant, without applying the mutant."""
     if mutant.stack == "fencing":
         return judge_run(seed)
     if mutant.module.startswith(Votequorum.__module__.rpartition(".")[0]):
@@ -83,16 +81,16 @@ def _run(mutant: Mutant, seed: int) -> Verdict:
 
 
 def judge(mutant: Mutant, seed: int) -> Catch | None:
-    """Run one seed with the mutant."""
+    """Run one seed with the mutant applied. Return None if the mutant survives."""
     with mutant.planted():
         outcome = _run(mutant, seed)
     if "NameError" in outcome.text:
-        raise LineGone(f"{mutant.name}: the wrong line names what its file does not know")
+        raise LineGone(f"{mutant.name}: the replacement uses an undefined name")
     return Catch(outcome.name, seed) if outcome.name else None
 
 
 def hunt(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
-    """The first catch among `seeds`."""
+    """Return the first catch among `seeds`, or None if the mutant survives them all."""
     accident: Catch | None = None
     for seed in seeds:
         if accident is not None and seed > accident.seed + PATIENCE_SEEDS:
@@ -109,7 +107,7 @@ def hunt(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
 
 
 def report(task: tuple[str, int]) -> Report:
-    """Hunt the mutant of that name through seeds 1 to that number; for worker processes."""
+    """Search seeds 1 to `last` for the task `(mutant name, last)`. Runs in a worker process."""
     name, last = task
     begin = time.monotonic()
     try:

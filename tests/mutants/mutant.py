@@ -1,6 +1,6 @@
-"""Mutant: one small wrong change to the product, planted for a while and taken out again.
+"""Mutants: small deliberate bugs that are temporarily patched into the product.
 
-Invariants:  the product's files stay as they are; a mutant whose line is no more says so.
+Only code objects in memory are replaced; the source files are never modified.
 """
 
 import inspect
@@ -13,15 +13,16 @@ from typing import Any
 
 
 class LineGone(Exception):
-    """The line that a mutant makes wrong is not in its method, or more than once."""
+    """Raised when a mutant's snippet does not occur exactly once in its method."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """In `owner.method` the text `right` becomes `wrong`; `what` says in a line what that means.
+    """A bug that replaces the text `right` with `wrong` in `owner.method`.
 
-    The method may be inherited: it is wrong in the class where it is written. The owner of a
-    function is its module. The function stays the same object, as tables may refer to it.
+    `what` describes the bug in one line. An inherited method is patched in the class that defines
+    it, and the owner of a plain function is its module. The function object keeps its identity,
+    because dispatch tables may refer to it.
     """
 
     name: str
@@ -31,9 +32,10 @@ class Mutant:
     right: str
     wrong: str
     profile: str = ""
-    """In which it is hunted; empty is whatever is drawn."""
+    """The fault profile to search with, or "" to let each seed decide."""
     _source: str = field(init=False, repr=False)
-    """Read at once: the file may be another by the time that the mutant is planted."""
+    """The method's source, read eagerly because the file may change before the mutant is applied.
+    """
 
     def __post_init__(self) -> None:
         function = self._function()
@@ -41,7 +43,7 @@ class Mutant:
 
     @property
     def stack(self) -> str:
-        """What must stand there for it to matter: hosts that fence, services, a ring ..."""
+        """The simulator stack that exercises the mutated code."""
         stacks = {
             "core": "services",
             "crypto": "secure",
@@ -56,13 +58,13 @@ class Mutant:
 
     @property
     def module(self) -> str:
-        """Where it is wrong."""
+        """The name of the mutated module."""
         owner = self.owner
         return owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
 
     @contextmanager
     def planted(self) -> Iterator[None]:
-        """The product is wrong inside. Raises LineGone."""
+        """Apply the mutant for the duration of the block. Raises SnippetMismatch if it is stale."""
         function = self._function()
         right, function.__code__ = function.__code__, self._wrong_code()
         try:
@@ -79,15 +81,17 @@ class Mutant:
     def _wrong_code(self) -> CodeType:
         if self._source.count(self.right) != 1:
             where = f"{self.owner.__name__}.{self.method}"
-            raise LineGone(f"{self.name}: not exactly once in {where}:\n{self.right}")
+            raise LineGone(
+                f"{self.name}: snippet must occur exactly once in {where}:\n{self.right}"
+            )
         code = compile(self._source.replace(self.right, self.wrong), f"<{self.name}>", "exec")
         made: dict[str, Any] = {}
-        exec(code, self._function().__globals__, made)  # noqa: S102  # the product's own text, changed here
+        exec(code, self._function().__globals__, made)  # noqa: S102  # The code is the product's own source.
         return _plain(made[self.method]).__code__
 
 
 def _plain(method: object) -> FunctionType:
-    """The function of a method or a property."""
+    """Return the function behind a method or property."""
     function = method.fget if isinstance(method, property) else method
-    assert isinstance(function, FunctionType), f"{method}: not a plain method"
+    assert isinstance(function, FunctionType), f"expected a method or property, got {method!r}"
     return function

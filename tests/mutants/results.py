@@ -14,7 +14,7 @@ RESULTS: Final = Path(__file__).with_name("results.json")
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One line of results.json."""
+    """One entry in results.json."""
 
     mutant: str
     package: str
@@ -24,17 +24,17 @@ class Result:
 
     @classmethod
     def of(cls, name: str, catch: Catch) -> "Result":
-        """What to keep of a catch."""
+        """Return the entry that records a catch of the named mutant."""
         return cls(name, PACKAGE_OF[name], MUTANTS[name].what, catch.checker, catch.seed)
 
 
 def load() -> list[Result]:
-    """The kept results; none before the first hunt."""
+    """Return the recorded results, or an empty list if there are none yet."""
     if not RESULTS.exists():
         return []
     return [Result(**entry) for entry in json.loads(RESULTS.read_text())]
 
 
 def save(results: Iterable[Result]) -> None:
-    """Keep these results and no others."""
+    """Replace the recorded results."""
     RESULTS.write_text(json.dumps([asdict(each) for each in results], indent=1) + "\n")

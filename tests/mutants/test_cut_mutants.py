@@ -1,4 +1,4 @@
-"""Every mutant of what holds among nodes that do not hear each other is noticed at some cut."""
+"""Tests that the link-cut runs catch every mutant of the partial-connectivity logic."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from unisono.testing._simulator.cuts import Cut, one_way_cuts, run_cuts
 
 
 def is_noticed(mutant: Mutant) -> bool:
-    """With four nodes and two broken pairs, no node knows both of itself."""
+    """Return True if any run fails. In the first, no node can detect both broken pairs alone."""
     two_pairs = ((NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)))
     runs: list[tuple[int, tuple[Cut, ...], bool]] = [(4, two_pairs, True)]
     runs += [(3, cuts, is_secure) for is_secure in (False, True) for cuts in one_way_cuts(3, 1)]
@@ -25,5 +25,5 @@ def is_noticed(mutant: Mutant) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", CUTS, ids=[mutant.name for mutant in CUTS])
-def test_mutant_when_a_direction_is_cut_then_it_is_noticed(mutant: Mutant) -> None:
+def test_mutant_is_caught_by_link_cuts(mutant: Mutant) -> None:
     assert is_noticed(mutant)

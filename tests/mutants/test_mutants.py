@@ -1,4 +1,4 @@
-"""Every mutant is noticed at its recorded seed."""
+"""Tests for the mutation harness, and that each mutant is caught at its recorded seed."""
 
 import pytest
 
@@ -11,16 +11,16 @@ from unisono._engine.totem.timers import Timers
 RECORDED = {result.mutant: result for result in results.load()}
 
 
-def test_mutants_when_counted_then_each_name_is_there_once() -> None:
+def test_mutant_names_are_unique() -> None:
     assert len(MUTANTS) == sum(map(len, PACKAGES.values()))
 
 
-def test_mutants_when_recorded_then_all_of_them_are() -> None:
+def test_every_mutant_has_a_recorded_result() -> None:
     assert RECORDED.keys() == MUTANTS.keys(), "run make mutants"
     assert all(result.what == MUTANTS[result.mutant].what for result in RECORDED.values())
 
 
-def test_mutants_when_noticed_then_mostly_by_a_property() -> None:
+def test_most_mutants_are_caught_by_a_checker() -> None:
     accidents = [result.mutant for result in RECORDED.values() if result.checker in ACCIDENTS]
     assert len(accidents) <= len(RECORDED) // 10
 
@@ -28,7 +28,7 @@ def test_mutants_when_noticed_then_mostly_by_a_property() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", MUTANTS)
-def test_mutant_when_its_seed_is_run_then_it_is_noticed(name: str) -> None:
+def test_mutant_is_caught_at_recorded_seed(name: str) -> None:
     seed = RECORDED[name].seed
     assert judge(MUTANTS[name], seed), f"survived its seed {seed}: run make mutants MUTANTS={name}"
 
@@ -43,7 +43,7 @@ EXPIRED = Mutant(
 )
 
 
-def test_mutant_when_planted_then_wrong_inside_and_right_outside() -> None:
+def test_mutant_applies_only_inside_its_block() -> None:
     timers = Timers()
     timers.row[0] = 10
     assert timers.take_expired(9) is None
@@ -53,7 +53,7 @@ def test_mutant_when_planted_then_wrong_inside_and_right_outside() -> None:
     assert timers.take_expired(9) is None
 
 
-def test_mutant_when_its_run_raises_then_the_product_is_right_again() -> None:
+def test_mutant_is_reverted_after_exception() -> None:
     right = Timers.take_expired
     with pytest.raises(KeyError), EXPIRED.planted():
         raise KeyError
@@ -61,7 +61,7 @@ def test_mutant_when_its_run_raises_then_the_product_is_right_again() -> None:
 
 
 @pytest.mark.parametrize("right", ["if earliest > then:", "earliest"])
-def test_mutant_when_its_line_is_gone_or_not_unique_then_it_says_so(right: str) -> None:
+def test_missing_or_ambiguous_snippet_is_rejected(right: str) -> None:
     mutant = Mutant("gone", "", Timers, "take_expired", right, "pass")
     with pytest.raises(LineGone, match="gone"), mutant.planted():
         pass

@@ -1,4 +1,4 @@
-"""The plugin's fixture and its seeds, without the options that only a topmost conftest may add."""
+"""Re-export the plugin's fixture and seed hook; only a top-level conftest may add its options."""
 
 from unisono.testing.plugin import cluster, pytest_generate_tests
 

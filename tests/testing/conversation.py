@@ -1,4 +1,4 @@
-"""Small programs that the tests of the simulated cluster run on it."""
+"""Small client programs and event helpers for the tests of the simulated cluster."""
 
 import asyncio
 
@@ -9,19 +9,19 @@ from unisono.testing import Process
 
 
 async def collect(group: unisono.Group, events: list[Event]) -> None:
-    """Append every event of the group until it is left."""
+    """Append the group's events to `events` until the client leaves the group."""
     async for event in group:
         events.append(event)
 
 
 async def listen(instance: Process, events: list[Event], *, reconnect: bool = True) -> None:
-    """A program that joins "x" and notes what it receives, until its daemon is lost."""
+    """Join group "x" and record its events."""
     async with unisono.connect(instance, reconnect=reconnect) as node, node.group("x") as group:
         await collect(group, events)
 
 
 async def chatter(instance: Process, events: list[Event], count: int, pause: float) -> None:
-    """As `listen`, and says `count` things from the first second on."""
+    """Join group "x", record its events, and send `count` messages after one second."""
     async with unisono.connect(instance, reconnect=True) as node, node.group("x") as group:
         async with asyncio.TaskGroup() as tasks:
             listening = tasks.create_task(collect(group, events))
@@ -34,15 +34,15 @@ async def chatter(instance: Process, events: list[Event], count: int, pause: flo
 
 
 def contents(events: list[Event]) -> list[bytes]:
-    """What was said."""
+    """Return the payloads of all messages."""
     return [event.data for event in events if isinstance(event, Message)]
 
 
 def views(events: list[Event]) -> list[tuple[int, ...]]:
-    """The node ids of each view."""
+    """Return the node IDs in each view."""
     return [tuple(m.node_id for m in event.members) for event in events if isinstance(event, View)]
 
 
 def gaps(events: list[Event]) -> int:
-    """How often the daemon was lost and found."""
+    """Return the number of reconnections."""
     return sum(isinstance(event, Gap) for event in events)

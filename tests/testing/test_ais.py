@@ -1,4 +1,4 @@
-"""Programs that use `unisono.ais` on a simulated cluster: as they are, in virtual time."""
+"""Tests of unmodified `unisono.ais` applications on a simulated cluster."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ MakeCluster = Callable[..., Cluster]
 
 
 class Counter:
-    """Adds one to a number that all nodes have, under a lock."""
+    """A client that repeatedly increments a shared counter under a lock."""
 
     def __init__(self) -> None:
         self.certain = self.tried = 0
@@ -25,7 +25,7 @@ class Counter:
                 try:
                     await self.step(session)
                 except ClusterError:
-                    continue  # the lock is lost, or the daemon
+                    continue  # The lock or the daemon was lost.
                 await asyncio.sleep(1)
 
     async def step(self, session: ais.Session) -> None:
@@ -44,7 +44,7 @@ async def read(instance: Process) -> int:
         return int(await table["value"])
 
 
-def test_counter_when_nodes_are_cut_off_and_daemons_die_then_no_certain_step_is_lost(
+def test_committed_increments_survive_partitions_and_crashes(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3, ais=True)
@@ -78,7 +78,7 @@ def test_counter_when_nodes_are_cut_off_and_daemons_die_then_no_certain_step_is_
     assert certain <= value <= tried
 
 
-def test_section_when_clocks_jump_then_expires_after_its_time(cluster: MakeCluster) -> None:
+def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
     c = cluster(3, ais=True)
 
     async def watch(instance: Process) -> list[float]:
@@ -102,7 +102,7 @@ def test_section_when_clocks_jump_then_expires_after_its_time(cluster: MakeClust
     assert [round(each) for each in c.run(main())] == [10, 10]
 
 
-def test_program_when_its_ais_daemon_starts_again_then_goes_on_and_others_are_told(
+def test_clients_recover_after_ais_daemon_restart(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3, ais=True)
@@ -128,7 +128,7 @@ def test_program_when_its_ais_daemon_starts_again_then_goes_on_and_others_are_to
     assert c.run(main()) == b"B"
 
 
-def test_process_when_of_another_user_then_refused(cluster: MakeCluster) -> None:
+def test_other_user_is_denied_access(cluster: MakeCluster) -> None:
     c = cluster(2, ais=True)
 
     async def main() -> CsError:
@@ -144,7 +144,7 @@ def test_process_when_of_another_user_then_refused(cluster: MakeCluster) -> None
     assert c.run(main()) is CsError.ACCESS
 
 
-def test_run_when_repeated_then_the_same_with_its_ais_daemons(cluster: MakeCluster) -> None:
+def test_run_with_ais_daemons_is_deterministic(cluster: MakeCluster) -> None:
     def digest() -> str:
         c = cluster(3, ais=True)
         counter = Counter()
@@ -162,7 +162,7 @@ def test_run_when_repeated_then_the_same_with_its_ais_daemons(cluster: MakeClust
     assert digest() == digest()
 
 
-def test_ais_when_there_is_no_daemon_then_says_so(cluster: MakeCluster) -> None:
+def test_connecting_without_ais_daemon_fails_clearly(cluster: MakeCluster) -> None:
     c = cluster(2)
 
     async def main() -> None:

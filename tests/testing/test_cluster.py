@@ -1,4 +1,4 @@
-"""The simulated cluster as users' tests see it: real client, virtual ring, faults, verdict."""
+"""Tests for the public `unisono.testing.Cluster` API."""
 
 import asyncio
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from unisono.testing import Cluster, Deadlock, Process, PropertyBroken
 MakeCluster = Callable[..., Cluster]
 
 
-def test_messages_when_three_send_at_once_then_ordered_alike_everywhere(
+def test_concurrent_messages_are_totally_ordered(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -35,7 +35,7 @@ def test_messages_when_three_send_at_once_then_ordered_alike_everywhere(
     assert contents(seen[0])[-60:] == contents(seen[1])[-60:] == last
 
 
-def test_messages_when_contents_are_equal_then_each_is_one(cluster: MakeCluster) -> None:
+def test_identical_payloads_are_all_delivered(cluster: MakeCluster) -> None:
     c = cluster(2)
 
     async def main() -> list[Any]:
@@ -50,7 +50,7 @@ def test_messages_when_contents_are_equal_then_each_is_one(cluster: MakeCluster)
 
 
 @pytest.mark.parametrize("size", [0, 1, 40_000, 1 << 20])
-def test_message_when_of_any_size_then_arrives_whole(cluster: MakeCluster, size: int) -> None:
+def test_message_of_any_size_arrives_intact(cluster: MakeCluster, size: int) -> None:
     c = cluster(2)
     data = bytes(range(256)) * (size // 256) + b"?" * (size % 256)
 
@@ -65,7 +65,7 @@ def test_message_when_of_any_size_then_arrives_whole(cluster: MakeCluster, size:
     assert event.data == data
 
 
-def test_partition_when_it_comes_then_each_side_has_a_view_and_healed_one(
+def test_partition_splits_views_and_heal_merges_them(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -87,7 +87,7 @@ def test_partition_when_it_comes_then_each_side_has_a_view_and_healed_one(
     assert set(merged.joined.values()) == {Reason.NODEUP}
 
 
-def test_status_when_in_the_minority_then_not_quorate(cluster: MakeCluster) -> None:
+def test_minority_partition_is_not_quorate(cluster: MakeCluster) -> None:
     c = cluster(3)
 
     async def main() -> None:
@@ -101,7 +101,7 @@ def test_status_when_in_the_minority_then_not_quorate(cluster: MakeCluster) -> N
     c.run(main())
 
 
-def test_cut_when_one_way_then_the_deaf_node_is_alone(cluster: MakeCluster) -> None:
+def test_one_way_cuts_isolate_the_receiving_node(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: list[Any] = []
 
@@ -117,7 +117,7 @@ def test_cut_when_one_way_then_the_deaf_node_is_alone(cluster: MakeCluster) -> N
     assert (2,) in views(seen)
 
 
-def test_crash_when_not_reconnecting_then_connection_lost(cluster: MakeCluster) -> None:
+def test_crash_raises_connection_lost_without_reconnect(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: list[Any] = []
 
@@ -134,7 +134,7 @@ def test_crash_when_not_reconnecting_then_connection_lost(cluster: MakeCluster) 
     assert views(seen) == [(2,)]
 
 
-def test_crash_when_reconnecting_then_gap_and_view(cluster: MakeCluster) -> None:
+def test_reconnect_after_crash_yields_gap_then_view(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: dict[int, list[Any]] = {1: [], 2: []}
 
@@ -152,12 +152,12 @@ def test_crash_when_reconnecting_then_gap_and_view(cluster: MakeCluster) -> None
     assert isinstance(gap, Gap)
     assert isinstance(view, View)
     assert gaps(seen[2]) == 1
-    # The same process comes back: its name is the one that it had.
+    # The process rejoins with the same node ID and process ID.
     assert view.members[-1] in seen[2][0].members
     assert views(seen[1])[-2:] == [(1,), (1, 2)]
 
 
-def test_stop_when_daemon_leaves_then_the_others_know_before_any_timeout(
+def test_stop_is_noticed_before_any_timeout(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -174,7 +174,7 @@ def test_stop_when_daemon_leaves_then_the_others_know_before_any_timeout(
     c.run(main())
 
 
-def test_pause_when_long_then_node_leaves_and_comes_back(cluster: MakeCluster) -> None:
+def test_paused_node_leaves_and_rejoins_on_resume(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: list[Any] = []
 
@@ -192,7 +192,7 @@ def test_pause_when_long_then_node_leaves_and_comes_back(cluster: MakeCluster) -
     c.run(main())
 
 
-def test_kill_when_process_dies_then_the_others_see_procdown(cluster: MakeCluster) -> None:
+def test_killed_process_is_reported_as_procdown(cluster: MakeCluster) -> None:
     c = cluster(2)
 
     async def main() -> None:
@@ -213,7 +213,7 @@ def test_kill_when_process_dies_then_the_others_see_procdown(cluster: MakeCluste
     c.run(main())
 
 
-def test_power_off_when_machine_goes_then_its_programs_end(cluster: MakeCluster) -> None:
+def test_power_off_kills_the_nodes_processes(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: list[Any] = []
 
@@ -232,7 +232,7 @@ def test_power_off_when_machine_goes_then_its_programs_end(cluster: MakeCluster)
     assert [len(members) for members in views(seen)] == [3, 1]
 
 
-def test_process_when_twice_in_one_group_then_exist_and_after_leaving_not(
+def test_process_can_join_a_group_only_once_at_a_time(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(2)
@@ -255,7 +255,7 @@ def test_process_when_twice_in_one_group_then_exist_and_after_leaving_not(
     c.run(main())
 
 
-def test_spawned_program_when_it_names_no_instance_then_its_machine_answers(
+def test_spawned_program_connects_to_its_own_node_by_default(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -275,7 +275,7 @@ def test_spawned_program_when_it_names_no_instance_then_its_machine_answers(
     assert found == [3, 1, 2]
 
 
-def test_spawned_program_when_it_fails_unawaited_then_the_run_does(cluster: MakeCluster) -> None:
+def test_unawaited_program_exception_fails_the_run(cluster: MakeCluster) -> None:
     async def program(_: object) -> None:
         raise LookupError("a bug of the program")
 
@@ -288,7 +288,7 @@ def test_spawned_program_when_it_fails_unawaited_then_the_run_does(cluster: Make
         c.run(main(c))
 
 
-def test_time_when_ten_minutes_are_slept_then_it_is_virtual(cluster: MakeCluster) -> None:
+def test_sleep_advances_virtual_time(cluster: MakeCluster) -> None:
     c = cluster(3)
 
     async def main() -> float:
@@ -296,10 +296,10 @@ def test_time_when_ten_minutes_are_slept_then_it_is_virtual(cluster: MakeCluster
         await asyncio.sleep(600)
         return asyncio.get_running_loop().time() - start
 
-    assert c.run(main()) == pytest.approx(600)  # a test has two minutes
+    assert c.run(main()) == pytest.approx(600)  # A real sleep would exceed the test timeout.
 
 
-def test_timeouts_of_the_client_when_daemon_sleeps_then_virtual_too(cluster: MakeCluster) -> None:
+def test_client_timeouts_use_virtual_time(cluster: MakeCluster) -> None:
     c = cluster(2)
 
     async def main() -> None:
@@ -315,7 +315,7 @@ def test_timeouts_of_the_client_when_daemon_sleeps_then_virtual_too(cluster: Mak
 
 
 def course(seed: int) -> tuple[str, list[list[Any]]]:
-    """A busy run: its digest, and what each of three programs received."""
+    """Run a workload with faults, and return the digest and the events of each client."""
     c = Cluster(3, seed=seed)
     seen: list[list[Any]] = [[], [], []]
 
@@ -336,7 +336,7 @@ def course(seed: int) -> tuple[str, list[list[Any]]]:
     return c.digest, seen
 
 
-def test_run_when_repeated_then_same_events_and_with_another_seed_others() -> None:
+def test_run_is_determined_by_its_seed() -> None:
     first, second, other = course(1), course(1), course(2)
     assert first == second
     assert gaps(first[1][1]) == 1
@@ -344,7 +344,7 @@ def test_run_when_repeated_then_same_events_and_with_another_seed_others() -> No
 
 
 @pytest.mark.long
-def test_reader_when_it_never_reads_then_its_daemon_drops_it(
+def test_daemon_disconnects_client_that_never_reads(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", Bounds(client_bytes=12 << 20))
@@ -359,7 +359,7 @@ def test_reader_when_it_never_reads_then_its_daemon_drops_it(
 
 
 @pytest.mark.long
-def test_reader_when_far_slower_than_a_flood_without_end_then_it_stays(
+def test_slow_reader_survives_endless_flood(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bounds = Bounds(slow_bytes=1 << 20, far_bytes=3 << 20, client_bytes=12 << 20)
@@ -389,11 +389,11 @@ def test_reader_when_far_slower_than_a_flood_without_end_then_it_stays(
 
     c.run(main())
     assert len(read) > 90
-    assert len(sent) < len(read) + 300  # what is on its way, and no more
+    assert len(sent) < len(read) + 300  # Only the buffered messages are outstanding.
 
 
 @pytest.mark.long
-def test_sender_when_reader_is_slow_then_waits_and_nothing_is_lost(cluster: MakeCluster) -> None:
+def test_slow_reader_throttles_sender_without_loss(cluster: MakeCluster) -> None:
     c = cluster(2)
     count = 200
 
@@ -419,12 +419,12 @@ def test_sender_when_reader_is_slow_then_waits_and_nothing_is_lost(cluster: Make
     assert c.run(main()) == count
 
 
-def test_run_when_a_test_waits_for_ever_then_stuck_and_says_where(cluster: MakeCluster) -> None:
+def test_hung_test_raises_deadlock_with_source_location(cluster: MakeCluster) -> None:
     c = cluster(2)
 
     async def main() -> None:
         async with c.connect(1) as node:
-            await node.replicated("never", Dict)  # there is no program on the other machine
+            await node.replicated("never", Dict)  # Hangs: the other node runs no replica.
 
     with pytest.raises(Deadlock, match="900 virtual seconds") as caught:
         c.run(main(), hours=0.25)
@@ -433,7 +433,7 @@ def test_run_when_a_test_waits_for_ever_then_stuck_and_says_where(cluster: MakeC
     assert repr(c) in notes
 
 
-def test_run_when_a_task_ignores_its_cancellation_then_ends_all_the_same(
+def test_run_ends_even_if_a_task_ignores_cancellation(
     cluster: MakeCluster,
 ) -> None:
     async def deaf(_: object) -> None:
@@ -450,7 +450,7 @@ def test_run_when_a_task_ignores_its_cancellation_then_ends_all_the_same(
     c.run(main(c))
 
 
-def test_run_when_it_fails_then_the_seed_is_told() -> None:
+def test_failure_note_includes_the_seed() -> None:
     c = Cluster(1, seed=77)
 
     async def main() -> None:
@@ -464,18 +464,18 @@ def test_run_when_it_fails_then_the_seed_is_told() -> None:
         c.run(again)
 
 
-def test_run_when_called_in_a_wrong_way_then_says_what_to_write(cluster: MakeCluster) -> None:
+def test_misuse_errors_show_the_correct_call(cluster: MakeCluster) -> None:
     async def main() -> None:
-        c.spawn(1, "program")  # type: ignore[arg-type]  # the mistake
+        c.spawn(1, "program")  # type: ignore[arg-type]  # Deliberate misuse.
 
     c = cluster(1)
     with pytest.raises(UsageError, match=r"write `run\(main\(\)\)`"):
-        c.run(main)  # type: ignore[arg-type]  # the mistake
+        c.run(main)  # type: ignore[arg-type]  # Deliberate misuse.
     with pytest.raises(UsageError, match=r"write `spawn\(node, program, ...\)`"):
         c.run(main())
 
 
-def test_run_when_the_cluster_itself_is_wrong_then_property_broken(
+def test_engine_bug_raises_property_broken(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     true_deliver = Stream._deliver
@@ -500,7 +500,7 @@ def test_run_when_the_cluster_itself_is_wrong_then_property_broken(
 
 
 async def replica(instance: Process, copies: dict[int, str], *, is_hasty: bool) -> None:
-    """Keeps one value. A hasty one believes itself before the group has ordered what it says."""
+    """Replicate one value. With `applies_early`, apply the local write before its delivery."""
     async with unisono.connect(instance) as node, node.group("x") as group:
         await asyncio.sleep(1)
         mine = f"from {instance.node}"
@@ -513,9 +513,7 @@ async def replica(instance: Process, copies: dict[int, str], *, is_hasty: bool) 
 
 
 @pytest.mark.parametrize("is_hasty", [False, True])
-def test_replicas_when_one_acts_before_delivery_then_they_diverge(
-    cluster: MakeCluster, is_hasty: bool
-) -> None:
+def test_replicas_diverge_if_applied_before_delivery(cluster: MakeCluster, is_hasty: bool) -> None:
     c = cluster(3)
     copies: dict[int, str] = {}
 

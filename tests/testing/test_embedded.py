@@ -1,4 +1,4 @@
-"""Programs with embedded members on simulated machines: unchanged, in virtual time."""
+"""Tests of unmodified `unisono.embedded` applications on a simulated cluster."""
 
 import asyncio
 
@@ -14,14 +14,14 @@ PEERS = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]
 
 
 class Shop:
-    """What the program on each machine sees."""
+    """A test application that records the views and messages seen on each node."""
 
     def __init__(self) -> None:
         self.views: dict[int, View] = {}
         self.orders: dict[int, list[bytes]] = {}
 
     async def run(self, instance: Process) -> None:
-        """The program."""
+        """Start an embedded member, send one message and record all events."""
         number = instance.node
         async with (
             unisono.embedded(
@@ -38,11 +38,11 @@ class Shop:
                     self.orders.setdefault(number, []).append(event.data)
 
     def members(self, number: int) -> list[int]:
-        """Whom the program there saw last."""
+        """Return the node IDs in the latest view on the given node."""
         return [member.node_id for member in self.views[number].members]
 
 
-def test_programs_when_one_is_killed_and_one_ends_then_seen_as_such(cluster: MakeCluster) -> None:
+def test_kill_and_clean_exit_have_different_leave_reasons(cluster: MakeCluster) -> None:
     shop, simulated = Shop(), cluster(3, daemons=False)
 
     async def main() -> None:
@@ -66,7 +66,7 @@ def test_programs_when_one_is_killed_and_one_ends_then_seen_as_such(cluster: Mak
     simulated.run(main())
 
 
-def test_commit_when_the_network_splits_then_certain_on_the_larger_side(
+def test_commit_succeeds_only_in_majority_partition(
     cluster: MakeCluster,
 ) -> None:
     simulated = cluster(3, daemons=False)
@@ -97,7 +97,7 @@ def test_commit_when_the_network_splits_then_certain_on_the_larger_side(
     assert outcomes == {1: "unknown", 2: "certain", 3: "certain"}
 
 
-def test_program_when_it_fits_no_machine_then_told_why(cluster: MakeCluster) -> None:
+def test_mismatched_embedded_member_raises_usage_error(cluster: MakeCluster) -> None:
     async def start(_instance: Process, *peers: str) -> None:
         async with unisono.embedded("shop", listen=peers[0], peers=peers, key_file="shop.key"):
             pass

@@ -1,4 +1,4 @@
-"""The replicas of examples/kv_store.py on a simulated cluster, with everything that breaks."""
+"""Test of examples/kv_store.py on a simulated cluster with random faults."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ NODES = 3
 
 
 class Copy:
-    """One replica, and the keys whose writes were done there."""
+    """One replica and the keys of the writes that it has committed."""
 
     def __init__(self, replica: unisono.Replica, store: Store) -> None:
         self.replica = replica
@@ -23,7 +23,7 @@ class Copy:
 
 
 async def run(instance: Process, copies: dict[int, Copy], random: Random) -> None:
-    """Keep a replica, with somebody who types; every other key is one's own, and written once."""
+    """Run a replica and write to it. Every second key is unique to this node and written once."""
     store = Store()
     async with (
         unisono.connect(instance, reconnect=True) as node,
@@ -39,7 +39,7 @@ async def run(instance: Process, copies: dict[int, Copy], random: Random) -> Non
 
 
 async def disturb(c: Cluster, random: Random) -> None:
-    """Half a minute in which everything breaks now and then."""
+    """Inject random faults for about 30 seconds, then repair them all."""
     for _ in range(8):
         await asyncio.sleep(random.random() * 8)
         node = random.randint(1, NODES)
@@ -65,11 +65,11 @@ async def disturb(c: Cluster, random: Random) -> None:
 
 
 @pytest.mark.parametrize(
-    # 114: all daemons die, and the replica that returns first has missed writes.
+    # With seed 114, all daemons crash and the first replica to return has missed writes.
     "seed",
     [0, 114, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))],
 )
-def test_replicas_when_everything_breaks_then_all_hold_all_that_was_done(seed: int) -> None:
+def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> None:
     c, random = Cluster(NODES, seed=seed), Random(f"{seed}/kv-store")
     copies: dict[int, Copy] = {}
 

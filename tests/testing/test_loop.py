@@ -1,4 +1,4 @@
-"""The loop in virtual time: jumps, order, and what it refuses."""
+"""Tests for the virtual-time event loop."""
 
 import asyncio
 import socket
@@ -26,7 +26,7 @@ def loop(scheduler: Scheduler) -> Iterator[VirtualLoop]:
     loop.close()
 
 
-def test_sleepers_when_many_then_wake_at_their_times(loop: VirtualLoop) -> None:
+def test_sleeping_tasks_wake_at_their_deadlines(loop: VirtualLoop) -> None:
     woken: list[tuple[float, int]] = []
 
     async def sleeper(seconds: int) -> None:
@@ -40,9 +40,7 @@ def test_sleepers_when_many_then_wake_at_their_times(loop: VirtualLoop) -> None:
     assert woken == [(seconds, seconds) for seconds in (1, 2, 30, 10_000)]
 
 
-def test_scheduler_call_when_it_wakes_a_task_then_time_waits_for_the_task(
-    loop: VirtualLoop, scheduler: Scheduler
-) -> None:
+def test_woken_task_runs_before_time_advances(loop: VirtualLoop, scheduler: Scheduler) -> None:
     seen: list[int] = []
 
     async def main() -> None:
@@ -58,9 +56,7 @@ def test_scheduler_call_when_it_wakes_a_task_then_time_waits_for_the_task(
     loop.run_until_complete(main())
 
 
-def test_program_when_it_spins_then_time_passes_all_the_same(
-    loop: VirtualLoop, scheduler: Scheduler
-) -> None:
+def test_busy_loop_advances_time(loop: VirtualLoop, scheduler: Scheduler) -> None:
     done: list[int] = []
     scheduler.at(SECOND // 10, done.append, 1)
 
@@ -71,7 +67,7 @@ def test_program_when_it_spins_then_time_passes_all_the_same(
     loop.run_until_complete(main())
 
 
-def test_tasks_when_in_a_set_then_iterated_in_one_order(loop: VirtualLoop) -> None:
+def test_sets_of_tasks_iterate_in_creation_order(loop: VirtualLoop) -> None:
     async def nothing() -> None:
         pass
 
@@ -85,7 +81,7 @@ def test_tasks_when_in_a_set_then_iterated_in_one_order(loop: VirtualLoop) -> No
     loop.run_until_complete(main())
 
 
-def test_function_when_meant_for_a_thread_then_called_at_once(loop: VirtualLoop) -> None:
+def test_to_thread_runs_inline(loop: VirtualLoop) -> None:
     async def main() -> None:
         assert await asyncio.to_thread(threading.current_thread) is threading.main_thread()
         with pytest.raises(ZeroDivisionError):
@@ -94,7 +90,7 @@ def test_function_when_meant_for_a_thread_then_called_at_once(loop: VirtualLoop)
     loop.run_until_complete(main())
 
 
-def test_socket_when_asked_for_then_refused(loop: VirtualLoop) -> None:
+def test_real_sockets_are_rejected(loop: VirtualLoop) -> None:
     one, other = socket.socketpair()
     with one, other, pytest.raises(UsageError, match="real sockets"):
         loop.add_reader(one, lambda: None)
@@ -109,7 +105,7 @@ async def for_long() -> None:
 
 
 @pytest.mark.parametrize("main", [forever, for_long])
-def test_loop_when_there_is_no_end_then_stuck(
+def test_endless_wait_raises_deadlock(
     loop: VirtualLoop, main: Callable[[], Coroutine[None, None, None]]
 ) -> None:
     task = loop.create_task(main())

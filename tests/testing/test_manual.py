@@ -1,4 +1,4 @@
-"""The page for users and the example's tests, run as a user runs them: pytest with the plugin."""
+"""Run the tests from the how-to guide and the examples under pytest, as a user would."""
 
 import re
 import subprocess
@@ -17,7 +17,7 @@ PLACE = re.compile(r"at [\d.]+ virtual seconds of Cluster\(3, seed=1\)")
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
-    """A directory with the files of the page."""
+    """Return a directory that contains the files shown in the guide."""
     for _, name, text in BATCH.findall(PAGE.read_text()):
         (tmp_path / name).write_text(dedent(text))
     (tmp_path / "pytest.ini").write_text("[pytest]\npythonpath = .\n")
@@ -30,17 +30,18 @@ def run_pytest(directory: Path, *arguments: str) -> subprocess.CompletedProcess[
 
 
 @pytest.mark.long
-def test_page_when_followed_then_its_test_passes_with_every_seed(project: Path) -> None:
+def test_guide_example_passes_with_every_seed(project: Path) -> None:
     done = run_pytest(project, "--cluster-seeds", "10")
     assert done.returncode == 0, done.stdout
     assert "10 passed" in done.stdout
     (name,) = re.findall(r"def (test_\w+)", (project / "test_duty.py").read_text())
-    done = run_pytest(project, f"test_duty.py::{name}[seed7]")  # as pytest tells of a failed one
+    # Use the test ID that pytest prints for a failure.
+    done = run_pytest(project, f"test_duty.py::{name}[seed7]")
     assert "1 passed" in done.stdout
 
 
 @pytest.mark.long
-def test_page_when_its_mistake_is_made_then_the_report_is_as_it_says(project: Path) -> None:
+def test_guide_bug_produces_the_documented_report(project: Path) -> None:
     duty = project / "duty.py"
     right = 'await group.send(b"I do it")'
     assert right in duty.read_text()
@@ -55,7 +56,7 @@ def test_page_when_its_mistake_is_made_then_the_report_is_as_it_says(project: Pa
 
 
 @pytest.mark.long
-def test_example_when_its_tests_are_run_then_they_pass() -> None:
+def test_example_tests_pass() -> None:
     plugin = ["-p", "unisono.testing.plugin", "--cluster-seeds", "3"]
     done = run_pytest(ROOT, *plugin, "examples/tests")
     assert done.returncode == 0, done.stdout
@@ -63,7 +64,7 @@ def test_example_when_its_tests_are_run_then_they_pass() -> None:
 
 
 @pytest.mark.long
-def test_run_when_strings_hash_otherwise_then_the_digest_is_the_same() -> None:
+def test_digest_is_independent_of_python_hash_seed() -> None:
     program = "from tests.testing.test_cluster import course; print(course(3))"
     outputs = {
         subprocess.run(

@@ -1,4 +1,4 @@
-"""`unisono.replicate` on a simulated cluster: copies, failures of the program itself, its end."""
+"""Tests of `unisono.replicate` on a simulated cluster: state transfer and application errors."""
 
 import asyncio
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ MEGABYTE = 1_000_000
 
 
 class Words:
-    """A state that does not like one word."""
+    """A list of words that rejects the operation b"no"."""
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
@@ -30,7 +30,7 @@ class Words:
 
 
 @pytest.mark.long
-def test_newcomer_when_the_state_is_large_then_gets_it_while_others_write() -> None:
+def test_large_state_transfer_completes_during_writes() -> None:
     c = Cluster(2, seed=1)
     states = {1: Words(), 2: Words()}
     synced: list[unisono.Synced] = []
@@ -66,7 +66,7 @@ def test_newcomer_when_the_state_is_large_then_gets_it_while_others_write() -> N
     assert synced[-1].copied_to
 
 
-def test_program_when_the_state_raises_then_gets_that_error() -> None:
+def test_exception_in_apply_propagates_to_caller() -> None:
     c = Cluster(1, seed=1)
     replicas: list[unisono.Replica] = []
 

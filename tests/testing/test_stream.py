@@ -1,4 +1,4 @@
-"""The simulated socket: space, watching, the end of either side, as unix(7) and loops have it."""
+"""Tests for the simulated socket's buffering, readiness callbacks and shutdown."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,7 +11,7 @@ from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, SimulatedS
 
 
 class Wires:
-    """A stream, and what happens at its ends; nothing moves until `settle`."""
+    """A simulated socket and a record of its daemon's end. Nothing moves until `settle`."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
@@ -36,7 +36,7 @@ class Wires:
         return bytes(space[: self.stream.recv_into(space)])
 
     def watch(self) -> list[bytes]:
-        """Read all that arrives, from now on; the end is b"", and reading stops with it."""
+        """Return a list that collects all further reads, ending with b"" at end of stream."""
         seen: list[bytes] = []
 
         def on_readable() -> None:
@@ -51,7 +51,7 @@ class Wires:
 SEND = stream_protocol.encode_send(bytes(100_000))
 
 
-def test_input_when_watched_then_told_and_when_not_then_it_waits() -> None:
+def test_input_is_reported_only_while_watched() -> None:
     wires = Wires()
     wires.stream.send(b"early")
     wires.settle()
@@ -71,7 +71,7 @@ def test_input_when_watched_then_told_and_when_not_then_it_waits() -> None:
     assert len(seen) == 3
 
 
-def test_output_when_the_daemon_does_not_read_then_full_and_told_of_space() -> None:
+def test_full_socket_blocks_until_daemon_reads() -> None:
     spaces: list[bool] = []
     wires = Wires()
     stream = wires.stream
@@ -96,7 +96,7 @@ def test_output_when_the_daemon_does_not_read_then_full_and_told_of_space() -> N
     assert wires.frames == [SEND] * 5
 
 
-def test_output_when_in_pieces_then_frames_leave_whole() -> None:
+def test_partial_writes_are_reassembled_into_frames() -> None:
     wires = Wires()
     assert wires.stream.sendmsg([SEND[:3], SEND[3:50]], (), 0) == 50
     wires.settle()
@@ -106,7 +106,7 @@ def test_output_when_in_pieces_then_frames_leave_whole() -> None:
     assert wires.frames == [SEND, stream_protocol.encode_leave()]
 
 
-def test_daemon_when_it_ends_then_what_it_wrote_comes_first_and_writes_fail() -> None:
+def test_daemon_close_delivers_pending_data_and_fails_writes() -> None:
     wires = Wires()
     spaces: list[bool] = []
 
@@ -129,7 +129,7 @@ def test_daemon_when_it_ends_then_what_it_wrote_comes_first_and_writes_fail() ->
     assert spaces == [True]
 
 
-def test_program_when_it_closes_then_the_daemon_learns_after_what_was_written() -> None:
+def test_client_close_reaches_daemon_after_pending_data() -> None:
     wires = Wires()
     wires.stream.sendmsg([SEND], (), 0)
     wires.stream.close()
@@ -141,7 +141,7 @@ def test_program_when_it_closes_then_the_daemon_learns_after_what_was_written() 
     assert wires.stream.unwanted_bytes == 0
 
 
-def test_process_when_killed_then_its_end_reads_the_end_at_once() -> None:
+def test_kill_signals_end_of_stream_immediately() -> None:
     wires = Wires()
     seen = wires.watch()
     wires.stream.send(b"unread")

@@ -1,4 +1,4 @@
-"""What views, messages and commits are worth on a ring that breaks: real client, virtual ring."""
+"""Tests for the quorum flag of views and the guarantees of commits during ring changes."""
 
 import asyncio
 from collections.abc import Callable
@@ -20,11 +20,11 @@ async def listen(instance: Process, seen: list[unisono.View | Message]) -> None:
 
 
 def quorum(seen: list[unisono.View | Message]) -> list[tuple[int, bool | None]]:
-    """Members and verdict of each view."""
+    """Return the member count and quorum flag of each view."""
     return [(len(event.members), event.quorate) for event in seen if isinstance(event, View)]
 
 
-def test_views_when_the_network_splits_then_say_who_has_quorum(cluster: MakeCluster) -> None:
+def test_views_report_quorum_during_partition(cluster: MakeCluster) -> None:
     c = cluster(3)
     seen: dict[int, list[unisono.View | Message]] = {node: [] for node in c.nodes}
 
@@ -39,11 +39,11 @@ def test_views_when_the_network_splits_then_say_who_has_quorum(cluster: MakeClus
 
     c.run(main())
     assert quorum(seen[1])[-3:] == [(3, True), (1, False), (3, True)]
-    # A majority never hears that it has none, however often its ring changes.
+    # The majority never sees an inquorate view, even while its ring changes.
     assert quorum(seen[2])[-3:] == [(3, True), (2, True), (3, True)]
 
 
-def test_view_when_a_node_without_members_goes_then_only_the_verdict_is_news(
+def test_quorum_change_without_membership_change_yields_a_view(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -64,7 +64,7 @@ def test_view_when_a_node_without_members_goes_then_only_the_verdict_is_news(
     assert not any(view.joined or view.left for view in seen[1:] if isinstance(view, View))
 
 
-def test_commits_when_the_network_splits_under_way_then_the_others_have_what_was_done(
+def test_commits_before_a_partition_reach_the_majority(
     cluster: MakeCluster,
 ) -> None:
     c = cluster(3)
@@ -100,7 +100,7 @@ def test_commits_when_the_network_splits_under_way_then_the_others_have_what_was
         assert got[: len(done)] == done
 
 
-def test_commit_when_the_daemon_hangs_then_waits_for_it(cluster: MakeCluster) -> None:
+def test_commit_waits_for_paused_daemon(cluster: MakeCluster) -> None:
     c = cluster(3)
 
     async def main() -> None:

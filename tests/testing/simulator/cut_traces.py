@@ -1,4 +1,4 @@
-"""Legal and broken traces of nodes that do not hear each other."""
+"""Valid and invalid traces for the checkers of quorum under link cuts."""
 
 from collections.abc import Sequence
 

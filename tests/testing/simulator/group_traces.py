@@ -1,4 +1,4 @@
-"""Legal and broken traces of closed process groups and their settings."""
+"""Valid and invalid traces for the process group and settings checkers."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Runs in which nobody sends and only verdicts about the quorum are judged; others take longer."""
+"""Fast simulator runs that have no workload and check only quorum decisions."""
 
 from dataclasses import replace
 
@@ -10,7 +10,7 @@ from unisono.testing._simulator.trace import Listener
 
 
 def voting_plan(seed: int) -> Plan:
-    """What the seed draws, with votes and without clients; every other one is all partitions."""
+    """Return the seed's plan with votequorum and no clients. Odd seeds use only partitions."""
     plan = draw_plan(Request(seed, stack=SERVICES))
     if seed % 2 or is_byzantine(plan.faults, is_secure=False):
         plan = draw_plan(Request(seed, stack=SERVICES, profile="regroups"))
@@ -18,6 +18,6 @@ def voting_plan(seed: int) -> Plan:
 
 
 def run_votes(plan: Plan, watcher: Listener | None = None) -> Outcome:
-    """From start to verdict."""
+    """Run the plan with only the liveness and group checkers."""
     checkers = [Liveness(), *group_checkers(plan.quorum)]
     return run_plan(plan, watcher, checkers=checkers)

@@ -1,4 +1,4 @@
-"""Legal and broken traces of the ring: views, order, delivery."""
+"""Valid and invalid traces for the ring's membership, ordering and delivery checkers."""
 
 from tests.testing.simulator.traces import (
     BOTH_IN_R1,

@@ -1,4 +1,4 @@
-"""Legal and broken traces of the secure transport."""
+"""Valid and invalid traces for the secure transport checkers."""
 
 from collections.abc import Sequence
 

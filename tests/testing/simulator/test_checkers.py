@@ -1,4 +1,4 @@
-"""Each checker fires on a trace that breaks its property, and is silent on a legal one."""
+"""Tests that each checker rejects traces that violate its property and accepts valid ones."""
 
 from collections.abc import Sequence
 
@@ -27,42 +27,38 @@ BROKEN = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records
 
 
 @in_one_test("checker, records", LEGAL.values())
-def test_checker_when_the_trace_is_legal_then_is_silent(
-    checker: Checker, records: Sequence[Record | Fact]
-) -> None:
+def test_checkers_accept_valid_traces(checker: Checker, records: Sequence[Record | Fact]) -> None:
     judge(checker, records)
 
 
 @in_one_test("checker, records", BROKEN.values())
-def test_checker_when_its_property_is_broken_then_fires(
-    checker: Checker, records: Sequence[Record | Fact]
-) -> None:
+def test_checkers_reject_invalid_traces(checker: Checker, records: Sequence[Record | Fact]) -> None:
     with pytest.raises(Violation) as caught:
         judge(checker, records)
     assert caught.value.name == checker.name
 
 
-def test_checkers_when_listed_then_each_has_a_legal_and_a_broken_trace() -> None:
+def test_every_checker_has_a_valid_and_an_invalid_trace() -> None:
     names = {checker.name for checker in all_checkers()}
     assert {checker.name for checker, _ in LEGAL.values()} == names
     assert {checker.name for checker, _ in BROKEN.values()} == names
 
 
-def test_checkers_when_listed_then_none_is_forgotten() -> None:
+def test_all_checkers_lists_every_checker_class() -> None:
     listed = {type(checker) for checker in all_checkers()}
     assert {kind for kind in _kinds(Checker) if kind.name} == listed
 
 
 def _kinds(base: type[Checker]) -> set[type[Checker]]:
-    """All classes below it."""
+    """Return all direct and indirect subclasses of `base`."""
     return {kind for each in base.__subclasses__() for kind in (each, *_kinds(each))}
 
 
-def test_checkers_when_listed_then_every_numbered_property_is_judged() -> None:
+def test_every_numbered_property_has_a_checker() -> None:
     judged = {number for each in all_checkers() for number, _ in each.properties}
     assert {f"P{number}" for number in range(1, 24)} <= judged
 
 
-def test_robustness_checkers_when_listed_then_are_few_of_all() -> None:
+def test_robustness_checkers_cover_only_bounds_and_liveness() -> None:
     names = [checker.name for checker in robustness_checkers()]
     assert names == ["bounded queues", "bounded memory", "liveness"]

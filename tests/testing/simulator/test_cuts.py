@@ -1,7 +1,8 @@
-"""Some nodes stop to hear others, in one direction or both: who serves, and who says so.
+"""Tests of quorum when links between particular nodes are cut in one or both directions.
 
-A short part runs always; every choice of one and of two directions among three to five nodes
-takes minutes. A test has few cuts, so that its time-out means something on slow machines.
+Trying every combination of one or two cuts among three to five nodes takes minutes, so the quick
+suite runs only a sample. The combinations are split into small batches to stay within the per-test
+timeout on slow machines.
 """
 
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ STACKS = pytest.mark.parametrize("is_secure", [False, True], ids=["udpu", "ust"]
 
 
 def parts(count: int, most: int) -> Iterator[object]:
-    """All cuts of one to `most` directions, in parts with a name."""
+    """Yield all combinations of up to `maximum` cuts, in batches of pytest parameters."""
     cuts = list(one_way_cuts(count, most))
     for start in range(0, len(cuts), CUTS_PER_TEST):
         part = cuts[start : start + CUTS_PER_TEST]
@@ -29,7 +30,7 @@ def run_all(count: int, cuts: list[tuple[Cut, ...]], *, is_secure: bool) -> None
         run_cuts(count, cut, is_secure=is_secure)
 
 
-def test_cuts_when_listed_then_all_are_there_and_majorities_are_known() -> None:
+def test_cut_enumeration_and_majority_detection() -> None:
     assert [len(list(one_way_cuts(count, 2))) for count in (3, 4, 5)] == [21, 78, 210]
     one, two, three = map(NodeId, (1, 2, 3))
     assert has_majority(3, [(one, two)])
@@ -37,14 +38,14 @@ def test_cuts_when_listed_then_all_are_there_and_majorities_are_known() -> None:
 
 
 @STACKS
-def test_three_nodes_when_one_direction_is_cut_then_one_majority_serves(is_secure: bool) -> None:
+def test_three_nodes_keep_one_quorate_majority_after_one_way_cut(is_secure: bool) -> None:
     run_all(3, list(one_way_cuts(3, 1))[::3], is_secure=is_secure)
 
 
 @pytest.mark.long
 @STACKS
 @pytest.mark.parametrize(("count", "cuts"), [*parts(3, 2), *parts(4, 1), *parts(5, 1)])
-def test_nodes_when_directions_are_cut_then_one_majority_serves(
+def test_one_majority_stays_quorate_after_link_cuts(
     count: int, cuts: list[tuple[Cut, ...]], is_secure: bool
 ) -> None:
     run_all(count, cuts, is_secure=is_secure)
@@ -53,7 +54,7 @@ def test_nodes_when_directions_are_cut_then_one_majority_serves(
 @pytest.mark.slow
 @STACKS
 @pytest.mark.parametrize(("count", "cuts"), [*parts(4, 2), *parts(5, 2)])
-def test_nodes_when_any_two_directions_are_cut_then_one_majority_serves(
+def test_one_majority_stays_quorate_after_any_two_cuts(
     count: int, cuts: list[tuple[Cut, ...]], is_secure: bool
 ) -> None:
     run_all(count, cuts, is_secure=is_secure)

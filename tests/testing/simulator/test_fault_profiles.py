@@ -1,4 +1,4 @@
-"""Fault profiles: what their files say, and what a wrong file is told."""
+"""Tests for loading, selecting and validating fault profiles."""
 
 from random import Random
 
@@ -33,7 +33,7 @@ doze = 1
 """
 
 
-def test_load_fault_profile_when_read_then_every_kind_of_fault_is_in_one_of_them() -> None:
+def test_every_fault_generator_is_used_by_a_profile() -> None:
     kinds = load_fault_profiles()
     assert [kind.name for kind in kinds] == sorted(kind.name for kind in kinds)
     assert len(kinds) >= 10
@@ -44,7 +44,7 @@ def test_load_fault_profile_when_read_then_every_kind_of_fault_is_in_one_of_them
     assert large.weight == 0
 
 
-def test_draw_fault_profile_when_drawn_then_by_weight_and_the_same_for_the_same_dice() -> None:
+def test_profile_selection_is_weighted_and_deterministic() -> None:
     random = Random(1)
     drawn = [draw_fault_profile(random).name for _ in range(2_000)]
     random = Random(1)
@@ -55,7 +55,7 @@ def test_draw_fault_profile_when_drawn_then_by_weight_and_the_same_for_the_same_
     assert share == pytest.approx(weights["crashes"] / weights["calm"], rel=0.5)
 
 
-def test_draw_fault_profile_when_named_then_is_that_one_and_the_dice_fall_as_often() -> None:
+def test_naming_a_profile_consumes_the_same_randomness() -> None:
     one, two = Random(1), Random(1)
     assert draw_fault_profile(one, "large").name == "large"
     draw_fault_profile(two)
@@ -66,7 +66,7 @@ def test_draw_fault_profile_when_named_then_is_that_one_and_the_dice_fall_as_oft
         draw_fault_profile(one, "mild")
 
 
-def test_draw_fault_profile_when_for_a_stack_then_its_own_kinds_are_among_those_drawn() -> None:
+def test_stack_specific_profiles_are_selected_for_their_stack() -> None:
     own = {kind.name for kind in load_fault_profiles() if kind.stack == "secure"}
     assert own == {"assault", "endurance", "keys", "links", "secure_attacks"}
     random = Random(1)
@@ -75,7 +75,7 @@ def test_draw_fault_profile_when_for_a_stack_then_its_own_kinds_are_among_those_
     assert "crashes" in drawn
 
 
-def test_read_fault_profile_when_good_then_has_what_it_says_and_the_usual_besides() -> None:
+def test_profile_is_parsed_with_defaults_for_missing_keys() -> None:
     kind = read_fault_profile("test", GOOD)
     assert (kind.nodes, kind.token_ms, kind.faults) == ((1, 3), (200,), (0, 5))
     assert kind.generators == (("crash", 3), ("rain", 1))
@@ -114,7 +114,7 @@ def test_read_fault_profile_when_good_then_has_what_it_says_and_the_usual_beside
         ('summary = "A test."', 'summary = ""', "test.toml: summary: expected a non-empty string"),
     ],
 )
-def test_read_fault_profile_when_wrong_then_names_file_key_and_what_is_allowed(
+def test_invalid_profile_error_names_file_key_and_allowed_values(
     good: str, bad: str, text: str
 ) -> None:
     assert GOOD.count(good) == 1

@@ -1,4 +1,4 @@
-"""Faults: what each of them does to nodes and links, and what a plan of them looks like."""
+"""Tests for the effect of each fault on nodes and links, and for fault planning."""
 
 from dataclasses import replace
 from random import Random
@@ -103,7 +103,7 @@ def records(cluster: Cluster, kind: type) -> list[Any]:
 
 
 def be_well(cluster: Cluster, sends: bool = True) -> None:
-    """The faults are over: everybody finds everybody, and is heard."""
+    """Clear all faults and check that the cluster converges and delivers new messages."""
     deadline = cluster.calm(QUIET)
     assert cluster.run_until_together(deadline)
     if cluster.is_byzantine:
@@ -114,14 +114,14 @@ def be_well(cluster: Cluster, sends: bool = True) -> None:
     cluster.conclude()
 
 
-# -- daemons that die -----------------------------------------------------------------------------
+# -- crashes ---------------------------------------------------------------------------------------
 
 
 def ear(node: NodeId, heard: list[tuple[NodeId, bytes]]) -> Inlet:
     return lambda data, source: heard.append((node, data))
 
 
-def test_kill_in_send_when_it_multicasts_then_only_the_first_copies_leave() -> None:
+def test_kill_in_send_transmits_only_a_prefix_of_the_multicast() -> None:
     prefixes: set[tuple[tuple[NodeId, bytes], ...]] = set()
     for choice in range(8):
         cluster = build()
@@ -145,7 +145,7 @@ def test_kill_in_send_when_it_multicasts_then_only_the_first_copies_leave() -> N
     }
 
 
-def test_kill_in_send_when_the_multicast_is_real_then_the_others_agree_about_it() -> None:
+def test_survivors_agree_on_partially_sent_multicast() -> None:
     for choice in range(12):
         cluster = build(ONE, TWO, THREE, FOUR)
         cluster.kill_in_send(ONE, 0, choice)
@@ -157,7 +157,7 @@ def test_kill_in_send_when_the_multicast_is_real_then_the_others_agree_about_it(
 
 
 @pytest.mark.parametrize("state", ["gather", "commit", "recovery", SYNC])
-def test_kill_in_state_when_the_ring_changes_then_dies_in_that_state(state: str) -> None:
+def test_kill_in_state_crashes_node_in_that_state(state: str) -> None:
     cluster = build()
     crashed = records(cluster, trace.Crashed)
     cluster.kill_in_state(TWO, state, 0, 5 * SECOND)
@@ -173,7 +173,7 @@ def test_kill_in_state_when_the_ring_changes_then_dies_in_that_state(state: str)
         if node.crash_after is not None:
             seen.append(node.totem.state.value)
 
-    node._look_at_trap = watch  # type: ignore[method-assign]  # listens, and does the same
+    node._look_at_trap = watch  # type: ignore[method-assign]  # Spy on the method.
     cluster.kill(THREE)
     cluster.run_until(cluster.now + 3 * SECOND)
     assert [record.who.node for record in crashed] == [THREE, TWO]
@@ -181,7 +181,7 @@ def test_kill_in_state_when_the_ring_changes_then_dies_in_that_state(state: str)
     be_well(cluster)
 
 
-def test_kill_in_state_when_the_time_is_over_then_lives_on() -> None:
+def test_kill_in_state_expires() -> None:
     cluster = build()
     cluster.kill_in_state(TWO, "gather", 0, 100 * MS)
     cluster.run_until(cluster.now + 200 * MS)
@@ -190,7 +190,7 @@ def test_kill_in_state_when_the_time_is_over_then_lives_on() -> None:
     assert cluster.nodes[TWO].running
 
 
-def test_start_when_it_runs_then_it_is_spared() -> None:
+def test_start_cancels_pending_crash() -> None:
     cluster = build()
     for threaten in (
         lambda: cluster.kill_within(TWO, 0),
@@ -204,11 +204,11 @@ def test_start_when_it_runs_then_it_is_spared() -> None:
         assert cluster.nodes[TWO].running
 
 
-# -- stores ---------------------------------------------------------------------------------------
+# -- stable storage --------------------------------------------------------------------------------
 
 
 def churned() -> Cluster:
-    """Node 1 made some rings, and nobody is on one of them any more."""
+    """Return a cluster in which node 1 has created several rings, none of them still in use."""
     cluster = build()
     for _ in range(3):
         cluster.kill(TWO)
@@ -220,7 +220,7 @@ def churned() -> Cluster:
     return cluster
 
 
-def test_start_with_an_old_store_when_nobody_remembers_then_an_old_number_is_found() -> None:
+def test_old_store_yields_earlier_ring_sequence() -> None:
     cluster = churned()
     booted = records(cluster, trace.Booted)
     last = cluster.nodes[ONE].stored_ring_seq
@@ -231,7 +231,7 @@ def test_start_with_an_old_store_when_nobody_remembers_then_an_old_number_is_fou
     be_well(cluster)
 
 
-def test_start_with_an_old_store_when_a_replay_is_to_come_then_the_store_is_kept() -> None:
+def test_store_is_kept_while_replays_are_in_flight() -> None:
     cluster = churned()
     booted = records(cluster, trace.Booted)
     cluster.set_network(replay=1.0, replay_ns=60 * SECOND)
@@ -241,7 +241,7 @@ def test_start_with_an_old_store_when_a_replay_is_to_come_then_the_store_is_kept
     be_well(cluster)
 
 
-def test_start_without_a_store_when_others_are_on_its_ring_then_only_at_any_price() -> None:
+def test_losing_store_of_an_active_ring_requires_force() -> None:
     cluster = build()
     booted = records(cluster, trace.Booted)
     cluster.kill(ONE)
@@ -258,7 +258,7 @@ def test_start_without_a_store_when_others_are_on_its_ring_then_only_at_any_pric
 
 
 def token_lost(cluster: Cluster, node: NodeId, most: int) -> int:
-    """Nanoseconds until `node` misses the token after all others died."""
+    """Kill all other nodes and return the nanoseconds until `node` detects token loss."""
     begin = cluster.now
     cluster.world.log_events.clear()
     for other in cluster.nodes:
@@ -270,19 +270,19 @@ def token_lost(cluster: Cluster, node: NodeId, most: int) -> int:
 
 
 @pytest.mark.parametrize(("rate", "least", "most"), [(100_000, 130, 184), (-100_000, 180, 224)])
-def test_drift_when_a_clock_is_wrong_then_time_outs_are(rate: int, least: int, most: int) -> None:
+def test_clock_drift_scales_timeouts(rate: int, least: int, most: int) -> None:
     cluster = build()
     cluster.drift(TWO, rate)
     assert least * MS < token_lost(cluster, TWO, SECOND) < most * MS
 
 
-def test_leap_when_a_clock_jumps_then_what_was_far_off_is_due() -> None:
+def test_clock_leap_expires_timers_early() -> None:
     cluster = build()
     cluster.leap(TWO, 150 * MS)
     assert token_lost(cluster, TWO, SECOND) < 60 * MS
 
 
-def test_freeze_when_the_clock_stops_too_then_nobody_notices_at_home() -> None:
+def test_frozen_node_does_not_detect_its_pause() -> None:
     cluster = build()
     log_events = cluster.world.log_events
     for stop, noticed in ((cluster.pause, True), (cluster.freeze, False)):
@@ -295,7 +295,7 @@ def test_freeze_when_the_clock_stops_too_then_nobody_notices_at_home() -> None:
         be_well(cluster)
 
 
-def test_slow_when_a_process_is_slow_then_each_datagram_waits_for_the_one_before() -> None:
+def test_slow_node_processes_datagrams_serially() -> None:
     cluster = build()
     cluster.slow(TWO, 1_000)
     delivered = records(cluster, trace.Delivered)
@@ -310,7 +310,7 @@ def test_slow_when_a_process_is_slow_then_each_datagram_waits_for_the_one_before
     be_well(cluster)
 
 
-def test_slow_when_it_ends_then_what_waits_is_read_at_once() -> None:
+def test_backlog_is_read_immediately_after_slowdown_ends() -> None:
     cluster = build()
     cluster.slow(TWO, 1_000)
     for _ in range(30):
@@ -324,7 +324,7 @@ def test_slow_when_it_ends_then_what_waits_is_read_at_once() -> None:
 # -- configuration --------------------------------------------------------------------------------
 
 
-def test_configure_when_a_file_lacks_a_node_then_not_before_the_next_start() -> None:
+def test_nodelist_change_takes_effect_at_next_start() -> None:
     cluster = build()
     cluster.configure(THREE, 0, (ONE,))
     cluster.run_until(cluster.now + SECOND)
@@ -338,7 +338,7 @@ def test_configure_when_a_file_lacks_a_node_then_not_before_the_next_start() -> 
     be_well(cluster)
 
 
-def test_configure_when_time_outs_differ_then_the_impatient_gives_up_first() -> None:
+def test_node_uses_its_own_configured_token_timeout() -> None:
     cluster = build()
     cluster.kill(TWO)
     cluster.configure(TWO, 2_000, ())
@@ -348,21 +348,21 @@ def test_configure_when_time_outs_differ_then_the_impatient_gives_up_first() -> 
     assert token_lost(cluster, TWO, 3 * SECOND) > SECOND
 
 
-def test_calm_when_a_daemon_still_has_an_old_file_then_it_starts_again() -> None:
+def test_clear_faults_restarts_daemon_with_stale_configuration() -> None:
     cluster = build()
     cluster.kill(THREE)
     cluster.configure(THREE, 0, (ONE,))
     cluster.start(THREE)
     cluster.pause(THREE)
-    cluster.leave(THREE)  # not heard: it sleeps
+    cluster.leave(THREE)  # Ignored, because the daemon is paused.
     cluster.configure(THREE, 0, ())
     be_well(cluster)
 
 
-# -- lies -----------------------------------------------------------------------------------------
+# -- Byzantine faults ------------------------------------------------------------------------------
 
 
-def test_twin_when_it_runs_then_two_processes_have_one_name_until_the_calm() -> None:
+def test_twin_shares_node_id_until_faults_are_cleared() -> None:
     cluster = build(honest=False)
     booted, crashed = records(cluster, trace.Booted), records(cluster, trace.Crashed)
     cluster.twin(TWO)
@@ -375,7 +375,7 @@ def test_twin_when_it_runs_then_two_processes_have_one_name_until_the_calm() -> 
     be_well(cluster)
 
 
-def test_lies_when_told_then_they_arrive_and_never_raise() -> None:
+def test_byzantine_datagrams_raise_no_exception() -> None:
     random = Random(1)
     cluster = Cluster(
         (ONE, TWO, THREE), seed="lies", settings=ring_settings(200), options=QUIET, checkers=[]
@@ -423,7 +423,7 @@ def do(cluster: Cluster, node: NodeId, verb: str, *sizes: int, doze_ns: int = 0)
     cluster.ipc[node].do(action, cluster.mint)
 
 
-def test_doze_when_a_client_is_far_behind_then_its_daemon_is_paced_until_it_reads() -> None:
+def test_lagging_client_throttles_its_daemon_until_it_reads() -> None:
     cluster = build_with_clients()
     core = cluster.nodes[TWO].core
     assert core is not None
@@ -440,7 +440,7 @@ def test_doze_when_a_client_is_far_behind_then_its_daemon_is_paced_until_it_read
     cluster.conclude()
 
 
-def test_doze_when_a_client_sleeps_on_then_the_ring_goes_on_and_it_is_disconnected() -> None:
+def test_stalled_client_is_disconnected_without_blocking_the_ring() -> None:
     cluster = build_with_clients()
     ended = records(cluster, trace.ClientEnded)
     do(cluster, TWO, "doze", doze_ns=10 * SECOND)
@@ -452,7 +452,7 @@ def test_doze_when_a_client_sleeps_on_then_the_ring_goes_on_and_it_is_disconnect
     cluster.conclude()
 
 
-def test_doze_when_the_client_dies_asleep_then_it_sends_nothing_later() -> None:
+def test_client_killed_while_stalled_sends_nothing() -> None:
     cluster = build_with_clients()
     sent = records(cluster, trace.GroupSent)
     do(cluster, TWO, "doze", doze_ns=50 * MS)
@@ -462,7 +462,7 @@ def test_doze_when_the_client_dies_asleep_then_it_sends_nothing_later() -> None:
     assert sent == []
 
 
-def test_doze_when_all_is_calm_then_everybody_wakes() -> None:
+def test_clear_faults_wakes_stalled_clients() -> None:
     cluster = build_with_clients()
     sent = records(cluster, trace.GroupSent)
     do(cluster, TWO, "doze", doze_ns=3_000 * SECOND)
@@ -474,7 +474,7 @@ def test_doze_when_all_is_calm_then_everybody_wakes() -> None:
     cluster.conclude()
 
 
-def test_die_sending_when_the_daemon_sleeps_then_nothing_was_said() -> None:
+def test_unread_requests_of_killed_client_are_discarded() -> None:
     cluster = build_with_clients()
     sent, ended = records(cluster, trace.GroupSent), records(cluster, trace.ClientEnded)
     cluster.pause(TWO)
@@ -493,7 +493,7 @@ WINDOW = FaultWindow((ONE, TWO, THREE, FOUR), 5 * SECOND, 200 * MS, 240 * MS, QU
 
 
 @in_one_test("maker", GENERATORS.values())
-def test_hazard_when_drawn_then_is_plain_data_that_can_be_done(maker: FaultGenerator) -> None:
+def test_generated_faults_are_plain_data_with_known_verbs(maker: FaultGenerator) -> None:
     def is_plain(value: object) -> bool:
         if isinstance(value, tuple):
             return all(map(is_plain, value))
@@ -509,7 +509,7 @@ def test_hazard_when_drawn_then_is_plain_data_that_can_be_done(maker: FaultGener
 
 
 @pytest.mark.parametrize("name", one_in(4, GENERATORS))
-def test_hazard_when_it_is_over_then_all_is_well_again(name: str) -> None:
+def test_cluster_recovers_from_each_fault(name: str) -> None:
     if name in ATTACKS:
         cluster = build_secure()
     elif name in KNET_FAULTS:
@@ -529,7 +529,7 @@ def test_hazard_when_it_is_over_then_all_is_well_again(name: str) -> None:
     be_well(cluster)
 
 
-def test_plan_faults_when_a_kind_is_given_then_draws_from_it_alone() -> None:
+def test_plan_faults_uses_only_the_profiles_generators() -> None:
     (kind,) = (kind for kind in load_fault_profiles() if kind.name == "pauses")
     verbs: set[str] = set()
     for seed in range(60):
@@ -542,7 +542,7 @@ def test_plan_faults_when_a_kind_is_given_then_draws_from_it_alone() -> None:
     }  # fmt: skip
 
 
-def test_plan_faults_when_faults_belong_together_then_they_share_a_pair() -> None:
+def test_related_faults_share_a_pair_number() -> None:
     (kind,) = (kind for kind in load_fault_profiles() if kind.name == "everything")
     pairs: dict[tuple[int, int], list[Fault]] = {}
     for seed in range(40):
@@ -556,7 +556,7 @@ def test_plan_faults_when_faults_belong_together_then_they_share_a_pair() -> Non
         assert [name for name, _ in begin.arguments] == [name for name, _ in end.arguments]
 
 
-def test_is_byzantine_when_somebody_lies_then_says_so() -> None:
+def test_is_byzantine_classifies_faults() -> None:
     assert not is_byzantine([Fault(0, "kill", (ONE,)), Fault(0, "network", (("replay", 0.1),))])
     for verb in ("echo", "tamper", "forge", "corrupt", "twin", "start_anyway"):
         assert is_byzantine([Fault(0, "kill", (ONE,)), Fault(1, verb)])
@@ -569,14 +569,14 @@ def test_is_byzantine_when_somebody_lies_then_says_so() -> None:
             assert not lies, (kind.name, name)
 
 
-def test_is_byzantine_when_the_ring_is_secure_then_only_with_keys_or_a_lost_store() -> None:
+def test_only_twin_and_lost_store_are_byzantine_on_secure_transport() -> None:
     for verb in ("echo", "tamper", "forge", "corrupt", "replay", "redirect"):
         assert not is_byzantine([Fault(0, verb)], is_secure=True)
     for verb in ("twin", "start_anyway"):
         assert is_byzantine([Fault(0, verb)], is_secure=True)
 
 
-def test_plan_messages_when_a_kind_is_given_then_keeps_to_its_bounds() -> None:
+def test_plan_messages_respects_workload_bounds() -> None:
     (calm,) = (kind for kind in load_fault_profiles() if kind.name == "calm")
     work = replace(
         calm.workload, bursts=(2, 2), burst_messages=(3, 3), sizes=("word",), largest_share=0.0
@@ -586,7 +586,7 @@ def test_plan_messages_when_a_kind_is_given_then_keeps_to_its_bounds() -> None:
     assert all(message.safe and message.size <= 40 for message in messages)
 
 
-def test_plan_clients_when_drawn_then_do_all_that_clients_can() -> None:
+def test_plan_clients_generates_every_action() -> None:
     actions = [
         a
         for seed in range(20)

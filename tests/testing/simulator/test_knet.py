@@ -1,4 +1,4 @@
-"""Transport knet under the ring: seeds with faults, and other keys while all run."""
+"""Simulated runs over knet, including faults and live key changes."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 
 
 def formed(options: KnetOptions) -> KnetCluster:
-    """Three nodes, together."""
+    """Return a three-node knet cluster that has formed a ring."""
     made = KnetCluster(
         (ONE, TWO, THREE),
         seed="test",
@@ -38,9 +38,7 @@ def formed(options: KnetOptions) -> KnetCluster:
 
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
 @pytest.mark.parametrize("hash_name", ["none", "sha256"])
-def test_cluster_when_started_then_one_view_within_a_second_and_every_message_once(
-    mode: str, hash_name: str
-) -> None:
+def test_ring_forms_within_a_second_and_delivers_once(mode: str, hash_name: str) -> None:
     cipher = "none" if hash_name == "none" else "aes256"
     made = formed(KnetOptions(links=2, link_mode=mode, cipher=cipher, hash=hash_name))
     assert made.now < SECOND
@@ -51,7 +49,7 @@ def test_cluster_when_started_then_one_view_within_a_second_and_every_message_on
     made.conclude()
 
 
-def test_cluster_when_a_daemon_is_killed_then_the_others_know_at_once() -> None:
+def test_killed_daemon_is_detected_before_token_timeout() -> None:
     made = formed(KnetOptions())
     killed_at = made.now
     made.kill(THREE)
@@ -60,7 +58,7 @@ def test_cluster_when_a_daemon_is_killed_then_the_others_know_at_once() -> None:
 
 
 def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
-    """Run them all. Fails with the command that repeats each that failed."""
+    """Run the seeds, and fail with a reproduction command for each violation."""
     failed = []
     for seed in seeds:
         outcome = run_seed(Request(seed, stack=KNET, profile=profile))
@@ -71,11 +69,11 @@ def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
 
 
 @pytest.mark.parametrize("seed", [3, 5])
-def test_run_when_a_seed_then_no_property_is_broken(seed: int) -> None:
+def test_knet_fault_profile_violates_no_property(seed: int) -> None:
     run_seeds([seed], "knet")
 
 
-def test_run_when_keys_change_then_no_view_does_and_every_message_comes_once(
+def test_key_change_causes_no_view_change_or_duplicate(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     done: Counter[bool] = Counter()
@@ -94,18 +92,18 @@ def test_run_when_keys_change_then_no_view_does_and_every_message_comes_once(
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("profile", ["", "knet"])
-def test_run_when_some_seeds_then_no_property_is_broken(profile: str) -> None:
+def test_knet_seeds_violate_no_property(profile: str) -> None:
     run_seeds(range(1, 7), profile)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(7_200)
 @pytest.mark.parametrize("profile", ["", "knet", "knet_keys"])
-def test_run_when_thousands_of_seeds_then_no_property_is_broken(profile: str) -> None:
+def test_thousand_knet_seeds_violate_no_property(profile: str) -> None:
     run_seeds(range(1, 1_001), profile)
 
 
-def test_draw_plan_when_knet_then_only_on_demand_and_all_settings_vary() -> None:
+def test_knet_plans_are_opt_in_and_cover_all_settings() -> None:
     assert KNET not in {draw_plan(Request(seed)).stack for seed in range(40)}
     plans = [draw_plan(Request(seed, stack=KNET)) for seed in range(60)]
     assert {plan.knet_options.links for plan in plans} == {1, 2, 3}

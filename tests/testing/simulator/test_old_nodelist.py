@@ -1,4 +1,4 @@
-"""An old node list beside Corosync, whose daemons listen to every join and every call."""
+"""Test of a node with an outdated nodelist among Corosync peers, which have no join back-off."""
 
 from collections.abc import Collection
 
@@ -10,8 +10,9 @@ from unisono.testing._simulator.script import run_script
 
 OLD = NodeId(3)
 CHANGES_MAX = 70
-"""In ten minutes, with a consensus time-out of 1.2 s: one each 10 s. Without a pause that grows it
-would be one in 1.2 s, and no ring would last."""
+"""The limit on view changes in ten minutes, about one per 10 s. Without exponential back-off there
+would be one per consensus timeout (1.2 s), and no ring would last.
+"""
 SCRIPT = """nodes 1 2 3 4 down
 configure 3 without=4
 start 1,2,3
@@ -26,7 +27,7 @@ tick 600000
 
 
 @pytest.mark.long
-def test_node_when_its_list_is_old_then_corosyncs_ring_has_time_to_serve(
+def test_outdated_nodelist_does_not_starve_corosync_ring(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     doubts = Ring._is_doubted

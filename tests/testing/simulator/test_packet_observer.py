@@ -1,4 +1,4 @@
-"""The packet observer and the idle check: facts for listeners, and nothing for the others."""
+"""Tests for the packet observer and the idle check."""
 
 from collections.abc import Callable, Sequence
 
@@ -52,7 +52,7 @@ def collect(cluster: Cluster, kind: type) -> list[trace.Fact]:
     return facts
 
 
-def test_packet_observer_when_a_ring_turns_then_tells_every_token_in_order() -> None:
+def test_tokens_are_reported_in_order() -> None:
     cluster = build()
     tokens = collect(cluster, trace.TokenPassed)
     settle(cluster)
@@ -63,7 +63,7 @@ def test_packet_observer_when_a_ring_turns_then_tells_every_token_in_order() -> 
     assert {fact.aru == fact.seq > 0 for fact in last} == {True}
 
 
-def test_packet_observer_when_a_message_is_sent_then_all_others_hear_it() -> None:
+def test_multicast_is_reported_at_sender_and_all_receivers() -> None:
     cluster = build()
     heard, numbered = collect(cluster, trace.Heard), collect(cluster, trace.Numbered)
     collect(cluster, trace.TokenPassed)
@@ -81,7 +81,7 @@ def test_packet_observer_when_a_message_is_sent_then_all_others_hear_it() -> Non
 
 
 @pytest.mark.parametrize("make_group", [StubServices, engine])
-def test_packet_observer_when_services_agree_then_rounds_are_heard_from_all(
+def test_sync_rounds_are_reported_for_all_members(
     make_group: Callable[[NodeId, RingSettings], Services],
 ) -> None:
     cluster = build(make_group)
@@ -94,7 +94,7 @@ def test_packet_observer_when_services_agree_then_rounds_are_heard_from_all(
     assert len(pairs) == len(rounds) * len(NODES)
 
 
-def test_packet_observer_when_votes_are_counted_then_tells_them_and_the_verdict() -> None:
+def test_votes_and_quorum_decision_are_reported() -> None:
     cluster = build(engine)
     votes, verdicts = collect(cluster, trace.Voted), collect(cluster, trace.Verdict)
     settle(cluster)
@@ -104,7 +104,7 @@ def test_packet_observer_when_votes_are_counted_then_tells_them_and_the_verdict(
     assert (last.quorate, last.total, last.expected, last.quorum) == (True, 3, 3, 2)
 
 
-def test_facts_when_somebody_listens_then_the_hash_is_the_same() -> None:
+def test_listeners_do_not_affect_trace_hash() -> None:
     deaf, keen = build(), build(checkers=ring_checkers())
     settle(deaf)
     settle(keen)
@@ -112,7 +112,7 @@ def test_facts_when_somebody_listens_then_the_hash_is_the_same() -> None:
     assert deaf.trace.counts == keen.trace.counts
 
 
-def test_rest_when_a_cluster_is_idle_then_tells_how_idle() -> None:
+def test_idle_check_reports_traffic_and_memory() -> None:
     cluster = build()
     idled, weighed = collect(cluster, trace.Idled), collect(cluster, trace.MemoryMeasured)
     settle(cluster)
@@ -127,20 +127,20 @@ def test_rest_when_a_cluster_is_idle_then_tells_how_idle() -> None:
     assert len(parts) == 3 * len(NODES)
 
 
-def test_rest_when_nobody_listens_then_takes_no_time() -> None:
+def test_idle_check_is_skipped_without_listeners() -> None:
     cluster = build()
     settle(cluster)
     check_idle(cluster)
     assert cluster.now == SECOND
 
 
-def test_weight_when_something_is_held_then_counts_it_once() -> None:
+def test_memory_scan_counts_shared_objects_once() -> None:
     text = b"x" * 100
     assert weight([]) == (1, 0)
     assert weight([text, [text], (text,)]) == (4, 100)
 
 
-def test_sequence_uniqueness_when_a_repeated_message_is_altered_then_fires(
+def test_sequence_uniqueness_detects_altered_retransmission(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     right = Retransmission.answer
@@ -148,10 +148,10 @@ def test_sequence_uniqueness_when_a_repeated_message_is_altered_then_fires(
     def wrong(self: Retransmission, *about: object, is_silent: bool) -> int:
         effects = self._context.effects
         before = len(effects)
-        number = right(self, *about, is_silent=is_silent)  # type: ignore[arg-type]  # passed on as they came
+        number = right(self, *about, is_silent=is_silent)  # type: ignore[arg-type]  # Forwarded unchanged.
         for effect in effects[before:]:
             for place, datagram in enumerate(getattr(effect, "datagrams", ())):
-                effect.datagrams[place] = datagram + b"!"  # type: ignore[attr-defined]  # SendAll
+                effect.datagrams[place] = datagram + b"!"  # type: ignore[attr-defined]  # The effect is a SendAll.
         return number
 
     monkeypatch.setattr(Retransmission, "answer", wrong)

@@ -1,4 +1,4 @@
-"""The page of a run: what a browser makes of it, what it leaves out, what it never contains."""
+"""Tests for the HTML page of a run: rendering, size limits and escaping."""
 
 import re
 import shutil
@@ -37,7 +37,7 @@ EVIL = "</script><script>document.title='caught'</script><b id=evil>&amp;"
 
 @dataclass
 class Verdict:
-    """A made-up outcome."""
+    """A stub outcome."""
 
     seed: int = 7
     name: str = ""
@@ -48,7 +48,7 @@ class Verdict:
 
 
 class Page(HTMLParser):
-    """What a reader finds in a page: texts by id of the part, rings that are drawn, ids."""
+    """A parsed page: its text and list items by element ID, and its rings and CSS classes."""
 
     def __init__(self, dom: str) -> None:
         super().__init__()
@@ -82,7 +82,7 @@ class Page(HTMLParser):
 
 
 def open_in_browser(page: str, folder: Path) -> Page:
-    """What the browser's document is after its scripts ran."""
+    """Load the page in headless Chromium and return its DOM after the scripts have run."""
     browser = shutil.which("chromium")
     if browser is None:
         pytest.skip("needs Debian's chromium: make test-all as root installs it, unless BROWSER=")
@@ -106,7 +106,7 @@ BOOT = trace.Booted(0, trace.Process(NodeId(1), 1), 1, True)
 
 
 @pytest.mark.long
-def test_page_when_a_browser_opens_it_then_all_views_of_the_seed_are_there(tmp_path: Path) -> None:
+def test_page_shows_all_views_of_a_run(tmp_path: Path) -> None:
     records: list[trace.Record] = []
     recorder = Recorder()
 
@@ -132,7 +132,7 @@ def test_page_when_a_browser_opens_it_then_all_views_of_the_seed_are_there(tmp_p
 
 
 @pytest.mark.long
-def test_page_when_a_property_fails_then_the_checkers_words_are_red(tmp_path: Path) -> None:
+def test_page_highlights_violation(tmp_path: Path) -> None:
     text = "agreed order: at 60.000000 ms: 1 before 2 <here>"
     verdict = Verdict(name="agreed order", text=text)
     page = open_in_browser(picture_of(BOOT, verdict=verdict), tmp_path)
@@ -141,7 +141,7 @@ def test_page_when_a_property_fails_then_the_checkers_words_are_red(tmp_path: Pa
 
 
 @pytest.mark.long
-def test_page_when_texts_are_hostile_then_they_stay_texts(tmp_path: Path) -> None:
+def test_page_escapes_untrusted_text(tmp_path: Path) -> None:
     verdict = Verdict(name=EVIL, text=EVIL)
     written = picture_of(BOOT, trace.Faulted(50 * MS, EVIL), verdict=verdict)
     page = open_in_browser(written, tmp_path)
@@ -151,7 +151,7 @@ def test_page_when_texts_are_hostile_then_they_stay_texts(tmp_path: Path) -> Non
     assert any(EVIL in item for item in page.items["records"])
 
 
-def test_page_when_written_then_names_no_other_place() -> None:
+def test_page_references_no_external_resources() -> None:
     recorder = Recorder()
     outcome = run_seed(Request(2), recorder)
     page = render(recorder, outcome)
@@ -162,7 +162,7 @@ def test_page_when_written_then_names_no_other_place() -> None:
 
 
 @pytest.mark.long
-def test_page_when_there_is_too_much_then_it_is_small_and_says_what_is_missing() -> None:
+def test_oversized_run_is_truncated_with_a_note() -> None:
     recorder = Recorder()
     recorder(BOOT)
     who = trace.Process(NodeId(1_234_567_890), 12)
@@ -195,9 +195,7 @@ def make_cluster(nodes: int) -> Cluster:
     )
 
 
-def test_recorder_when_it_taps_a_cluster_then_tokens_and_joins_are_there_and_nothing_changes() -> (
-    None
-):
+def test_recorder_captures_datagrams_without_affecting_the_run() -> None:
     recorder = Recorder()
     tapped, plain = make_cluster(3), make_cluster(3)
     recorder.tap(tapped)
@@ -220,7 +218,7 @@ def test_recorder_when_it_taps_a_cluster_then_tokens_and_joins_are_there_and_not
     assert document["notes"] == []
 
 
-def test_delivery_when_its_send_is_on_the_page_then_it_points_at_it() -> None:
+def test_delivery_row_links_to_its_send() -> None:
     ring = trace.Ring(NodeId(1), 5, 0)
     one, two = trace.Process(NodeId(1), 1), trace.Process(NodeId(2), 1)
     recorder = Recorder()
@@ -231,7 +229,7 @@ def test_delivery_when_its_send_is_on_the_page_then_it_points_at_it() -> None:
     assert [row[4:] for row in rows] == [[], [0], [-1]]
 
 
-def test_cuts_when_they_overlap_then_they_add_up_until_each_is_over() -> None:
+def test_overlapping_cuts_combine_in_timeline() -> None:
     outages = FaultTimeline()
     for time, what in (
         (10, "cut 1,2,3 | 4"),
@@ -260,7 +258,7 @@ def test_cuts_when_they_overlap_then_they_add_up_until_each_is_over() -> None:
     ]
 
 
-def test_pause_when_the_daemon_runs_then_it_lasts_until_it_resumes_dies_or_all_is_over() -> None:
+def test_pause_interval_ends_on_resume_crash_or_recovery() -> None:
     outages = FaultTimeline()
     who = {number: trace.Process(NodeId(number), 1) for number in (1, 2, 3)}
     for process in who.values():

@@ -1,4 +1,4 @@
-"""corosync-vqsim's commands on simulated rings: verdicts, words, and what is refused."""
+"""Tests for the corosync-vqsim commands."""
 
 import json
 import re
@@ -24,7 +24,7 @@ def configuration(*votes: int) -> str:
 
 
 def recorded() -> dict[str, dict[str, Any]]:
-    """Sequences of the original without quorum devices and without nodes that nobody has listed."""
+    """Return the sequences recorded from Corosync that use no quorum device or unlisted node."""
     file = Path(__file__).parents[2] / "vectors" / "quorum" / "sequences.json"
     known = re.compile(r"start all|(split|join|up|down|wait) .*")
     return {
@@ -43,7 +43,7 @@ RECORDED = recorded()
 
 
 @pytest.mark.parametrize("name", one_in(4, RECORDED))
-def test_sequence_when_repeated_then_the_nodes_that_were_recorded_are_quorate(
+def test_quorum_matches_recorded_corosync_sequence(
     name: str,
 ) -> None:
     sequence = RECORDED[name]
@@ -55,7 +55,7 @@ def test_sequence_when_repeated_then_the_nodes_that_were_recorded_are_quorate(
         seen = commands.quorate()
         assert all(seen[node] for node in quorate), step
         assert not any(seen[node] for node in others), step
-        if others and sequence.get("is_late"):  # what follows was recorded too early
+        if others and sequence.get("is_late"):  # The remaining steps were recorded too early.
             break
 
 
@@ -67,7 +67,7 @@ def test_sequence_when_repeated_then_the_nodes_that_were_recorded_are_quorate(
         ((3, 1, 1, 1), [("split 1:2,3,4", []), ("move 0:2", [1, 2]), ("split 1:2 2:3", [])]),
     ],
 )
-def test_partitions_when_they_change_then_those_with_the_majority_are_quorate(
+def test_majority_partition_is_quorate(
     votes: tuple[int, ...], steps: list[tuple[str, list[int]]]
 ) -> None:
     commands = QuorumCommands(configuration(*votes), "f")
@@ -77,7 +77,7 @@ def test_partitions_when_they_change_then_those_with_the_majority_are_quorate(
         assert [node for node, is_so in commands.quorate().items() if is_so] == quorate, step
 
 
-def test_inquorate_nodes_when_autofence_is_on_then_they_quit() -> None:
+def test_autofence_stops_inquorate_nodes() -> None:
     commands = QuorumCommands(configuration(1, 1, 1), "f")
     assert commands.do("autofence on") == ["#autofence: on"]
     gone, first, *_ = commands.do("split 1:3")
@@ -86,7 +86,7 @@ def test_inquorate_nodes_when_autofence_is_on_then_they_quit() -> None:
     assert first.endswith("nodes=[1 2]")
 
 
-def test_node_when_it_is_down_already_then_it_cannot_quit() -> None:
+def test_down_rejects_stopped_node() -> None:
     commands = QuorumCommands(configuration(1, 1, 1), "f")
     commands.do("down 3")
     with pytest.raises(Refused, match="node 3 is not running"):
@@ -94,7 +94,7 @@ def test_node_when_it_is_down_already_then_it_cannot_quit() -> None:
 
 
 @pytest.mark.parametrize("line", ["frobnicate", "up 9", "up 1", "split", "split x", "qdevice on 1"])
-def test_command_when_it_cannot_be_done_then_it_is_refused_and_nothing_changes(line: str) -> None:
+def test_invalid_command_is_rejected_without_side_effects(line: str) -> None:
     commands = QuorumCommands(configuration(1, 1), "f")
     before = commands.show()
     with pytest.raises(Refused):
@@ -102,12 +102,12 @@ def test_command_when_it_cannot_be_done_then_it_is_refused_and_nothing_changes(l
     assert commands.show() == before
 
 
-def test_configuration_when_a_node_has_no_id_then_its_place_is_named() -> None:
+def test_missing_nodeid_error_gives_source_location() -> None:
     with pytest.raises(ConfigError, match=r"f:2: the node has no nodeid"):
         QuorumCommands("nodelist {\nnode {\nring0_addr: a\n}\n}\n", "f")
 
 
-def test_program_when_commands_are_piped_then_each_has_its_answer(tmp_path: Path) -> None:
+def test_vqsim_executes_piped_commands(tmp_path: Path) -> None:
     file = tmp_path / "corosync.conf"
     file.write_text(configuration(1, 1, 1))
 

@@ -1,4 +1,4 @@
-"""Quorum under all fault profiles: runs in which nobody sends and only the verdicts are judged."""
+"""Randomised runs under all fault profiles that check only quorum decisions."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -26,7 +26,7 @@ def judge(first: int, runs: int, record: Callable[[str, object], None]) -> None:
 
 
 @pytest.mark.long
-def test_quorum_when_faults_are_any_then_one_partition_has_it_at_most(
+def test_at_most_one_partition_is_quorate_under_faults(
     record_property: Callable[[str, object], None],
 ) -> None:
     judge(FIRST_SEED, SHORT_SEEDS, record_property)
@@ -34,13 +34,13 @@ def test_quorum_when_faults_are_any_then_one_partition_has_it_at_most(
 
 @pytest.mark.slow
 @pytest.mark.timeout(7_200)
-def test_quorum_when_many_seeds_are_run_then_one_partition_has_it_at_most(
+def test_at_most_one_partition_is_quorate_over_many_seeds(
     record_property: Callable[[str, object], None],
 ) -> None:
     judge(FIRST_SEED + SHORT_SEEDS, LONG_SEEDS, record_property)
 
 
-def test_options_when_drawn_then_all_kinds_are_there() -> None:
+def test_plans_cover_all_quorum_options() -> None:
     drawn = [draw_plan(Request(seed, stack=SERVICES)).quorum for seed in range(100)]
     for name in ("wait_for_all", "last_man_standing", "auto_tie_breaker", "allow_downscale"):
         assert {getattr(options, name) for options in drawn} == {False, True}

@@ -1,4 +1,4 @@
-"""Whole runs: repeatable to the byte, without a violation, fast enough to be run often."""
+"""Tests for complete simulator runs and the `unisono-sim` command."""
 
 import os
 import re
@@ -19,9 +19,9 @@ from unisono.testing._simulator.report import explain
 from unisono.testing._simulator.run import Request, run_seed
 
 WAYS_MAX = 12
-"""Links times pairs of nodes in a run of `make test`."""
+"""The limit on links times ordered node pairs, above which a seed is too slow for `make test`."""
 SEEDS = int(os.environ.get("UNISONO_SIM_SEEDS", "2000"))
-"""Of the run by hand."""
+"""The number of seeds in the slow test."""
 
 REGRESSIONS = [
     line
@@ -51,14 +51,14 @@ def digests(hash_seed: str) -> str:
 
 
 @pytest.mark.long
-def test_run_when_hash_seeds_differ_then_the_trace_is_the_same() -> None:
+def test_trace_is_independent_of_python_hash_seed() -> None:
     first, second = digests("1"), digests("2")
     assert first == second
     assert len(set(first.split())) == 12
 
 
 @pytest.mark.long
-def test_run_when_datagrams_take_either_way_then_the_trace_is_the_same(
+def test_transport_fast_path_does_not_affect_trace(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found, taken = set(), Counter[str]()
@@ -73,7 +73,7 @@ def test_run_when_datagrams_take_either_way_then_the_trace_is_the_same(
 
     count("send_alone", "sent", SecureTransport.send_alone)
     count("receive_alone", "received", SecureTransport.receive_alone)
-    # In run 4 a node crashes in the instant in which it sends: it may hear itself before or not.
+    # Skip seed 4: a node crashes as it sends, and the path decides whether it delivers first.
     seeds = 0, 1, 2, 3, 5, 6
     for way in (True, False):
         monkeypatch.setattr(run, "draw_way", lambda _seed, way=way: lambda: way)
@@ -82,12 +82,12 @@ def test_run_when_datagrams_take_either_way_then_the_trace_is_the_same(
     assert min(taken["sent"], taken["received"]) > 100
 
 
-def test_run_when_seeds_differ_then_traces_differ() -> None:
+def test_different_seeds_produce_different_traces() -> None:
     assert run_seed(Request(5, 3)).digest != run_seed(Request(6, 3)).digest
 
 
 def run_seeds(seeds: Iterable[int]) -> Counter[str]:
-    """Run them all; what they logged. Fails with the command that repeats each that failed."""
+    """Run the seeds and return their log event counts. Failures show a reproduction command."""
     log_events: Counter[str] = Counter()
     failed = []
     for seed in seeds:
@@ -100,7 +100,7 @@ def run_seeds(seeds: Iterable[int]) -> Counter[str]:
 
 
 def has_many_ways(seed: int) -> bool:
-    """Whether so many links are asked for a sign of life that the run takes a second or more."""
+    """Return True if link heartbeats would make this seed take a second or more."""
     plan = draw_plan(Request(seed))
     nodes = len(plan.nodes)
     return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > WAYS_MAX
@@ -114,13 +114,13 @@ def has_many_ways(seed: int) -> bool:
         *(pytest.param(first, marks=pytest.mark.long) for first in range(21, 101, 5)),
     ],
 )
-def test_run_when_a_hundred_seeds_then_no_property_is_broken(first: int) -> None:
+def test_first_hundred_seeds_violate_no_property(first: int) -> None:
     run_seeds(seed for seed in range(first, first + 5) if not has_many_ways(seed))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_run_when_the_other_seeds_of_the_hundred_then_no_property_is_broken() -> None:
+def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
     others = list(filter(has_many_ways, range(1, 101)))
     assert others
     run_seeds(others)
@@ -132,9 +132,9 @@ def test_run_when_the_other_seeds_of_the_hundred_then_no_property_is_broken() ->
     "first",
     [101, 126, *(pytest.param(first, marks=pytest.mark.slow) for first in (151, 176))],
 )
-def test_run_when_two_hundred_seeds_then_no_property_is_broken(first: int) -> None:
+def test_second_hundred_seeds_violate_no_property(first: int) -> None:
     log_events = run_seeds(range(first, first + 25))
-    # There must have been faults: tokens were lost, rings broken, messages sent again.
+    # Check that the faults had an effect: lost tokens, broken rings and retransmissions.
     assert log_events.keys() >= {
         "TOKEN_LOST",
         "CONSENSUS_TIMEOUT",
@@ -145,7 +145,7 @@ def test_run_when_two_hundred_seeds_then_no_property_is_broken(first: int) -> No
 
 @pytest.mark.slow
 @pytest.mark.timeout(7200)
-def test_run_when_thousands_of_seeds_then_no_property_is_broken(
+def test_thousands_of_seeds_violate_no_property(
     record_property: Callable[[str, object], None],
 ) -> None:
     command = [
@@ -166,19 +166,19 @@ def test_run_when_thousands_of_seeds_then_no_property_is_broken(
 
 @pytest.mark.long
 @pytest.mark.parametrize("line", REGRESSIONS)
-def test_run_when_its_seed_found_a_fault_once_then_finds_none(line: str) -> None:
+def test_regression_seed_passes(line: str) -> None:
     seed, profile, stack, nodes, what = line.split(maxsplit=4)
     outcome = run_seed(Request(int(seed), int(nodes), stack.strip("-"), profile.strip("-")))
     assert outcome.ok, f"{what}: {outcome.text}"
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 5])
-def test_run_when_the_number_of_nodes_is_given_then_it_is_used(nodes: int) -> None:
+def test_requested_node_count_is_used(nodes: int) -> None:
     assert run_seed(Request(2, nodes)).nodes == nodes
 
 
 @pytest.mark.parametrize("option", ["--nodes=-1", "--nodes=99", "--seeds=0"])
-def test_main_when_a_number_is_out_of_bounds_then_exits_2(
+def test_out_of_range_option_exits_with_status_2(
     option: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -187,7 +187,7 @@ def test_main_when_a_number_is_out_of_bounds_then_exits_2(
     assert "allowed: " in capsys.readouterr().err
 
 
-def test_main_when_the_page_cannot_be_written_then_says_so_in_one_line(
+def test_unwritable_html_file_gives_one_line_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "missing" / "run.html"
@@ -195,7 +195,7 @@ def test_main_when_the_page_cannot_be_written_then_says_so_in_one_line(
     assert capsys.readouterr().err == f"unisono-sim: {page}: No such file or directory\n"
 
 
-def test_main_when_all_is_well_then_prints_one_line_and_exits_0(
+def test_passing_seed_prints_one_line_and_exits_with_status_0(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert main(["--seed", "3", "--nodes", "2"]) == 0
@@ -205,7 +205,7 @@ def test_main_when_all_is_well_then_prints_one_line_and_exits_0(
 
 
 @pytest.mark.long
-def test_main_when_many_seeds_then_the_speed_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_multiple_seeds_report_throughput(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--seeds", "2", "--profile", "calm", "--jobs", "1"]) == 0
     *seeds, speed, verdict = capsys.readouterr().out.splitlines()
     assert [line.split()[2] for line in seeds] == ["calm", "calm"]
@@ -215,7 +215,7 @@ def test_main_when_many_seeds_then_the_speed_is_told(capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.long
-def test_main_when_a_picture_is_asked_for_then_one_file_and_the_same_run(
+def test_html_option_writes_page_without_affecting_the_run(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "run.html"
@@ -226,7 +226,7 @@ def test_main_when_a_picture_is_asked_for_then_one_file_and_the_same_run(
 
 
 @pytest.mark.long
-def test_main_when_a_failing_seed_is_shrunk_then_the_scenario_is_written(
+def test_shrink_option_writes_scenario(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
@@ -238,7 +238,7 @@ def test_main_when_a_failing_seed_is_shrunk_then_the_scenario_is_written(
     assert failed[1] in scenario.read_text()
 
 
-def test_main_when_a_seed_fails_then_says_how_to_repeat_it_and_exits_1(
+def test_failing_seed_prints_reproduction_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
@@ -250,7 +250,7 @@ def test_main_when_a_seed_fails_then_says_how_to_repeat_it_and_exits_1(
 
 @pytest.mark.long
 @pytest.mark.parametrize("seeds", [16, pytest.param(40, marks=pytest.mark.slow)])
-def test_profile_of_reloads_when_run_then_settings_change_and_sometimes_not(seeds: int) -> None:
+def test_reloads_profile_produces_applied_and_dropped_reloads(seeds: int) -> None:
     log_events: Counter[str] = Counter()
     for seed in range(1, seeds + 1):
         outcome = run_seed(Request(seed, profile="reloads"))

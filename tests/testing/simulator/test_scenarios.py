@@ -1,4 +1,4 @@
-"""Scenario files: commands and what must come of them. UNISONO_REWRITE=1 writes what does come."""
+"""Run the scenario files and compare their output. Set UNISONO_REWRITE=1 to update them."""
 
 import os
 from pathlib import Path
@@ -20,7 +20,7 @@ LONG = {
     "sizes_around_a_packet",
     "start_and_stop_under_load",
 }
-"""Those that take a second or more."""
+"""The scenarios that are too slow for `make test`."""
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ LONG = {
         for path in SCENARIOS
     ],
 )
-def test_scenario_when_run_then_gives_its_output(path: Path) -> None:
+def test_scenario_produces_expected_output(path: Path) -> None:
     expected = path.read_text()
     real = run_script(expected)
     if os.environ.get("UNISONO_REWRITE") == "1":
@@ -39,24 +39,24 @@ def test_scenario_when_run_then_gives_its_output(path: Path) -> None:
     assert real == expected
 
 
-def test_scenarios_when_listed_then_there_are_some_and_each_begins_with_words() -> None:
+def test_every_scenario_starts_with_a_comment() -> None:
     assert len(SCENARIOS) >= 75
     assert {path.stem for path in SCENARIOS} > LONG
     for path in SCENARIOS:
-        assert path.read_text().startswith("# "), f"{path.name}: say what is shown"
+        assert path.read_text().startswith("# "), f"{path.name}: add a descriptive comment"
 
 
-def test_script_when_the_output_differs_then_the_real_one_is_returned() -> None:
+def test_run_script_returns_actual_output() -> None:
     assert run_script("nodes 1\n----\nnonsense\n") == (
         "nodes 1\n----\n1: transitional members=-\n1: view ring=1.5 members=1 joined=1\n"
     )
 
 
-def test_script_when_a_command_is_unknown_then_says_so() -> None:
+def test_unknown_command_raises_script_error() -> None:
     with pytest.raises(ScriptError, match="unknown command 'fly'"):
         run_script("nodes 1\nfly 1\n----\n")
 
 
-def test_script_when_a_command_lacks_words_then_says_which() -> None:
+def test_missing_argument_error_names_the_command() -> None:
     with pytest.raises(ScriptError, match="kill"):
         run_script("nodes 1\nkill\n----\n")

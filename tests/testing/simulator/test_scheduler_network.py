@@ -1,4 +1,4 @@
-"""Virtual time and the simulated network."""
+"""Tests for the scheduler and the simulated network."""
 
 from random import Random
 
@@ -23,7 +23,7 @@ ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
 def build(**named: float) -> tuple[Scheduler, Network, list[tuple[int, NodeId, bytes]]]:
     scheduler = Scheduler()
-    network = Network(scheduler, Random(1), NetworkOptions(**named))  # type: ignore[arg-type]  # names and types are the caller's
+    network = Network(scheduler, Random(1), NetworkOptions(**named))  # type: ignore[arg-type]  # The caller supplies the field names.
     heard: list[tuple[int, NodeId, bytes]] = []
 
     def inlet(node: NodeId) -> Inlet:
@@ -34,7 +34,7 @@ def build(**named: float) -> tuple[Scheduler, Network, list[tuple[int, NodeId, b
     return scheduler, network, heard
 
 
-def test_scheduler_when_calls_are_due_then_runs_them_by_time_and_asking() -> None:
+def test_calls_run_in_time_then_scheduling_order() -> None:
     scheduler = Scheduler()
     order: list[str] = []
     for time, name in ((20, "c"), (10, "a"), (10, "b"), (30, "d")):
@@ -44,7 +44,7 @@ def test_scheduler_when_calls_are_due_then_runs_them_by_time_and_asking() -> Non
     assert scheduler.now == 25
 
 
-def test_scheduler_when_asked_for_the_past_then_runs_now() -> None:
+def test_call_scheduled_in_the_past_runs_immediately() -> None:
     scheduler = Scheduler()
     times: list[int] = []
     scheduler.run_until(50)
@@ -53,7 +53,7 @@ def test_scheduler_when_asked_for_the_past_then_runs_now() -> None:
     assert times == [50]
 
 
-def test_scheduler_when_time_stands_still_then_says_livelock() -> None:
+def test_calls_without_time_advancing_raise_livelock() -> None:
     scheduler = Scheduler()
 
     def again() -> None:
@@ -64,7 +64,7 @@ def test_scheduler_when_time_stands_still_then_says_livelock() -> None:
         scheduler.run_until(1)
 
 
-def test_network_when_quiet_then_keeps_order_and_never_answers_the_sender() -> None:
+def test_send_all_preserves_order_and_skips_sender() -> None:
     scheduler, network, heard = build(delay_min_ns=10, delay_mean_ns=1000)
     network.send_all(ONE, [bytes([number]) for number in range(50)])
     scheduler.run_until(MS)
@@ -74,7 +74,7 @@ def test_network_when_quiet_then_keeps_order_and_never_answers_the_sender() -> N
     assert min(time for time, _, _ in heard) >= 10
 
 
-def test_network_when_reordering_then_later_overtakes_earlier() -> None:
+def test_reorder_option_reorders_datagrams() -> None:
     scheduler, network, heard = build(reorder=0.5)
     for number in range(50):
         network.send(ONE, TWO, bytes([number]))
@@ -84,7 +84,7 @@ def test_network_when_reordering_then_later_overtakes_earlier() -> None:
     assert numbers != sorted(numbers)
 
 
-def test_network_when_lossy_or_duplicating_then_loses_and_repeats() -> None:
+def test_loss_and_duplicate_options_drop_and_repeat_datagrams() -> None:
     scheduler, network, heard = build(loss=0.5, duplicate=0.5)
     for number in range(200):
         network.send(ONE, TWO, bytes([number]))
@@ -94,7 +94,7 @@ def test_network_when_lossy_or_duplicating_then_loses_and_repeats() -> None:
     assert len(numbers) > len(set(numbers))
 
 
-def test_network_when_cut_then_loses_also_what_is_on_its_way() -> None:
+def test_partition_drops_datagrams_in_flight() -> None:
     scheduler, network, heard = build()
     network.send(ONE, TWO, b"on its way")
     network.partition([[ONE], [TWO, THREE]])
@@ -107,7 +107,7 @@ def test_network_when_cut_then_loses_also_what_is_on_its_way() -> None:
     assert [data for _, _, data in heard] == [b"same side", b"healed"]
 
 
-def test_network_when_cut_one_way_then_the_other_way_works() -> None:
+def test_one_way_cut_leaves_reverse_direction_open() -> None:
     scheduler, network, heard = build()
     network.cut_one_way(ONE, TWO)
     network.send(ONE, TWO, b"lost")
@@ -116,7 +116,7 @@ def test_network_when_cut_one_way_then_the_other_way_works() -> None:
     assert [data for _, _, data in heard] == [b"heard"]
 
 
-def test_network_when_a_rule_matches_then_acts_as_often_as_told() -> None:
+def test_rule_applies_count_times() -> None:
     scheduler, network, heard = build()
     join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
     token = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
@@ -128,13 +128,13 @@ def test_network_when_a_rule_matches_then_acts_as_often_as_told() -> None:
     assert [kind_of(data) for _, _, data in heard] == [DatagramKind.JOIN, DatagramKind.CANCEL]
 
 
-def test_kind_of_when_a_join_has_no_node_id_then_is_a_leave() -> None:
+def test_join_without_node_id_is_classified_as_leave() -> None:
     leave = srp.encode_join(srp.Join(ONE, [TWO], [ONE], RingSeq(1), True))
     assert kind_of(leave) is DatagramKind.LEAVE
     assert kind_of(b"short") is None
 
 
-def test_scheduler_when_more_calls_come_than_a_run_may_need_then_says_livelock() -> None:
+def test_exceeding_total_call_limit_raises_livelock() -> None:
     scheduler = Scheduler(calls_max=10)
     for time in range(11):
         scheduler.at(time, int)
@@ -152,7 +152,7 @@ def send_many(scheduler: Scheduler, network: Network, count: int, step_ns: int =
         scheduler.run_until(scheduler.now + step_ns)
 
 
-def test_network_when_loss_comes_in_bursts_then_neighbours_are_lost_together() -> None:
+def test_burst_loss_drops_consecutive_datagrams() -> None:
     scheduler, network, heard = build(burst=0.01, burst_length=20, burst_loss=1.0)
     send_many(scheduler, network, 4_000)
     scheduler.run_until(SECOND)
@@ -163,7 +163,7 @@ def test_network_when_loss_comes_in_bursts_then_neighbours_are_lost_together() -
     assert 10 < len(lost) / begun < 40
 
 
-def test_network_when_the_tail_is_heavy_then_few_are_very_late_and_none_beyond_the_bound() -> None:
+def test_heavy_tailed_delay_is_capped() -> None:
     scheduler, network, heard = build(
         delay_min_ns=0, delay_mean_ns=MS, tail_shape=1.1, tail_ns_max=50 * MS, reorder=1.0
     )
@@ -177,7 +177,7 @@ def test_network_when_the_tail_is_heavy_then_few_are_very_late_and_none_beyond_t
     assert 45 * MS < delays[-1] <= 52 * MS
 
 
-def test_network_when_replaying_then_copies_come_long_after_and_survive_the_calm() -> None:
+def test_replays_arrive_late_even_after_faults_are_cleared() -> None:
     scheduler, network, heard = build(replay=1.0, replay_ns=60 * SECOND)
     send_many(scheduler, network, 100)
     network.calm(NetworkOptions())
@@ -191,13 +191,13 @@ def test_network_when_replaying_then_copies_come_long_after_and_survive_the_calm
     assert not network.holds_the_past
 
 
-def test_network_when_replays_are_many_then_their_number_is_bounded() -> None:
+def test_replays_in_flight_are_bounded() -> None:
     scheduler, network, _ = build(replay=1.0)
     send_many(scheduler, network, REPLAYS_MAX + 100, 1_000)
     assert network.replays == REPLAYS_MAX
 
 
-def test_network_when_capacity_is_short_then_waits_in_order_and_loses_the_excess() -> None:
+def test_bandwidth_limit_queues_in_order_and_drops_excess() -> None:
     scheduler, network, heard = build(
         delay_min_ns=0, delay_mean_ns=0, capacity_bytes_s=1_000_000, backlog_bytes=10_000
     )
@@ -210,7 +210,7 @@ def test_network_when_capacity_is_short_then_waits_in_order_and_loses_the_excess
     assert network.lost == 19
 
 
-def test_network_when_clogged_then_holds_and_later_delivers_in_order() -> None:
+def test_clog_holds_datagrams_and_releases_them_in_order() -> None:
     scheduler, network, heard = build()
     network.send(ONE, TWO, b"\0")
     network.clog(network.links_of(TWO))
@@ -229,7 +229,7 @@ def test_network_when_clogged_then_holds_and_later_delivers_in_order() -> None:
     assert heard[-1][0] == 200 * MS
 
 
-def test_network_when_calm_then_clogs_flaps_sieves_and_cuts_are_over() -> None:
+def test_clear_faults_ends_all_network_faults() -> None:
     scheduler, network, heard = build()
     network.clog(network.links_of(ONE))
     network.clog(network.links_of(TWO))
@@ -248,7 +248,7 @@ def test_network_when_calm_then_clogs_flaps_sieves_and_cuts_are_over() -> None:
     assert numbers(heard) == [1, 2] + [3] * 20
 
 
-def test_network_when_sides_overlap_then_the_shared_node_is_a_bridge() -> None:
+def test_overlapping_sides_form_a_bridge() -> None:
     scheduler, network, heard = build()
     network.partition([[ONE, TWO], [TWO, THREE]])
     for source in (ONE, TWO, THREE):
@@ -261,7 +261,7 @@ def test_network_when_sides_overlap_then_the_shared_node_is_a_bridge() -> None:
     assert heard[-1][2] == b"whole"
 
 
-def test_network_when_cut_twice_then_is_whole_after_both_ends() -> None:
+def test_link_cut_twice_needs_two_joins() -> None:
     scheduler, network, heard = build()
     network.cut([(ONE, TWO)])
     network.partition([[ONE], [TWO, THREE]])
@@ -275,7 +275,7 @@ def test_network_when_cut_twice_then_is_whole_after_both_ends() -> None:
     assert [data for _, _, data in heard] == [b"heard", b"heard, too"]
 
 
-def test_network_when_flapping_then_is_cut_half_of_the_time_until_it_ends() -> None:
+def test_flapping_link_is_down_half_the_time() -> None:
     scheduler, network, heard = build(delay_min_ns=0, delay_mean_ns=0)
     links = network.links_between([[ONE], [TWO, THREE]])
     network.flap(links, 10 * MS)
@@ -287,7 +287,7 @@ def test_network_when_flapping_then_is_cut_half_of_the_time_until_it_ends() -> N
     assert len(heard) == 100
 
 
-def test_network_when_a_sieve_is_set_then_only_its_kind_and_link_lose() -> None:
+def test_loss_filter_drops_only_matching_datagrams() -> None:
     scheduler, network, heard = build()
     join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
     cancel = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
@@ -307,7 +307,7 @@ def test_network_when_a_sieve_is_set_then_only_its_kind_and_link_lose() -> None:
     assert kind_of(heard[-1][2]) is DatagramKind.JOIN
 
 
-def test_network_when_one_link_is_changed_then_the_others_are_not() -> None:
+def test_link_override_affects_only_that_link() -> None:
     scheduler, network, heard = build(delay_min_ns=1_000, delay_mean_ns=0)
     network.change_link((ONE, TWO), delay_min_ns=SECOND)
     for pair in ((ONE, TWO), (TWO, ONE)):
@@ -320,7 +320,7 @@ def test_network_when_one_link_is_changed_then_the_others_are_not() -> None:
     assert heard[-1][0] == 2 * SECOND + 1_000
 
 
-def test_network_when_corrupting_then_the_datagram_is_changed_or_cut() -> None:
+def test_corrupt_option_flips_bits_or_truncates() -> None:
     scheduler, network, heard = build(corrupt=1.0)
     sent = bytes(range(200))
     for _ in range(200):
@@ -331,7 +331,7 @@ def test_network_when_corrupting_then_the_datagram_is_changed_or_cut() -> None:
     assert all(len(data) <= 200 for _, _, data in heard)
 
 
-def test_network_when_recorded_then_the_last_datagrams_are_known() -> None:
+def test_capture_keeps_most_recent_datagrams() -> None:
     scheduler, network, _ = build()
     network.send(ONE, TWO, b"before")
     network.record()

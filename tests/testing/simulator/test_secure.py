@@ -1,4 +1,4 @@
-"""The secure transport under simulated nodes: links, keys, closed ports, an attacker."""
+"""Tests of the secure transport on simulated nodes: links, keys, closed ports and attacks."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -51,7 +51,7 @@ def log_events(made: SecureCluster, event: LogEvent) -> int:
 
 
 def dropped(made: SecureCluster, reason: str) -> int:
-    """Packets that all nodes dropped for this reason."""
+    """Return the total number of packets that the nodes dropped for `reason`."""
     total = 0
     for node in made.nodes.values():
         assert node.machine is not None
@@ -66,7 +66,7 @@ def dropped(made: SecureCluster, reason: str) -> int:
 
 @pytest.mark.parametrize("links", [1, 3])
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
-def test_cluster_when_started_then_one_view_and_messages_everywhere(links: int, mode: str) -> None:
+def test_ring_forms_and_delivers_in_every_link_mode(links: int, mode: str) -> None:
     made = formed(SecureOptions(links=links, link_mode=mode, has_node_keys=links == 3))
     made.send(ONE, 5_000, safe=True)
     assert made.run_until_settled(made.now + 5 * SECOND)
@@ -74,7 +74,7 @@ def test_cluster_when_started_then_one_view_and_messages_everywhere(links: int, 
     assert made.trace.counts["Delivered"] >= 3
 
 
-def test_cluster_when_frames_are_large_then_they_come_in_pieces() -> None:
+def test_large_frames_are_fragmented_by_the_transport() -> None:
     made = cluster()
     made.settings = replace(made.settings, net_mtu_bytes=60_000)
     sizes: list[int] = []
@@ -90,7 +90,7 @@ def test_cluster_when_frames_are_large_then_they_come_in_pieces() -> None:
     assert made.datagrams_sent - before < 50, "one frame, not fifty"
 
 
-def test_node_when_its_daemon_dies_then_closed_ports_tell_before_the_time_out() -> None:
+def test_closed_port_reveals_dead_daemon_before_token_timeout() -> None:
     made = formed(token_ms=3_000)
     made.send(ONE, 100, safe=False)
     made.run_until(made.now + 100 * MS)
@@ -103,7 +103,7 @@ def test_node_when_its_daemon_dies_then_closed_ports_tell_before_the_time_out() 
     assert log_events(made, LogEvent.MEMBER_SILENT) >= 1
 
 
-def test_node_when_its_host_dies_then_nobody_is_told() -> None:
+def test_dead_host_is_not_detected_early() -> None:
     made = formed(SecureOptions(hints=0.0), token_ms=1_000)
     made.kill(TWO)
     before = views(made)
@@ -111,7 +111,7 @@ def test_node_when_its_host_dies_then_nobody_is_told() -> None:
     assert views(made) == before
 
 
-def test_node_when_hints_lie_then_no_view_changes() -> None:
+def test_forged_port_unreachable_causes_no_view_change() -> None:
     made = formed()
     before = views(made)
     for _ in range(50):
@@ -121,8 +121,8 @@ def test_node_when_hints_lie_then_no_view_changes() -> None:
     assert log_events(made, LogEvent.PEER_GONE) == 0
 
 
-def test_newcomer_when_one_member_cannot_greet_it_then_is_let_in_when_it_can() -> None:
-    """An attacker keeps nodes 2 and 3 from each other, while node 1 hears both."""
+def test_newcomer_joins_only_after_handshakes_with_all_members() -> None:
+    """An attacker blocks handshakes between nodes 2 and 3, while node 1 can reach both."""
     made = cluster(PLAIN, ViewStability(), token_ms=1_000)
     for node in (ONE, THREE):
         made.start(node)
@@ -140,7 +140,7 @@ def test_newcomer_when_one_member_cannot_greet_it_then_is_let_in_when_it_can() -
     made.conclude()
 
 
-def test_node_when_it_has_another_key_then_it_stays_alone_until_it_has_the_right_one() -> None:
+def test_node_with_wrong_key_is_isolated_until_rekeyed() -> None:
     made = cluster()
     made.rekey(THREE, 9, 0, 0, False)
     for node in made.nodes:
@@ -154,7 +154,7 @@ def test_node_when_it_has_another_key_then_it_stays_alone_until_it_has_the_right
     made.conclude()
 
 
-def test_node_when_keys_rotate_then_no_view_changes() -> None:
+def test_key_rotation_causes_no_view_change() -> None:
     made = formed()
     before = views(made)
     for keys in ((1, 2, 0), (2, 0, 1), (2, 0, 0)):
@@ -170,7 +170,7 @@ def test_node_when_keys_rotate_then_no_view_changes() -> None:
 
 
 @pytest.mark.parametrize("noticed", [True, False])
-def test_node_when_rolled_back_then_no_nonce_comes_again_and_all_is_well_in_the_end(
+def test_rolled_back_node_recovers_without_nonce_reuse(
     noticed: bool,
 ) -> None:
     made = formed()
@@ -186,7 +186,7 @@ def test_node_when_rolled_back_then_no_nonce_comes_again_and_all_is_well_in_the_
     made.conclude()
 
 
-def test_node_when_packets_wait_then_they_are_read_together() -> None:
+def test_queued_packets_are_read_in_batches() -> None:
     made = formed()
     batches: list[int] = []
     secure: Any = made.nodes[TWO].machine
@@ -199,7 +199,7 @@ def test_node_when_packets_wait_then_they_are_read_together() -> None:
             batches.append(len(batch))
             secure.receive(batch, *rest)
 
-    made.nodes[TWO].machine = Counting()  # type: ignore[assignment]  # the machine, and a counter
+    made.nodes[TWO].machine = Counting()  # type: ignore[assignment]  # A proxy that counts batches.
     made.pause(TWO)
     for _ in range(20):
         made.send(ONE, 1_300, safe=False)
@@ -218,7 +218,7 @@ def busy(made: SecureCluster, times: int = 10) -> None:
         made.run_until(made.now + 10 * MS)
 
 
-def test_attacker_when_it_replays_then_it_is_counted_and_no_view_changes() -> None:
+def test_replayed_packets_are_counted_and_cause_no_view_change() -> None:
     made = formed()
     made.eavesdrop()
     busy(made)
@@ -232,7 +232,7 @@ def test_attacker_when_it_replays_then_it_is_counted_and_no_view_changes() -> No
     made.conclude()
 
 
-def test_attacker_when_it_replays_to_a_newborn_then_nothing_opens() -> None:
+def test_restarted_node_rejects_replayed_frames() -> None:
     made = formed()
     made.eavesdrop()
     busy(made)
@@ -244,7 +244,7 @@ def test_attacker_when_it_replays_to_a_newborn_then_nothing_opens() -> None:
 
 
 @pytest.mark.parametrize("how", ["noise", "magic", "flip", "cut", "piece", "claim", "handshake"])
-def test_attacker_when_it_forges_then_no_view_changes(how: str) -> None:
+def test_forged_packets_cause_no_view_change(how: str) -> None:
     made = formed()
     made.eavesdrop()
     busy(made, 3)
@@ -256,7 +256,7 @@ def test_attacker_when_it_forges_then_no_view_changes(how: str) -> None:
     assert views(made) == before
 
 
-def test_attacker_when_it_redirects_frames_then_none_is_read_there() -> None:
+def test_redirected_frames_are_rejected() -> None:
     made = cluster()
     made.redirect(1.0)
     for node in made.nodes:
@@ -267,7 +267,7 @@ def test_attacker_when_it_redirects_frames_then_none_is_read_there() -> None:
     assert made.attacker.sent > 100
 
 
-def test_attacker_when_it_spoils_every_frame_then_pieces_are_sealed_one_by_one() -> None:
+def test_forged_fragments_trigger_per_fragment_encryption() -> None:
     made = cluster()
     for node in made.nodes.values():
         node.settings = replace(node.settings, net_mtu_bytes=9_000)
@@ -283,7 +283,7 @@ def test_attacker_when_it_spoils_every_frame_then_pieces_are_sealed_one_by_one()
     assert made.run_until_settled(made.now + 2 * SECOND)
 
 
-def test_attacker_when_it_floods_with_hellos_then_cookies_are_asked_and_newcomers_come() -> None:
+def test_hello_flood_triggers_cookies_and_does_not_block_joins() -> None:
     made = cluster()
     made.eavesdrop()
     for node in (ONE, TWO):

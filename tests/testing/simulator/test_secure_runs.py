@@ -1,4 +1,4 @@
-"""What the secure stack of the simulator is made of, and how its runs are drawn."""
+"""Tests for the components of the simulator's secure stack and for its plans."""
 
 from copy import deepcopy
 from dataclasses import replace
@@ -39,7 +39,7 @@ def fabric(links: int = 2) -> tuple[Fabric, Scheduler, list[tuple[NodeId, int, b
     return made, scheduler, came
 
 
-def test_fabric_when_one_link_is_cut_then_the_others_carry() -> None:
+def test_cutting_one_link_leaves_the_others_open() -> None:
     made, scheduler, came = fabric()
     made.planes[0].cut([(ONE, TWO)])
     made.send(ONE, TWO, 0, b"lost")
@@ -50,7 +50,7 @@ def test_fabric_when_one_link_is_cut_then_the_others_carry() -> None:
     assert (made.is_open(ONE, TWO, 0), made.is_open(ONE, TWO, 1)) == (False, True)
 
 
-def test_fabric_when_partitioned_then_on_every_link_until_joined() -> None:
+def test_partition_affects_every_link() -> None:
     made, scheduler, came = fabric()
     made.partition([[ONE], [TWO]])
     for link in (0, 1):
@@ -61,7 +61,7 @@ def test_fabric_when_partitioned_then_on_every_link_until_joined() -> None:
     assert came == [(ONE, 1, b"heard")]
 
 
-def test_fabric_when_a_packet_is_larger_than_the_path_then_it_is_lost_in_silence() -> None:
+def test_packet_above_path_mtu_is_dropped_silently() -> None:
     made, scheduler, came = fabric()
     heard: list[int] = []
     made.listeners.append(lambda _source, _target, _link, packet: heard.append(len(packet)))
@@ -74,7 +74,7 @@ def test_fabric_when_a_packet_is_larger_than_the_path_then_it_is_lost_in_silence
     assert made.too_large == 1
 
 
-def test_packet_type_when_there_is_no_header_then_none() -> None:
+def test_packet_type_is_none_without_valid_header() -> None:
     header = Header(PacketType.PAIR, 0, 1, ONE, 0, 0).encode()
     assert packet_type(header) is PacketType.PAIR
     assert packet_type(header[:-1]) is None
@@ -84,7 +84,7 @@ def test_packet_type_when_there_is_no_header_then_none() -> None:
 # -- keys and entropy -----------------------------------------------------------------------------
 
 
-def test_vault_when_made_again_then_has_the_same_keys_and_others_for_another_seed() -> None:
+def test_keys_are_derived_from_the_seed() -> None:
     nodes = (ONE, TWO)
     first, again, other = (
         SimulatedKeys("1", nodes),
@@ -106,7 +106,7 @@ def recording() -> tuple[RecordingCipher, list[Any]]:
     return RecordingCipher(who, book, lambda: 7, Random(1), CIPHERS["aes256"]), facts
 
 
-def test_recording_cipher_when_it_seals_then_tells_key_and_nonce() -> None:
+def test_recording_cipher_reports_key_and_nonce() -> None:
     made, facts = recording()
     key = made.entropy(32)
     assert made.entropy(12) != key[:12]
@@ -115,7 +115,7 @@ def test_recording_cipher_when_it_seals_then_tells_key_and_nonce() -> None:
     assert facts[-1] == (7, trace.Process(ONE, 1), key, bytes(12))
 
 
-def test_recording_cipher_when_two_seals_have_equal_contents_then_each_is_named_once() -> None:
+def test_identical_plaintexts_are_attributed_to_distinct_nonces() -> None:
     made, _ = recording()
     aead = made.cipher(bytes(32))
     nonces = [bytes(11) + bytes((number,)) for number in range(2)]
@@ -129,23 +129,23 @@ def test_recording_cipher_when_two_seals_have_equal_contents_then_each_is_named_
     assert made.seal_of(b"other") == b""
 
 
-def test_recording_cipher_when_a_machine_is_copied_then_entropy_goes_on() -> None:
+def test_entropy_stream_is_not_copied_with_a_snapshot() -> None:
     made, _ = recording()
     copied = deepcopy([made.entropy])
     assert copied[0](8) != made.entropy(8)
 
 
-# -- how runs are drawn ---------------------------------------------------------------------------
+# -- plans -----------------------------------------------------------------------------------------
 
 
-def test_draw_plan_when_nothing_is_asked_for_then_every_fourth_seed_is_secure() -> None:
+def test_every_fourth_seed_uses_secure_stack() -> None:
     stacks = [draw_plan(Request(seed)).stack for seed in range(40)]
     assert [seed for seed, stack in enumerate(stacks) if stack == SECURE] == list(range(3, 40, 4))
     clear = {draw_plan(Request(seed, stack="clear")).stack for seed in range(40)}
     assert clear == {"ring", "services"}
 
 
-def test_draw_plan_when_a_profile_is_of_the_secure_stack_then_no_other_is_drawn() -> None:
+def test_secure_profiles_require_secure_stack() -> None:
     assert draw_plan(Request(1, profile="secure_attacks")).stack == SECURE
     with pytest.raises(FaultProfileError, match="secure_attacks requires stack secure, got ring"):
         draw_plan(Request(1, stack="ring", profile="secure_attacks"))
@@ -156,7 +156,7 @@ def test_draw_plan_when_a_profile_is_of_the_secure_stack_then_no_other_is_drawn(
     }
 
 
-def test_draw_plan_when_secure_then_links_modes_ciphers_and_frames_vary() -> None:
+def test_secure_plans_cover_links_modes_ciphers_and_frame_sizes() -> None:
     plans = [draw_plan(Request(seed, stack=SECURE)) for seed in range(60)]
     assert {plan.secure_options.links for plan in plans} == {1, 2, 3}
     assert {plan.secure_options.link_mode for plan in plans} == {"passive", "active", "rr"}
@@ -167,7 +167,7 @@ def test_draw_plan_when_secure_then_links_modes_ciphers_and_frames_vary() -> Non
     assert draw_plan(Request(7, stack="services")).secure_options == SecureOptions()
 
 
-def test_attacks_when_drawn_then_faults_are_plain_and_some_are_harmless() -> None:
+def test_is_harmless_classifies_attacks() -> None:
     window = FaultWindow((ONE, TWO, THREE), 10 * SECOND, 300 * MS, 360 * MS, CALM)
     harmless = {
         name
@@ -183,7 +183,7 @@ def test_attacks_when_drawn_then_faults_are_plain_and_some_are_harmless() -> Non
 
 
 @pytest.mark.long
-def test_run_when_only_an_attacker_is_at_work_then_views_are_those_of_the_run_without() -> None:
+def test_harmless_attacks_do_not_change_the_view_sequence() -> None:
     plan = draw_plan(Request(7, stack=SECURE, profile="secure_attacks"))
     assert plan.faults
     assert all(map(is_harmless, plan.faults))
@@ -195,7 +195,7 @@ def test_run_when_only_an_attacker_is_at_work_then_views_are_those_of_the_run_wi
 
 
 def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
-    """Members of each regular view, for each node."""
+    """Run the plan and return the members of each process's regular views."""
     told: dict[trace.Process, list[tuple[NodeId, ...]]] = {}
 
     def watch(record: trace.Record) -> None:
@@ -207,7 +207,7 @@ def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
     return told
 
 
-def test_run_when_secure_then_the_picture_shows_the_rings_own_datagrams() -> None:
+def test_recorder_sees_ring_datagrams_on_secure_stack() -> None:
     recorder = Recorder()
     outcome = run_seed(Request(1, 2, SECURE, "calm"), recorder)
     document = recorder.document(outcome)

@@ -1,4 +1,4 @@
-"""Shrinking: what a failing run is cut down to fails likewise, and says itself as a scenario."""
+"""Tests for shrinking a failing plan and writing it as a scenario."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -32,7 +32,7 @@ ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
 
 def small_plan(**changes: object) -> Plan:
-    """A plan of three nodes in which nothing breaks."""
+    """Return a fault-free plan for three nodes, with the given fields replaced."""
     plan = draw_plan(Request(1, nodes=3, stack="ring"))
     plain = replace(
         plan,
@@ -44,7 +44,7 @@ def small_plan(**changes: object) -> Plan:
         quiet=NetworkOptions(delay_mean_ns=0),
         length_ns=200 * MS,
     )
-    return replace(plain, **changes)  # type: ignore[arg-type]  # named by each test
+    return replace(plain, **changes)  # type: ignore[arg-type]  # The caller supplies the field names.
 
 
 def fault(time: int, verb: str, *arguments: object, pair: int = 0) -> Fault:
@@ -53,13 +53,13 @@ def fault(time: int, verb: str, *arguments: object, pair: int = 0) -> Fault:
 
 @pytest.fixture
 def swallows_packets(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A planted bug: every third packet is never delivered."""
+    """Inject a bug that prevents every third packet from being delivered."""
     deliver = Delivery._open
 
     def wrong(self: Delivery, message: object) -> None:
         effects = self._effects
         before = len(effects)
-        deliver(self, message)  # type: ignore[arg-type]  # the replaced method's own
+        deliver(self, message)  # type: ignore[arg-type]  # Forwarded unchanged.
         if getattr(message, "seq", 0) % 3 == 0:
             del effects[before:]
 
@@ -67,7 +67,7 @@ def swallows_packets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def first_failure() -> tuple[Plan, Outcome]:
-    """The first seed that fails, of those with something to cut away."""
+    """Return the first failing plan that is large enough to shrink, and its outcome."""
     for seed in range(1, SEEDS_MAX + 1):
         plan = draw_plan(Request(seed, stack="ring"))
         if len(plan.nodes) >= 3 and len(plan.faults) >= 4 and len(plan.messages) >= 20:
@@ -79,10 +79,10 @@ def first_failure() -> tuple[Plan, Outcome]:
 
 @pytest.mark.usefixtures("swallows_packets")
 @pytest.mark.long
-def test_failing_seed_when_shrunk_then_is_smaller_and_its_scenario_repeats_the_failure() -> None:
+def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     plan, outcome = first_failure()
     told: list[str] = []
-    # Its clock is asked before each run: 500 of them.
+    # The clock ticks once per check, which limits the search to 500 runs.
     small = shrink(plan, outcome.name, seconds=500, progress=told.append, clock=count().__next__)
     again = run_plan(small)
     assert again.name == outcome.name
@@ -100,7 +100,7 @@ def test_failing_seed_when_shrunk_then_is_smaller_and_its_scenario_repeats_the_f
     assert run_plan(read_plan(lines)).digest == again.digest
 
 
-def test_scenario_of_a_plan_when_the_bug_is_gone_then_its_verdict_is_ok() -> None:
+def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:
     sides = ((ONE, TWO), (THREE,))
     plan = small_plan(
         faults=(fault(60 * MS, "partition", *sides), fault(2_000 * MS, "rejoin", *sides)),
@@ -120,12 +120,12 @@ def test_scenario_of_a_plan_when_the_bug_is_gone_then_its_verdict_is_ok() -> Non
 
 @pytest.mark.parametrize("stack", ["ring", "services", "secure"])
 @pytest.mark.parametrize("seed", [1, 2, 3, 4, 5, 6, 7, 8])
-def test_plan_when_written_and_read_then_is_the_same(seed: int, stack: str) -> None:
+def test_plan_text_round_trips(seed: int, stack: str) -> None:
     plan = draw_plan(Request(seed, stack=stack))
     assert read_plan(write_plan(plan)) == plan
 
 
-def test_plan_when_it_has_clients_then_its_words_tell_their_views_and_messages() -> None:
+def test_plan_output_includes_client_deliveries() -> None:
     plan = small_plan(
         stack="services",
         actions=(
@@ -151,29 +151,29 @@ def test_plan_when_it_has_clients_then_its_words_tell_their_views_and_messages()
         "plan settings no_such_setting=1",
     ],
 )
-def test_words_when_they_say_no_plan_then_the_script_is_wrong(line: str) -> None:
+def test_invalid_plan_text_is_rejected(line: str) -> None:
     with pytest.raises(PlanError):
         read_plan([line])
     with pytest.raises(ScriptError):
         run_script(f"plan seed=1\n{line}\n----\n")
 
 
-def test_value_when_it_has_blanks_then_it_cannot_be_said() -> None:
+def test_value_with_whitespace_cannot_be_written() -> None:
     with pytest.raises(PlanError, match="whitespace"):
         write_plan(small_plan(faults=(fault(1, "kill", "a b"),)))
 
 
-# -- how much may be tried ------------------------------------------------------------------------
+# -- search ----------------------------------------------------------------------------------------
 
 
-def test_shrink_when_the_plan_fails_otherwise_then_refuses() -> None:
+def test_shrink_rejects_plan_that_does_not_fail() -> None:
     with pytest.raises(ValueError, match="got no violation"):
         shrink(small_plan(), "liveness")
 
 
 @pytest.fixture
 def runs(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Plan]]:
-    """Runs are only noted; they fail while two certain messages and one crash are there."""
+    """Stub out `run_plan`: a plan fails if it has a kill and messages of 13 and 31 bytes."""
     seen: list[Plan] = []
     outcome = run_plan(small_plan(length_ns=1))
 
@@ -202,7 +202,7 @@ LARGE = small_plan(
 )
 
 
-def test_shrink_when_three_events_matter_then_these_and_what_belongs_to_them_are_left(
+def test_shrink_keeps_only_relevant_events_and_their_pairs(
     runs: list[Plan],
 ) -> None:
     small = shrink(LARGE, "bad")
@@ -214,24 +214,24 @@ def test_shrink_when_three_events_matter_then_these_and_what_belongs_to_them_are
     assert len(runs) < 400
 
 
-def test_shrink_when_the_time_is_over_then_gives_what_it_has(runs: list[Plan]) -> None:
+def test_shrink_returns_best_plan_at_time_limit(runs: list[Plan]) -> None:
     ticks = count()
     small = shrink(LARGE, "bad", seconds=20, clock=lambda: float(next(ticks)))
     assert len(runs) < 25
     assert len(small.messages) >= 2
 
 
-def test_failure_when_it_is_an_exception_then_what_was_raised_must_stay_the_same() -> None:
+def test_failure_signature_includes_exception_type() -> None:
     outcome = run_plan(small_plan(length_ns=1))
     raised = replace(outcome, name="exception", text="exception: at 1 ms:\nTraceback\nKeyError: 7")
     assert failure_of(raised) == ("exception", "KeyError")
     assert failure_of(replace(outcome, name="liveness")) == ("liveness", "")
 
 
-# -- one move at a time ---------------------------------------------------------------------------
+# -- transformations -------------------------------------------------------------------------------
 
 
-def test_node_when_left_out_then_nothing_is_said_of_it_any_more() -> None:
+def test_without_node_removes_all_references_to_the_node() -> None:
     faults = (
         fault(1, "kill", THREE),
         fault(2, "partition", (ONE, THREE), (TWO,)),
@@ -261,7 +261,7 @@ def test_node_when_left_out_then_nothing_is_said_of_it_any_more() -> None:
     ]
 
 
-def test_events_when_moved_nearer_then_keep_their_order_and_short_distances() -> None:
+def test_compressing_time_preserves_order_and_short_gaps() -> None:
     plan = small_plan(
         starts=((0, ONE), (3, TWO)),
         faults=(fault(100, "kill", ONE), fault(101, "start", ONE)),
@@ -275,7 +275,7 @@ def test_events_when_moved_nearer_then_keep_their_order_and_short_distances() ->
     assert near.length_ns == 24
 
 
-def test_messages_when_made_smaller_then_one_thing_changes_at_a_time() -> None:
+def test_each_message_transformation_changes_one_thing() -> None:
     action = ClientAction(1, ONE, "send", 0, b"red", True, (500, 4, 5_000), True)
     plan = small_plan(actions=(action,), messages=(Message(1, ONE, 400, True),))
     made = [change(plan) for change in smaller_messages(plan)]

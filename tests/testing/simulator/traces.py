@@ -1,4 +1,4 @@
-"""Traces in words, for the tables that checkers are tried with."""
+"""Helpers for writing the traces with which the checkers are tested."""
 
 from collections.abc import Sequence
 
@@ -49,7 +49,7 @@ def view(
     life: int = 1,
     time: int = 0,
 ) -> list[Record]:
-    """A transitional view of `trans` (out of `old`) and the regular view after it."""
+    """Return a transitional view of `trans`, a subset of `old`, and the next regular view."""
     return [leaving(node, ring, trans, old, life), entering(node, ring, members, trans, life, time)]
 
 

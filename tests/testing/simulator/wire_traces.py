@@ -1,4 +1,4 @@
-"""Legal and broken traces of what passes on the wire, and of the services above it."""
+"""Valid and invalid traces for the membership, token, sync, resource and quorum checkers."""
 
 from collections.abc import Sequence
 
@@ -101,7 +101,7 @@ SPLIT = [
     *(*view(1, R2, (1,), ()), *view(2, ELSEWHERE, (2,), ())),
     verdict(1, True, 1),
 ]
-"""Node 1 goes on alone."""
+"""A split after which node 1 is quorate on its own."""
 
 LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("alone before the first view", SelfInclusion(), [*view(1, R1, (1, 2), (1,))]),

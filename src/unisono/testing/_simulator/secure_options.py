@@ -58,9 +58,7 @@ class SimulatedKeys(Addresses):
         return self._derived[number]
 
     def secrets(self, numbers: Sequence[int]) -> list[tuple[str, bytes]]:
-        """Return (description, secret) for the given authkeys, their derived keys and all node
-        keys.
-        """
+        """Return the given authkeys, their derived keys and all node keys, with descriptions."""
         found = [
             (f"the private key of node {node}", secret) for node, secret in self._private.items()
         ]

@@ -1,4 +1,4 @@
-/* The plot: lanes of nodes over virtual time, drawn anew for each window of time.
+/* The timeline plot: one lane per node, redrawn whenever the time window changes.
 
    DATA.records: [time, kind, lane or -1, text, ...]; for a view [..., is_regular, ring, members,
    left, joined], for a delivery [..., row of its send or -1]. Times are nanoseconds. */
@@ -25,7 +25,7 @@ const shown = new Set(["views", "synced", "sends", "deliveries", "life", "faults
   "clients", "messages"]);
 let from = 0, to = END, kept = -1, queued = false, width = 1000;
 
-/* -- what is drawn, worked out once ---------------------------------------------------------- */
+/* -- precomputed data ------------------------------------------------------------------------ */
 
 const hueOf = new Map();       // ring -> colour, so that one ring looks the same on every lane
 const views = DATA.nodes.map(() => []);   // per lane: {row, begin, end, regular}
@@ -49,7 +49,7 @@ R.forEach((record, row) => {
 for (const spans of [...views, ...lives]) for (const span of spans) if (span.end < 0) span.end = END;
 const transitional = DATA.nodes.map((_, lane) => R.flatMap((record, row) =>
   KIND[record[1]] === "Installed" && !record[4] && record[2] === lane ? [row] : []));
-const CULPRIT = (() => {   // the last record of whom the checker names first, or of anybody
+const CULPRIT = (() => {   // The last record of the node named in the violation, or else of any node.
   if (FAILED_AT < 0) return -1;
   const named = / ms: (?:client )?(\d+)\b/.exec(DATA.verdict.text);
   const lane = named ? DATA.nodes.indexOf(Number(named[1])) : -1;
@@ -78,7 +78,7 @@ function firstAt(rows, time, of) {   // the first index whose time is at least `
   return low;
 }
 
-function inWindow(rows) { // of rows [time, ...] in order of time
+function inWindow(rows) { // The rows are [time, ...], sorted by time.
   return rows.slice(firstAt(rows, from, (row) => row[0]), firstAt(rows, to, (row) => row[0]));
 }
 
@@ -91,7 +91,7 @@ function axis(height) {
   let marks = "";
   for (let time = Math.ceil(from / step) * step; time <= to; time += step) {
     const at = fix(x(time));
-    if (at < GUTTER + 16) continue;   // the label would lie on the name of the axis
+    if (at < GUTTER + 16) continue;   // The label would overlap the axis title.
     marks += `<line x1="${at}" x2="${at}" y1="20" y2="${height}"/>`
       + `<text x="${at}" y="13" text-anchor="middle">${ms(time, digits)}</text>`;
   }
@@ -167,7 +167,7 @@ function lifeLayer() {
 function tokenPath([time, source, target, since]) {
   const leave = time - Math.min(TOKEN_FLIGHT, (time - since) / 2);
   const start = source === target ? leave : Math.max(since, from - (to - from));
-  // A little below the life line, so that it is seen where the token rests.
+  // Offset below the lifeline so that a held token is visible.
   return `M${fix(x(start))} ${lifeY(source) + 4}H${fix(x(leave))}L${fix(x(time))} ${lifeY(target) + 4}`;
 }
 
@@ -211,7 +211,7 @@ function messageLayer(rows, notes) {
   return `<path class="message" style="opacity:${faint}" d="${got.map((row) => messageLine(R[row][4], row)).join("")}"/>`;
 }
 
-const SHAPES = { // each at (x, y) on the life line, a little larger when it stands for several
+const SHAPES = { // Drawn at (x, y) on the lifeline; larger if several records are merged.
   sends: (x, y, s) => `M${x} ${y - 12 - s}l${4 + s} ${8 + s}h${-8 - 2 * s}z`,
   deliveries: (x, y, s) => `M${x - 2.3 - s} ${y}a${2.3 + s} ${2.3 + s} 0 1 0 ${4.6 + 2 * s} 0`
     + `a${2.3 + s} ${2.3 + s} 0 1 0 ${-4.6 - 2 * s} 0z`,
@@ -252,7 +252,7 @@ function markLayer(rows) {
   return out;
 }
 
-function edgeLayer(height) { // calm, violation, what was clicked
+function edgeLayer(height) { // Marks the end of the faults, the violation and the selection.
   let out = "";
   const edge = (time, name, text) => {
     const at = x(time);
@@ -262,7 +262,7 @@ function edgeLayer(height) { // calm, violation, what was clicked
       + `<text class="${name}text" x="${fix(at + side[1])}" y="${height - 5}"`
       + ` text-anchor="${side[0]}">${esc(text)}</text>`;
   };
-  for (const record of R) if (KIND[record[1]] === "Calmed") edge(record[0], "calm", "calm");
+  for (const record of R) if (KIND[record[1]] === "Calmed") edge(record[0], "calm", "faults end");
   const ring = (row, name) => {
     const lane = R[row][2];
     if (R[row][0] >= from && R[row][0] <= to && lane >= 0)
@@ -274,7 +274,7 @@ function edgeLayer(height) { // calm, violation, what was clicked
   return out;
 }
 
-/* -- the whole ------------------------------------------------------------------------------- */
+/* -- drawing --------------------------------------------------------------------------------- */
 
 function draw() {
   queued = false;
@@ -326,7 +326,7 @@ function overview() {
   svg.innerHTML = out;
 }
 
-function show(begin, end) { // that window, within the run and not below a microsecond
+function show(begin, end) { // Show a time window, clamped to the run and to at least 1 microsecond.
   const long = Math.min(END, Math.max(1000, end - begin));
   from = Math.max(0, Math.min(END - long, begin));
   to = from + long;

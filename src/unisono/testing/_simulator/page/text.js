@@ -1,4 +1,4 @@
-/* The text around the plot: verdict, switches, legend, lists; and what pointer and keys do. */
+/* The parts of the page around the plot (result, filters, legend, lists) and input handling. */
 
 /* -- head ------------------------------------------------------------------------------------ */
 
@@ -57,23 +57,23 @@ function legend() {
   const items = [
     [`<g class="view"><rect class="v0" x="2" y="3" width="42" height="15" rx="2"/>`
       + `<text x="8" y="14">1.9</text></g>`,
-      "a regular view: its ring (representative.sequence) and members; one colour, one ring"],
+      "regular view, with ring ID (representative.sequence) and members; one colour per ring"],
     [`<path class="trans" d="M23 6l5 5l-5 5l-5 -5z"/>`,
-      "T: the transitional configuration before it; who came along from the old ring"],
-    [`<line class="life" x1="2" x2="44" y1="11" y2="11"/>`, "the daemon runs"],
-    [mark("boot"), "it starts"], [mark("crash"), "it crashes; grey: it left"],
-    [`<rect class="asleep" x="2" width="42" y="1" height="20"/>`, "it sleeps (SIGSTOP)"],
-    [`<rect class="slow" x="2" width="42" y="1" height="20"/>`, "it is slow"],
-    [mark("sends"), "the ring takes a message"], [mark("deliveries"), "it delivers one"],
-    [`<path class="message" d="M3 4L43 18"/>`, "a message from its sending to a delivery elsewhere"],
-    [`<path class="token" d="M2 5H26L43 18"/>`, "the token: held (level), then passed on"],
-    [`<path class="datagram" d="M18 3L23 18"/>`, "another datagram arrives (from above or below)"],
-    [`<rect class="synced" x="20" y="9" width="6" height="3"/>`, "the services agree again"],
-    [mark("clients"), "a client comes, goes, sends, receives, is told a view"],
-    [`<path class="faults" d="M23 5l5 5.5l-5 5.5l-5 -5.5z"/>`, "a fault begins or ends"],
+      "T: transitional view, with the members from the same old ring"],
+    [`<line class="life" x1="2" x2="44" y1="11" y2="11"/>`, "daemon running"],
+    [mark("boot"), "daemon start"], [mark("crash"), "crash (grey: clean exit)"],
+    [`<rect class="asleep" x="2" width="42" y="1" height="20"/>`, "paused (SIGSTOP)"],
+    [`<rect class="slow" x="2" width="42" y="1" height="20"/>`, "slowed down"],
+    [mark("sends"), "message sent"], [mark("deliveries"), "message delivered"],
+    [`<path class="message" d="M3 4L43 18"/>`, "message path from sender to receiver"],
+    [`<path class="token" d="M2 5H26L43 18"/>`, "token: held (horizontal), then forwarded"],
+    [`<path class="datagram" d="M18 3L23 18"/>`, "other datagram received"],
+    [`<rect class="synced" x="20" y="9" width="6" height="3"/>`, "sync completed"],
+    [mark("clients"), "client event: start, exit, send, delivery or view"],
+    [`<path class="faults" d="M23 5l5 5.5l-5 5.5l-5 -5.5z"/>`, "fault injected or repaired"],
     [`<rect class="s0" x="2" width="42" y="0" height="11"/><rect class="s1" x="2" width="42" y="11"`
-      + ` height="11"/>`, "the network is cut: lanes of one tint still hear each other"],
-    [`<line class="alarm" x1="23" x2="23" y1="0" y2="22"/>`, "a property does not hold"],
+      + ` height="11"/>`, "partition: lanes with the same tint can still communicate"],
+    [`<line class="alarm" x1="23" x2="23" y1="0" y2="22"/>`, "property violated"],
   ];
   $("legend").innerHTML = items.map(([drawing, text]) =>
     `<li><svg aria-hidden="true">${drawing}</svg><span>${esc(text)}</span></li>`).join("");
@@ -131,7 +131,7 @@ function describe(target) {
   return `${ms(R[row][0], 6)} ms  ${R[row][3]}${more}`;
 }
 
-function glow(row) { // all lines of the message that this record is about
+function glow(row) { // Highlight all paths of this record's message.
   const hot = $("hot");
   if (row === undefined || !hot) return;
   const record = R[row], sent = KIND[record[1]] === "Delivered" ? record[4] : Number(row);
@@ -223,6 +223,6 @@ function wiring() {
 
 document.addEventListener("window-moved", (event) => recordList(event.detail));
 head(); switches(); legend(); viewLists(); dragging(); wiring();
-const asked = /from=([\d.]+)&to=([\d.]+)/.exec(location.hash); // milliseconds, to share a window
+const asked = /from=([\d.]+)&to=([\d.]+)/.exec(location.hash); // A shareable time window, in ms.
 if (asked) { from = asked[1] * MS; to = Math.max(asked[2] * MS, from + 1000); }
 draw();
