@@ -170,7 +170,7 @@ class Service:
         self._poll.close()
 
     def ask(self, request: Any, timeout: int | None = None) -> Any:
-        """Send a request and return its result, or raise ClusterError. `timeout` is in nanoseconds."""
+        """Send a request and return its result. `timeout` is in nanoseconds."""
         wait = 0.0 if timeout is None else max(timeout, 0) / SECOND
         if isinstance(request, Unlock) and self.connection.core.holdings.let_go(request.lock):
             raise ClusterError(CsError.NOT_EXIST, "the lock was lost when the daemon disconnected")
