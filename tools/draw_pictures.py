@@ -33,9 +33,9 @@ COLUMNS, ROWS = 80, 28
 DEMO: Final = ("demo", "--seconds", "10")
 FRAME_SECONDS: Final = 0.5
 """Screen updates within this interval are merged into one frame."""
-LAST_SECONDS: Final = 10.0
+FINAL_FRAME_SECONDS: Final = 10.0
 """How long the final frame is shown before the animation repeats."""
-CHARACTER: Final = (8.4, 18)
+CHARACTER_SIZE: Final = (8.4, 18)
 MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
 SIMULATION: Final = ("sim", "--nodes", "3", "--profile", "partitions", "--seed", "7")
@@ -105,55 +105,57 @@ def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
 
 def animate(frames: list[tuple[float, list[str]]]) -> str:
     """Convert recorded frames to an animated SVG image."""
-    seconds = frames[-1][0] + LAST_SECONDS
+    seconds = frames[-1][0] + FINAL_FRAME_SECONDS
     height = max(len(lines) for _, lines in frames) - 1
-    drawn = []
+    elements = []
     for row in range(height):
         texts = [(at, lines[row] if row < len(lines) else "") for at, lines in frames]
-        spans = [(next(group)[0], text) for text, group in groupby(texts, key=lambda each: each[1])]
+        spans = [
+            (next(group)[0], text) for text, group in groupby(texts, key=lambda frame: frame[1])
+        ]
         ends = [at for at, _ in spans[1:]] + [seconds]
         for (begin, text), end in zip(spans, ends, strict=True):
             if text.strip():
-                drawn.append(draw(row, text.rstrip(), begin / seconds, end / seconds, seconds))
-    width = round(COLUMNS * CHARACTER[0] + 2 * MARGIN[0])
-    tall = height * CHARACTER[1] + MARGIN[1] + 12
+                elements.append(draw(row, text.rstrip(), begin / seconds, end / seconds, seconds))
+    width = round(COLUMNS * CHARACTER_SIZE[0] + 2 * MARGIN[0])
+    pixel_height = height * CHARACTER_SIZE[1] + MARGIN[1] + 12
     dots = "".join(
         f'<circle cx="{20 + 18 * n}" cy="18" r="5.5" fill="{colour}"/>'
         for n, colour in enumerate(("#ff5f57", "#febc2e", "#28c840"))
     )
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {tall}" width="{width}" '
-        f'height="{tall}" role="img" aria-label="The demo in a terminal">\n'
-        f'<rect width="{width}" height="{tall}" rx="8" fill="#1b1f27"/>{dots}\n'
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {pixel_height}" '
+        f'width="{width}" height="{pixel_height}" role="img" aria-label="The demo in a terminal">\n'
+        f'<rect width="{width}" height="{pixel_height}" rx="8" fill="#1b1f27"/>{dots}\n'
         f'<g font-family="{FONT}" font-size="14" fill="#d6dbe4">\n'
-        + "\n".join(drawn)
+        + "\n".join(elements)
         + "\n</g>\n</svg>\n"
     )
 
 
 def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
     """Return the SVG for a line that is visible from `begin` to `end` (fractions of `seconds`)."""
-    x, y = MARGIN[0], MARGIN[1] + (row + 1) * CHARACTER[1] - 5
-    length = round(len(text) * CHARACTER[0], 1)
-    place = f'x="{x}" y="{y}" textLength="{length}"'
+    x, y = MARGIN[0], MARGIN[1] + (row + 1) * CHARACTER_SIZE[1] - 5
+    length = round(len(text) * CHARACTER_SIZE[0], 1)
+    attributes = f'x="{x}" y="{y}" textLength="{length}"'
     text = escape(text).replace(" ", "\N{NO-BREAK SPACE}")  # SVG collapses ordinary spaces
     if begin == 0 and end == 1:
-        return f"<text {place}>{text}</text>"
+        return f"<text {attributes}>{text}</text>"
     values, times = "hidden;visible", f"0;{begin:.4f}"
     if begin == 0:
         values, times = "visible", "0"
     if end < 1:
         values, times = f"{values};hidden", f"{times};{end:.4f}"
     # Viewers that do not support animation show the final frame.
-    shown = "visible" if end == 1 else "hidden"
+    visibility = "visible" if end == 1 else "hidden"
     return (
-        f'<text {place} visibility="{shown}">{text}'
+        f'<text {attributes} visibility="{visibility}">{text}'
         f'<animate attributeName="visibility" calcMode="discrete" dur="{seconds:.1f}s" '
         f'repeatCount="indefinite" values="{values}" keyTimes="{times}"/></text>'
     )
 
 
-def photograph(address: str, size: str, target: Path) -> None:
+def screenshot(address: str, size: str, target: Path) -> None:
     """Save a screenshot of a web page, using headless Chromium."""
     browser = shutil.which("chromium") or shutil.which("google-chrome")
     if browser is None:
@@ -163,15 +165,15 @@ def photograph(address: str, size: str, target: Path) -> None:
     subprocess.run([browser, *options, address], check=True, capture_output=True)
 
 
-def photograph_simulation(target: Path) -> None:
+def screenshot_simulation(target: Path) -> None:
     """Save a screenshot of the simulator's HTML report."""
     with tempfile.TemporaryDirectory() as directory:
         page = Path(directory, "run.html")
         subprocess.run([PROGRAM, *SIMULATION, "--html", page], check=True)
-        photograph(page.as_uri(), PAGE_SIZE, target)
+        screenshot(page.as_uri(), PAGE_SIZE, target)
 
 
-def photograph_cluster(target: Path) -> None:
+def screenshot_cluster(target: Path) -> None:
     """Save a screenshot of `unisono view` after one of three nodes has been killed."""
     with ExitStack() as stack:
         daemons = make_daemons(stack.enter_context(private_directory("unisono-view-")), 3)
@@ -190,17 +192,17 @@ def photograph_cluster(target: Path) -> None:
         time.sleep(VIEW_SECONDS)
         daemons[2].kill()
         time.sleep(VIEW_SECONDS)
-        photograph(address, VIEW_SIZE, target)
+        screenshot(address, VIEW_SIZE, target)
 
 
 def main() -> None:
-    wanted = sys.argv[1:] or ["demo", "simulator", "view"]
-    if "demo" in wanted:
+    selected = sys.argv[1:] or ["demo", "simulator", "view"]
+    if "demo" in selected:
         (TARGET / "demo.svg").write_text(animate(record(DEMO)))
-    if "simulator" in wanted:
-        photograph_simulation(TARGET / "simulator.png")
-    if "view" in wanted:
-        photograph_cluster(TARGET / "view.png")
+    if "simulator" in selected:
+        screenshot_simulation(TARGET / "simulator.png")
+    if "view" in selected:
+        screenshot_cluster(TARGET / "view.png")
 
 
 if __name__ == "__main__":

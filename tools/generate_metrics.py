@@ -14,16 +14,17 @@ HEAD = """\
 <!-- Written by tools/generate_metrics.py from the table of metrics; do not edit. -->
 # Metrics
 
-The metrics that `unisono metrics` exports, on standard output or [over
-HTTP](../how-to/watch-with-prometheus.md). Names, labels and units are stable. Counters start at 0
-when the daemon starts, those of a log target when the target is opened.
+`unisono metrics` exports these metrics to standard output or [over
+HTTP](../how-to/watch-with-prometheus.md). Their names, labels and units are stable. Counters are
+reset when the daemon starts; those of a log target are reset when the target is opened.
 
-The last column names the same value in the [status](status.md). True is 1, a list or an object is
-counted, and a text becomes a label, or 1 if it is not empty. A value that the status does not
-contain, for example with another transport, is not exported.
+The last column gives the path of the value in the [JSON status](status.md). Booleans are exported
+as 0 or 1, and lists and objects as their length. A string becomes either a label or a flag that is
+1 if the string is not empty. A metric is omitted if the status does not contain its value, for
+example because it applies only to another transport.
 
 """
-COLUMNS = "| name | kind | labels | meaning | status |\n|---|---|---|---|---|\n"
+TABLE_HEADER = "| Name | Type | Labels | Description | Status key |\n|---|---|---|---|---|\n"
 
 
 def row(family: Family) -> str:
@@ -38,9 +39,7 @@ def page() -> str:
     """Return the text of the reference page."""
     text = HEAD
     for title, families in SECTIONS.items():
-        text += (
-            f"## {title}\n\n| name | kind | labels | meaning | status |\n|---|---|---|---|---|\n"
-        )
+        text += f"## {title}\n\n{TABLE_HEADER}"
         text += "".join(row(family) for family in families) + "\n"
     return text.rstrip() + "\n"
 

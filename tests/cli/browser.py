@@ -1,6 +1,6 @@
-"""A headless Chromium that stays on a page: what the page says now, and how it looks.
+"""A driver for headless Chromium that reads the text of a page and takes screenshots.
 
-Speaks the DevTools protocol over two pipes: JSON objects, each with a NUL behind it.
+It speaks the DevTools protocol over two pipes, as NUL-terminated JSON objects.
 """
 
 import base64
@@ -20,18 +20,18 @@ import pytest
 from tests.testing.simulator.test_picture import BROWSER_OPTIONS
 
 SECONDS_MAX = 60.0
-LOOK_SECONDS = 0.1
+POLL_INTERVAL_SECONDS = 0.1
 FIRST_FREE = 10
-"""The browser reads from 3 and writes to 4: ours must be others."""
+"""The lowest descriptor for our pipes, which must not collide with the browser's 3 and 4."""
 
 
 class Tab:
-    """One page that is open."""
+    """An open browser tab."""
 
     def __init__(self, read: int, write: int) -> None:
         self._read, self._write = read, write
-        self._number = 0
-        self._rest = b""
+        self._last_id = 0
+        self._buffer = b""
         self._session = ""
 
     def open(self, address: str) -> None:
@@ -40,45 +40,45 @@ class Tab:
         self._session = attached["sessionId"]
 
     def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        self._number += 1
-        message = {"id": self._number, "method": method, "params": parameters}
+        self._last_id += 1
+        message = {"id": self._last_id, "method": method, "params": parameters}
         if self._session:
             message["sessionId"] = self._session
         os.write(self._write, json.dumps(message).encode() + b"\0")
         while True:
-            answer = self._next()
-            if answer.get("id") == self._number:
-                assert "error" not in answer, answer
-                return answer["result"]
+            response = self._next()
+            if response.get("id") == self._last_id:
+                assert "error" not in response, response
+                return response["result"]
 
     def _next(self) -> dict[str, Any]:
-        while b"\0" not in self._rest:
+        while b"\0" not in self._buffer:
             chunk = os.read(self._read, 1 << 16)
             assert chunk, "the browser has ended"
-            self._rest += chunk
-        first, _, self._rest = self._rest.partition(b"\0")
+            self._buffer += chunk
+        first, _, self._buffer = self._buffer.partition(b"\0")
         return json.loads(first)
 
     def evaluate(self, expression: str) -> Any:
-        """The value of some JavaScript on the page."""
-        answer = self.call("Runtime.evaluate", expression=expression, returnByValue=True)
-        assert "exceptionDetails" not in answer, answer
-        return answer["result"].get("value")
+        """Evaluate a JavaScript expression on the page and return its value."""
+        response = self.call("Runtime.evaluate", expression=expression, returnByValue=True)
+        assert "exceptionDetails" not in response, response
+        return response["result"].get("value")
 
     def text(self, selector: str) -> str:
-        """What is to be read there now."""
+        """Return the visible text of the element that matches `selector`."""
         return self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''")
 
-    def await_text(self, selector: str, *wanted: str) -> str:
-        """Until all of `wanted` is to be read there."""
+    def await_text(self, selector: str, *expected: str) -> str:
+        """Wait until the element contains all of the given strings, and return its text."""
         end = time.monotonic() + SECONDS_MAX
-        while not all(part in (found := self.text(selector)) for part in wanted):
-            assert time.monotonic() < end, f"{selector} says {found!r}, not {wanted}"
-            time.sleep(LOOK_SECONDS)
+        while not all(part in (found := self.text(selector)) for part in expected):
+            assert time.monotonic() < end, f"{selector} says {found!r}, not {expected}"
+            time.sleep(POLL_INTERVAL_SECONDS)
         return found
 
-    def photograph(self, path: Path, width: int, height: int, scheme: str = "light") -> None:
-        """A PNG of the page in a window of this size."""
+    def screenshot(self, path: Path, width: int, height: int, scheme: str = "light") -> None:
+        """Save a PNG screenshot of the page at the given window size."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.call("Emulation.setDeviceMetricsOverride", **size)
         feature = {"name": "prefers-color-scheme", "value": scheme}
@@ -88,8 +88,8 @@ class Tab:
 
 
 @contextmanager
-def opened(address: str, folder: Path) -> Iterator[Tab]:
-    """The page at `address`, in a browser that keeps its files in `folder`."""
+def open_page(address: str, folder: Path) -> Iterator[Tab]:
+    """Open `address` in a new browser whose profile is stored in `folder`."""
     browser = shutil.which("chromium")
     if browser is None:
         pytest.skip("needs Debian's chromium: make test-all as root installs it, unless BROWSER=")
@@ -121,7 +121,7 @@ def opened(address: str, folder: Path) -> Iterator[Tab]:
 
 
 def _pipe() -> tuple[int, int]:
-    """Reading and writing end."""
+    """Return the read and write ends of a new pipe, with high descriptor numbers."""
     ends = os.pipe()
     moved = [fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, FIRST_FREE) for end in ends]
     for end in ends:

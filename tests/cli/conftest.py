@@ -1,4 +1,4 @@
-"""A daemon of one node, as the tutorial starts it, and two on the secure transport."""
+"""Fixtures that run real daemons: a single node, and a pair on the secure transport."""
 
 import subprocess
 from collections.abc import Iterator
@@ -14,11 +14,12 @@ from unisono._cli.local_cluster import Daemon, configuration, free_network, make
 
 CONFIGURATION = Path(__file__).with_name("one-node.conf")
 START_SECONDS_MAX = 60.0
+POLL_INTERVAL_SECONDS = 0.003
 
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """Directory of a running daemon."""
+    """The instance directory of a running single-node daemon."""
     directory = tmp_path / "one"
     text = tmp_path / "one.conf"
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
@@ -37,26 +38,26 @@ def instance(tmp_path: Path) -> Iterator[Path]:
 
 
 def _await_start(directory: Path, daemon: "subprocess.Popen[bytes]", log: Path) -> None:
-    for _ in range(int(START_SECONDS_MAX / 0.05)):
+    for _ in range(int(START_SECONDS_MAX / POLL_INTERVAL_SECONDS)):
         try:
             with blocking.connect(directory, timeout=START_SECONDS_MAX) as node:
                 node.status()
         except ClusterError:
             try:
-                daemon.wait(0.05)
+                daemon.wait(POLL_INTERVAL_SECONDS)
             except subprocess.TimeoutExpired:
                 continue
             pytest.fail(log.read_text())
         else:
             return
-    pytest.fail(f"the daemon does not answer\n{log.read_text()}")
+    pytest.fail(f"the daemon did not start\n{log.read_text()}")
 
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Path]:
-    """Directory of the first of two daemons on the secure transport that see each other.
+    """The instance directory of the first of two connected daemons that use ust.
 
-    They have a quorum device, whose program does not run.
+    A quorum device is configured, but corosync-qdevice is not running.
     """
     text = configuration(2, free_network(2), make_key(tmp_path))
     text = text.replace("quorum {", "quorum {\n    device {\n        model: net\n    }")

@@ -1,4 +1,4 @@
-"""Scrapes: `unisono metrics` as a process, and what `prometheus_client` reads out of its text."""
+"""Helpers that run `unisono metrics` and parse its output with `prometheus_client`."""
 
 import http.client
 import json
@@ -19,9 +19,22 @@ from prometheus_client.samples import Sample
 from tests.support import forked
 from unisono._client.metrics.metric_table import SECTIONS, measure_status
 
-__all__ = ["NAMES", "OPENMETRICS", "SECONDS_MAX", "Served", "Values", "ask_status", "await_pair",
-           "command", "expected_of", "once", "parse_openmetrics", "parse_text", "read_values",
-           "served_at"]  # fmt: skip
+__all__ = [
+    "NAMES",
+    "OPENMETRICS",
+    "SECONDS_MAX",
+    "MetricsServer",
+    "Values",
+    "await_pair",
+    "command",
+    "expected_samples",
+    "parse_openmetrics",
+    "parse_text",
+    "query_status",
+    "read_values",
+    "run_metrics",
+    "run_server",
+]  # fmt: skip
 
 SECONDS_MAX = 60.0
 NAMES = {family.name: family for part in SECTIONS.values() for family in part}
@@ -33,12 +46,12 @@ def command(*arguments: str | Path) -> list[str]:
     return ["-m", "unisono._cli.main", "metrics", *map(str, arguments)]
 
 
-def once(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
+def run_metrics(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
     return forked.run(*command(*arguments))
 
 
 def read_values(text: str, parse=parse_text) -> Values:
-    """Every sample of an exposition by name and labels, as prometheus_client reads it."""
+    """Parse an exposition and return its sample values, keyed by name and labels."""
     samples: list[Sample] = [sample for family in parse(text) for sample in family.samples]
     values = {}
     for sample in samples:
@@ -49,17 +62,17 @@ def read_values(text: str, parse=parse_text) -> Values:
     return values
 
 
-class Served:
-    """`unisono metrics --listen` as a process."""
+class MetricsServer:
+    """A running `unisono metrics --listen` process."""
 
     def __init__(self, listen: str, instance: Path) -> None:
-        told = command("--listen", listen, "--instance", instance)
-        self.process = forked.start(*told, stderr=subprocess.PIPE, text=True)
+        arguments = command("--listen", listen, "--instance", instance)
+        self.process = forked.start(*arguments, stderr=subprocess.PIPE, text=True)
         self.where = self.line().partition("serving ")[2]
         self.path = listen.removeprefix("unix:") if listen.startswith("unix:") else ""
 
     def line(self) -> str:
-        """The next line of its standard error."""
+        """Read the next line of the server's standard error."""
         return self.process.stderr.readline().rstrip()
 
     def connect(self) -> socket.socket:
@@ -72,7 +85,7 @@ class Served:
         return socket.create_connection((host.strip("[]"), int(port)), SECONDS_MAX)
 
     def get(self, **headers: str) -> tuple[http.client.HTTPResponse, str]:
-        """One scrape."""
+        """Request /metrics and return the response and its body."""
         connection = http.client.HTTPConnection("localhost")
         connection.sock = self.connect()
         try:
@@ -88,36 +101,38 @@ class Served:
         return read_values(text)
 
     def exchange(self, request: bytes) -> bytes:
-        """What comes back for raw bytes, until the server ends the connection."""
+        """Send raw bytes and return everything received until the server closes the connection."""
         with self.connect() as stream:
             stream.sendall(request)
-            answer = b""
+            result = b""
             while chunk := stream.recv(65_536):
-                answer += chunk
-        return answer
+                result += chunk
+        return result
 
 
 @contextmanager
-def served_at(listen: str, instance: Path, ending: int = signal.SIGTERM) -> Iterator[Served]:
-    """A server that has to end well when it is told to."""
-    served = Served(listen, instance)
+def run_server(
+    listen: str, instance: Path, stop_signal: int = signal.SIGTERM
+) -> Iterator[MetricsServer]:
+    """Run a metrics server, and check that it exits with 0 when it is signalled."""
+    server = MetricsServer(listen, instance)
     try:
-        yield served
-        served.process.send_signal(ending)
-        assert served.process.wait(SECONDS_MAX) == 0
+        yield server
+        server.process.send_signal(stop_signal)
+        assert server.process.wait(SECONDS_MAX) == 0
     finally:
-        served.process.kill()
-        served.process.wait()
-        served.process.stderr.close()
+        server.process.kill()
+        server.process.wait()
+        server.process.stderr.close()
 
 
-def ask_status(directory: Path) -> dict:
-    asked = ["-m", "unisono._cli.main", "status", "--json", "--seconds", "0"]
-    answer = forked.run(*asked, "--instance", directory)
-    return json.loads(answer.stdout) if answer.stdout else {}
+def query_status(directory: Path) -> dict:
+    arguments = ["-m", "unisono._cli.main", "status", "--json", "--seconds", "0"]
+    result = forked.run(*arguments, "--instance", directory)
+    return json.loads(result.stdout) if result.stdout else {}
 
 
-def expected_of(status: dict) -> Values:
+def expected_samples(status: dict) -> Values:
     return {
         (family.name, *labels): value
         for family, samples in measure_status(status)
@@ -128,7 +143,7 @@ def expected_of(status: dict) -> Values:
 def await_pair(directory: Path) -> None:
     end = time.monotonic() + SECONDS_MAX
     while True:
-        status = ask_status(directory)
+        status = query_status(directory)
         peers = status.get("daemon", {}).get("transport", {}).get("peers", [])
         if peers and peers[0]["links"][0]["latency_us"] and len(status["members"]) == 2:
             return

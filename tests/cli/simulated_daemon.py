@@ -1,4 +1,4 @@
-"""A daemon of three nodes that answers the requests of Corosync's tools, in the tests' process."""
+"""An in-process fake of a three-node cluster that answers the requests of the Corosync tools."""
 
 import re
 import socket
@@ -17,7 +17,7 @@ NODES = (1, 2, 3)
 
 
 def read_keys(text: str) -> dict[str, tuple[int, bytes]]:
-    """The map that corosync-cmapctl has printed."""
+    """Parse the output of corosync-cmapctl into CMAP entries."""
     keys = {}
     for name, type_name, shown in filter(None, map(_matched, text.splitlines())):
         kind = TYPE_NAMES[type_name]
@@ -34,7 +34,7 @@ def _matched(line: str) -> tuple[str, ...] | None:
 
 @dataclass
 class SimulatedDaemon:
-    """What it knows; `members` see each other."""
+    """The state of the fake daemon. `members` are the nodes in its partition."""
 
     keys: dict[str, tuple[int, bytes]]
     members: tuple[int, ...] = NODES
@@ -43,12 +43,12 @@ class SimulatedDaemon:
     device: bool = False
     groups: tuple[tuple[bytes, int, int], ...] = ()
     refusal: CsError | None = None
-    """Of every connection."""
+    """If set, every connection attempt fails with this error."""
     refused: dict[tuple[str, int], CsError] = field(default_factory=dict)
-    """Requests that fail, by service and number."""
+    """Errors to return for specific requests, by service name and request ID."""
 
     def connect(self, endpoint: Endpoint) -> "Connection":
-        """In place of a libqb connection."""
+        """Stand in for opening a libqb connection."""
         if self.refusal is not None:
             raise ClusterError(self.refusal)
         return Connection(self, endpoint.name)
@@ -59,7 +59,7 @@ class SimulatedDaemon:
 
 
 class Connection:
-    """A client's connection to one service."""
+    """A client connection to one service of the fake daemon."""
 
     def __init__(self, daemon: SimulatedDaemon, service: str) -> None:
         self._daemon = daemon

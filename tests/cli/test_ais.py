@@ -1,4 +1,4 @@
-"""`unisono ais`: objects, owners, rights, and who was refused."""
+"""Tests for `unisono ais`."""
 
 import json
 from collections.abc import Iterator
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.ais.client.cluster import Threaded, in_thread
+from tests.support.cases import in_one_test
 from unisono import ais
 from unisono.ais._cli import audit
 from unisono.ais._cli.audit import parse_line
@@ -23,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Threaded]:
             yield threaded
 
 
-def test_list_when_asked_then_shows_owners_and_rights(
+def test_list_shows_owners_and_permissions(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["list", "--instance", str(tmp_path / "daemon")]) == 0
@@ -34,7 +35,7 @@ def test_list_when_asked_then_shows_owners_and_rights(
     assert channel.split() == ["channel", "news", "daemon", "1", "all", "same"]
 
 
-def test_list_when_not_the_owner_then_only_root_as_admin_sees_it(
+def test_list_shows_objects_of_other_users_only_with_admin(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
     where = ["--json", "--instance", str(tmp_path / "root")]
@@ -43,11 +44,11 @@ def test_list_when_not_the_owner_then_only_root_as_admin_sees_it(
     assert run(["list", "user/", "--admin", *where]) == 0
     (found,) = json.loads(capsys.readouterr().out)
     assert (found["name"], found["uid"], found["node"]) == ("user/1/sessions", 1, 1)
-    told = cluster.call(lambda daemons: [each.operation for each in daemons.audit])
-    assert b"list as admin" in told
+    reported = cluster.call(lambda daemons: [each.operation for each in daemons.audit])
+    assert b"list as admin" in reported
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("user", "operation", "status", "reason"),
     [
         ("daemon", "write", 0, "yes: checkpoint user/1/sessions: entry 1 grants OPEN"),
@@ -56,7 +57,7 @@ def test_list_when_not_the_owner_then_only_root_as_admin_sees_it(
         ("root", "manage", 3, "no: checkpoint user/1/sessions: no entry of the policy grants MAN"),
     ],
 )
-def test_may_when_asked_then_answers_with_the_reason(
+def test_may_prints_decision_and_reason(
     tmp_path: Path,
     cluster: Threaded,
     capsys: pytest.CaptureFixture[str],
@@ -70,17 +71,17 @@ def test_may_when_asked_then_answers_with_the_reason(
     assert capsys.readouterr().out.startswith(reason)
 
 
-def test_may_when_there_is_no_such_object_or_user_then_says_so(
+def test_may_reports_unknown_object_or_user(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
     where = ["--instance", str(tmp_path / "daemon")]
     assert run(["may", "root", "lock", "news", *where]) == 1
-    assert "there is no resource 'news'" in capsys.readouterr().err
-    assert run(["may", "nobody-knows-him", "read", "news", *where]) == 1
-    assert "no user 'nobody-knows-him'" in capsys.readouterr().err
+    assert "no resource named 'news'" in capsys.readouterr().err
+    assert run(["may", "no-such-user", "read", "news", *where]) == 1
+    assert "unknown user 'no-such-user'" in capsys.readouterr().err
 
 
-def test_audit_when_read_from_a_file_then_shows_who_was_refused(
+def test_audit_filters_records_from_log_file(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ais.blocking.connect(tmp_path / "root") as root, pytest.raises(ais.Refusal):
@@ -93,14 +94,14 @@ def test_audit_when_read_from_a_file_then_shows_who_was_refused(
     file = tmp_path / "log"
     file.write_text("".join(f"Dec 24 [AUDIT ] {line}\nanother line\n" for line in lines))
     assert run(["audit", str(file), "--denied"]) == 0
-    (told,) = capsys.readouterr().out.splitlines()
-    assert "denied   uid 0 on node 1: access channel news: no entry of the policy" in told
+    (reported,) = capsys.readouterr().out.splitlines()
+    assert "denied   uid 0 on node 1: access channel news: no entry of the policy" in reported
     assert run(["audit", str(file), "--json", "--lines", "1"]) == 0
     assert json.loads(capsys.readouterr().out)["obj"] == "news"
     assert run(["audit", str(tmp_path / "missing")]) == 1
 
 
-def test_audit_when_read_from_the_journal_then_only_what_the_daemon_has_written(
+def test_audit_ignores_journal_entries_of_other_units(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     journal = tmp_path / "journalctl"
@@ -120,7 +121,7 @@ def test_audit_when_read_from_the_journal_then_only_what_the_daemon_has_written(
     assert json.loads(line)["obj"] == "its"
 
 
-def test_audit_line_when_a_name_has_odd_bytes_then_they_come_back() -> None:
+def test_audit_parser_unescapes_names() -> None:
     line = parse_line("x ais-audit ver=1 t=0 obj=a\\x20b\\xc3\\xa4\\xff uid=5")
     assert line is not None
     assert (line["obj"], line["uid"]) == ("a bä\\xff", 5)

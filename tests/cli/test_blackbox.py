@@ -1,4 +1,4 @@
-"""`unisono blackbox`: requirements BB13 (another boot), BB14 (exit 2), BB15 (the same lines)."""
+"""Tests for `unisono blackbox`, including requirements BB13, BB14 and BB15."""
 
 import json
 import os
@@ -47,7 +47,9 @@ def utc() -> Iterator[None]:
     time.tzset()
 
 
-def ours(boot: bytes | None = None, pid: int = 4711, why: int = DIED, words: bytes = b"") -> bytes:
+def make_dump(
+    boot: bytes | None = None, pid: int = 4711, why: int = DIED, words: bytes = b""
+) -> bytes:
     ticks = start_ticks(pid)
     header = RingHeader(CELLS, boot_id() if boot is None else boot, pid, 3, ticks, 0, 0)
     cells = CELL_LAYOUT.pack(0, 1_000_000, 7, 5, 103, KIND_EVENT, 1, 0)
@@ -59,22 +61,22 @@ def ours(boot: bytes | None = None, pid: int = 4711, why: int = DIED, words: byt
     return encode_dump(ring, why, 2_000_000, WHEN_NS)
 
 
-OUR_LINES = [
+EXPECTED_LINES = [
     "debug   Nov 21 15:23:31.702 token_duplicate(103):1: Token from 5 seen before, dropped (b=7)",
     "warning Nov 21 15:23:31.703 main(20):8: 75% ?[31mof ä",
     f"crit    Nov 21 15:23:31.703 ended(0):0: {WITHOUT_A_WORD}",
 ]
-WORDS = b"Fatal Python error: Bus error\n\nStack (most recent call first):\n  File \x1b\n"
+TRACEBACK = b"Fatal Python error: Bus error\n\nStack (most recent call first):\n  File \x1b\n"
 
 
-def place(directory: Path, data: bytes, year: int = 2026) -> Path:
+def write_dump(directory: Path, data: bytes, year: int = 2026) -> Path:
     path = directory / f"blackbox-{year}0101T000000.000000Z-0123456789abcdef.dump"
     path.write_bytes(data)
     return path
 
 
 @pytest.mark.parametrize("name", ["plain", "wrapped"])
-def test_bb15_libqb_s_dump_when_shown_then_as_qb_blackbox_shows_it(
+def test_bb15_libqb_dump_prints_like_qb_blackbox(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run([str(VECTORS / f"{name}.dump")]) == 0
@@ -82,7 +84,7 @@ def test_bb15_libqb_s_dump_when_shown_then_as_qb_blackbox_shows_it(
     assert capsys.readouterr().out == shown
 
 
-def test_bb15_corosync_s_dump_when_shown_then_as_qb_blackbox_but_for_its_defect(
+def test_bb15_corosync_dump_matches_qb_blackbox_except_for_its_format_bug(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert run([str(VECTORS / "corosync.dump")]) == 0
@@ -98,8 +100,8 @@ def test_bb15_corosync_s_dump_when_shown_then_as_qb_blackbox_but_for_its_defect(
     ]
 
 
-def test_bb15_corosync_s_lines_when_taken_apart_and_shown_then_the_same() -> None:
-    """Also through a dump of libqb: nothing of a line is lost in it."""
+def test_bb15_corosync_lines_survive_parsing_and_formatting() -> None:
+    """The entries also survive a round trip through the libqb dump format."""
     lines = (VECTORS / "corosync.txt").read_text().splitlines()
     entries = []
     for line in lines:
@@ -108,66 +110,66 @@ def test_bb15_corosync_s_lines_when_taken_apart_and_shown_then_the_same() -> Non
         when = time.strptime(f"2026 {found['stamp'][:-4]}", "%Y %b %d %H:%M:%S")
         when_ns = int(time.mktime(when)) * 10**9 + int(found["millis"]) * 10**6
         priority = PRIORITIES.index(found["priority"])
-        place_of = (found["function"], int(found["line"]), int(found["tag"]))
-        entries.append(Entry(when_ns, priority, *place_of, found["text"]))
+        location = (found["function"], int(found["line"]), int(found["tag"]))
+        entries.append(Entry(when_ns, priority, *location, found["text"]))
     assert [describe(entry) for entry in entries] == lines
     assert decode_libqb(encode_libqb(entries))[0] == entries
 
 
-def test_dump_when_shown_then_its_entries_and_whose_it_is(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert run([str(place(tmp_path, ours()))]) == 0
+def test_dump_prints_entries_and_origin(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run([str(write_dump(tmp_path, make_dump()))]) == 0
     shown = capsys.readouterr()
-    assert shown.out.splitlines() == OUR_LINES
-    assert "3 entries of process 4711 on node 3; it died without a recorded signal\n" in shown.err
+    assert shown.out.splitlines() == EXPECTED_LINES
+    assert (
+        "3 entries of process 4711 on node 3; terminated without a recorded signal\n" in shown.err
+    )
     assert "warning" not in shown.err
 
 
-def test_bb8_dump_when_a_fatal_signal_ended_the_daemon_then_its_last_words_and_its_name(
+def test_bb8_dump_shows_fatal_signal_and_traceback(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    path = place(tmp_path, ours(words=WORDS))
+    path = write_dump(tmp_path, make_dump(words=TRACEBACK))
     assert run([str(path)]) == 0
     shown = capsys.readouterr()
     assert shown.out.splitlines() == [
-        *OUR_LINES[:2],
+        *EXPECTED_LINES[:2],
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0: Fatal Python error: Bus error",
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0: Stack (most recent call first):",
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0:   File ?",
     ]
-    assert "5 entries of process 4711 on node 3; it died of SIGBUS\n" in shown.err
+    assert "5 entries of process 4711 on node 3; terminated by SIGBUS\n" in shown.err
     assert run([str(path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["signal"] == "SIGBUS"
 
 
-def test_bb13_dump_when_of_another_boot_or_process_then_told(
+def test_bb13_dump_identifies_other_boot_and_running_process(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run([str(place(tmp_path, ours(bytes(16))))]) == 0
+    assert run([str(write_dump(tmp_path, make_dump(bytes(16))))]) == 0
     shown = capsys.readouterr()
-    assert shown.out.splitlines() == OUR_LINES
+    assert shown.out.splitlines() == EXPECTED_LINES
     assert "warning: this dump was written before the last boot" in shown.err
-    data = ours(pid=os.getpid(), why=REQUESTED)
-    assert run([str(place(tmp_path, data))]) == 0
+    data = make_dump(pid=os.getpid(), why=REQUESTED)
+    assert run([str(write_dump(tmp_path, data))]) == 0
     shown = capsys.readouterr()
-    assert shown.out.splitlines() == OUR_LINES[:2]
-    assert f"process {os.getpid()} on node 3; requested while it ran, it is running" in shown.err
+    assert shown.out.splitlines() == EXPECTED_LINES[:2]
+    assert f"process {os.getpid()} on node 3; written on request, still running" in shown.err
 
 
-def test_dump_when_not_named_then_the_newest_of_the_instance(
+def test_newest_dump_of_instance_is_the_default(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place(tmp_path, b"old", 2025)
-    place(tmp_path, ours())
+    write_dump(tmp_path, b"old", 2025)
+    write_dump(tmp_path, make_dump())
     (tmp_path / "zzz.dump").write_bytes(b"foreign")
     assert run(["--instance", str(tmp_path)]) == 0
-    assert capsys.readouterr().out.splitlines() == OUR_LINES
+    assert capsys.readouterr().out.splitlines() == EXPECTED_LINES
     monkeypatch.setenv("UNISONO_INSTANCE", str(tmp_path))
     assert run(["--json"]) == 0
-    told = json.loads(capsys.readouterr().out)
-    assert told["entries"][1]["text"] == "75% \x1b[31mof ä"
-    assert (told["pid"], told["why"], told["this_boot"], told["running"]) == (
+    reported = json.loads(capsys.readouterr().out)
+    assert reported["entries"][1]["text"] == "75% \x1b[31mof ä"
+    assert (reported["pid"], reported["why"], reported["this_boot"], reported["running"]) == (
         4711,
         "died",
         True,
@@ -175,7 +177,7 @@ def test_dump_when_not_named_then_the_newest_of_the_instance(
     )
 
 
-def test_dump_when_the_state_has_another_place_then_found_there(
+def test_configured_state_directory_is_searched(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "corosync.conf"
@@ -186,9 +188,7 @@ def test_dump_when_the_state_has_another_place_then_found_there(
     assert f"{tmp_path} contains no dump" in capsys.readouterr().err
 
 
-def test_dump_when_there_is_none_then_exit_1(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_missing_dump_exits_with_1(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     for arguments in (
@@ -206,7 +206,7 @@ def test_dump_when_there_is_none_then_exit_1(
         newest_dump(tmp_path)
 
 
-def test_bb14_dump_when_damaged_then_exit_2_and_what_is_whole_is_shown(
+def test_bb14_damaged_dump_prints_intact_entries_and_exits_with_2(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     data = bytearray((VECTORS / "plain.dump").read_bytes())
@@ -215,21 +215,21 @@ def test_bb14_dump_when_damaged_then_exit_2_and_what_is_whole_is_shown(
     damaged.write_bytes(data)
     assert run([str(damaged)]) == 2
     shown = capsys.readouterr()
-    wanted = (VECTORS / "plain.txt").read_text().replace("\x1b", "?").splitlines()
-    assert shown.out.splitlines() == wanted[:1] + wanted[2:]
+    expected = (VECTORS / "plain.txt").read_text().replace("\x1b", "?").splitlines()
+    assert shown.out.splitlines() == expected[:1] + expected[2:]
     assert "damaged: no entry begins at byte" in shown.err
-    for nonsense in (b"", b"nonsense", ours()[:100], b"\0" * 5_000):
-        damaged.write_bytes(nonsense)
+    for garbage in (b"", b"nonsense", make_dump()[:100], b"\0" * 5_000):
+        damaged.write_bytes(garbage)
         assert run([str(damaged)]) == 2
         shown = capsys.readouterr()
         assert not shown.out
         assert len(shown.err.splitlines()) == 1
 
 
-def test_dump_when_converted_for_qb_blackbox_then_a_new_file_with_the_same_entries(
+def test_libqb_export_creates_private_file_with_same_entries(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    path, out = place(tmp_path, ours()), tmp_path / "out"
+    path, out = write_dump(tmp_path, make_dump()), tmp_path / "out"
     old = os.umask(0)
     try:
         assert run([str(path), "--libqb", str(out)]) == 0
@@ -238,21 +238,21 @@ def test_dump_when_converted_for_qb_blackbox_then_a_new_file_with_the_same_entri
     assert stat.S_IMODE(out.stat().st_mode) == 0o600
     assert not capsys.readouterr().out
     assert run([str(out)]) == 0
-    assert capsys.readouterr().out.splitlines() == OUR_LINES
+    assert capsys.readouterr().out.splitlines() == EXPECTED_LINES
     before = out.read_bytes()
     assert run([str(path), "--libqb", str(out)]) == 1
     assert "File exists" in capsys.readouterr().err
     assert out.read_bytes() == before
 
 
-def test_entry_when_its_time_is_impossible_then_shown_without() -> None:
+def test_invalid_timestamp_prints_placeholder() -> None:
     for when_ns in (-1, 2**63, 2**70):
         assert describe(Entry(when_ns, 6, "f", 1, 2, "t")) == (
             "info    ??? ?? ??:??:??.??? f(1):2: t"
         )
 
 
-def test_request_when_no_daemon_can_be_asked_then_exit_1(
+def test_request_without_daemon_exits_with_1(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["--request", "--instance", str(tmp_path)]) == 1

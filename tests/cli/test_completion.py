@@ -1,28 +1,28 @@
-"""Completion in bash, as the shell asks for it."""
+"""Tests that run the generated bash completion scripts."""
 
 import subprocess
 from pathlib import Path
 
-import pytest
+from tests.support.cases import in_one_test
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPTS = ROOT / "packaging" / "completion" / "bash"
 
 
 def _complete(*words: str) -> set[str]:
-    """What is offered for the last word."""
+    """Return the completions that bash offers for the last word."""
     script = (
         f"cd {ROOT}; . {SCRIPTS}/{words[0]}; "
         'COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); "_$1"; printf "%s\\n" "${COMPREPLY[@]}"'
     )
-    answer = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", script, "bash", *words], check=True, capture_output=True, text=True
     )
-    assert answer.stderr == ""
-    return set(answer.stdout.split())
+    assert result.stderr == ""
+    return set(result.stdout.split())
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("words", "offered"),
     [
         (["unisono", "st"], {"status"}),
@@ -37,7 +37,5 @@ def _complete(*words: str) -> set[str]:
         (["unisonod", "--node"], {"--node-id"}),
     ],
 )
-def test_word_when_completed_in_bash_then_what_fits_there(
-    words: list[str], offered: set[str]
-) -> None:
+def test_bash_completes_commands_options_and_paths(words: list[str], offered: set[str]) -> None:
     assert _complete(*words) == offered

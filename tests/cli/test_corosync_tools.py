@@ -1,4 +1,4 @@
-"""Corosync's tools under our roof: what they print is what the originals printed, byte for byte."""
+"""Tests that compare the Corosync-compatible tools with captured output of the originals."""
 
 import json
 import re
@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.cli.simulated_daemon import SimulatedDaemon, read_keys
+from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.wire.ipc import cfg, cmap, cpg, votequorum
 from unisono._cli.corosync import links
@@ -22,7 +23,7 @@ from unisono._client.key_map import KeyMap
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "tools"
 KEYS = read_keys((VECTORS / "cmapctl-all.txt").read_text())
-CHANGING = re.compile(r"^((?:Date|Ring ID): +).*", re.MULTILINE)
+VOLATILE_FIELDS = re.compile(r"^((?:Date|Ring ID): +).*", re.MULTILINE)
 PROCESSES = tuple(
     (name, node, pid) for name in (b"beta", b"my\\grp\x01") for node, pid in ((1, 270), (2, 35))
 )
@@ -35,22 +36,22 @@ REFUSED = {
     "quorumtool-e-toolow": (("votequorum", votequorum.Request.SETEXPECTED), CsError.INVALID_PARAM),
     "quorumtool-v-n-unknown": (("votequorum", votequorum.Request.SETVOTES), CsError.NAME_NOT_FOUND),
 }
-"""What the daemon said no to when these were captured."""
+"""The request that the daemon rejected in each capture, and its error."""
 
 
 def captured(name: str) -> tuple[list[str], str, str, int]:
-    """(command, output, errors, exit status)."""
+    """Load a capture and return its command, stdout, stderr and exit status."""
     text = (VECTORS / f"{name}.txt").read_text()
     command, _, rest = text.partition("\n")
     rest, _, status = rest.rpartition("--- exit ")
     output, _, errors = rest.partition("--- stderr\n")
     words = shlex.split(command.removeprefix("$ "))
-    start = next(place for place, word in enumerate(words) if word in TOOLS)
+    start = next(path for path, word in enumerate(words) if word in TOOLS)
     return words[start:], output, errors, int(status)
 
 
-def daemon_of(name: str) -> SimulatedDaemon:
-    """The daemon as it was when this was captured."""
+def daemon_for_capture(name: str) -> SimulatedDaemon:
+    """Return a fake daemon in the state that the real one had during the capture."""
     own = read_keys(captured(name)[1]) if name.startswith("cmapctl") else {}
     daemon = SimulatedDaemon(own or KEYS)
     words = set(name.split("-"))
@@ -72,39 +73,35 @@ Run = Callable[[SimulatedDaemon, list[str]], tuple[str, str, int]]
 
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
-    """Run a tool in front of a simulated daemon: (output, errors, exit status)."""
+    """Run a tool against a fake daemon and return its stdout, stderr and exit status."""
 
     def run(daemon: SimulatedDaemon, command: list[str]) -> tuple[str, str, int]:
         monkeypatch.setattr(service, "connect", daemon.connect)
         tool = import_module(f"unisono._cli.corosync.{TOOLS[command[0]]}")
         try:
             status = tool.run(command[1:])
-        except SystemExit as ended:
-            status = ended.code
-        said = capsys.readouterr()
-        return said.out, said.err, status
+        except SystemExit as exit_info:
+            status = exit_info.code
+        streams = capsys.readouterr()
+        return streams.out, streams.err, status
 
     return run
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "name", sorted(path.stem for path in VECTORS.glob("*.txt") if "keygen" not in path.stem)
 )
-def test_tool_when_the_daemon_says_the_same_then_it_prints_what_the_original_did(
-    name: str, run: Run
-) -> None:
+def test_output_matches_original_tool(name: str, run: Run) -> None:
     command, *expected = captured(name)
-    output, errors, status = run(daemon_of(name), command)
-    assert [CHANGING.sub(r"\1", output), errors, status] == [
-        CHANGING.sub(r"\1", expected[0]),
+    output, errors, status = run(daemon_for_capture(name), command)
+    assert [VOLATILE_FIELDS.sub(r"\1", output), errors, status] == [
+        VOLATILE_FIELDS.sub(r"\1", expected[0]),
         *expected[1:],
     ]
 
 
 @pytest.mark.parametrize("name", sorted(path.stem for path in VECTORS.glob("keygen-*.txt")))
-def test_key_when_made_then_the_messages_are_the_original_ones(
-    name: str, run: Run, tmp_path: Path
-) -> None:
+def test_keygen_output_matches_original_tool(name: str, run: Run, tmp_path: Path) -> None:
     command, output, errors, status = captured(name)
     here = [text.replace("/etc/corosync", str(tmp_path)) for text in (*command, output, errors)]
     *command, output, errors = here
@@ -113,7 +110,7 @@ def test_key_when_made_then_the_messages_are_the_original_ones(
     assert len(files) == (status == 0)
 
 
-def test_key_when_it_exists_then_it_stays(run: Run, tmp_path: Path) -> None:
+def test_keygen_keeps_existing_key_unless_forced(run: Run, tmp_path: Path) -> None:
     key = tmp_path / "authkey"
     key.write_bytes(b"old")
     command = ["corosync-keygen", "-k", str(key)]
@@ -123,17 +120,17 @@ def test_key_when_it_exists_then_it_stays(run: Run, tmp_path: Path) -> None:
     assert len(key.read_bytes()) == 256
 
 
-def test_key_when_its_source_ends_early_then_there_is_none(run: Run, tmp_path: Path) -> None:
+def test_keygen_writes_no_key_if_random_source_is_short(run: Run, tmp_path: Path) -> None:
     (tmp_path / "source").write_bytes(bytes(100))
     command = ["corosync-keygen", "-k", str(tmp_path / "key"), "-r", str(tmp_path / "source")]
     assert run(SimulatedDaemon({}), command)[2] == 1
     assert not (tmp_path / "key").exists()
 
 
-# -- no false answer -------------------------------------------------------------------------------
+# -- error reporting -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("line", "service_name", "request_id", "printed"),
     [
         ("corosync-cfgtool -s", "cfg", cfg.Request.NODESTATUSGET, ""),
@@ -149,7 +146,7 @@ def test_key_when_its_source_ends_early_then_there_is_none(run: Run, tmp_path: P
         ("corosync-cmapctl -C all", "cmap", cmap.Request.SET, ""),
     ],
 )
-def test_tool_when_the_daemon_refuses_then_it_says_so_and_never_ends_with_0(
+def test_rejected_request_prints_error_and_exits_with_1(
     line: str, service_name: str, request_id: int, printed: str, run: Run
 ) -> None:
     daemon = SimulatedDaemon(KEYS, refused={(service_name, request_id): CsError.BUSY})
@@ -158,15 +155,13 @@ def test_tool_when_the_daemon_refuses_then_it_says_so_and_never_ends_with_0(
     assert errors
 
 
-def test_value_when_not_wholly_a_number_then_it_is_refused(run: Run) -> None:
+def test_cmapctl_rejects_malformed_integers(run: Run) -> None:
     for text in ("0x10", "10k", "1_0", " 7", ""):
         output = run(SimulatedDaemon(KEYS), ["corosync-cmapctl", "-s", "my.key", "u32", text])
         assert output == ("", f"{text} is not valid u32 integer\n", 1)
 
 
-def test_settings_file_when_a_line_fails_then_the_others_are_done_and_the_status_tells(
-    run: Run, tmp_path: Path
-) -> None:
+def test_cmapctl_load_continues_after_invalid_line(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "settings"
     file.write_text(
         "# a comment\n\nmy.text str two words\nmy.number u8 700\n^old.key\nmy.other u8 1\n"
@@ -180,7 +175,7 @@ def test_settings_file_when_a_line_fails_then_the_others_are_done_and_the_status
     }
 
 
-def test_map_when_the_daemon_is_about_to_start_then_it_is_asked_again(
+def test_cmapctl_retries_while_daemon_is_starting(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     daemon = SimulatedDaemon(KEYS, refusal=CsError.TRY_AGAIN)
@@ -194,12 +189,12 @@ def test_map_when_the_daemon_is_about_to_start_then_it_is_asked_again(
     assert run(daemon, ["corosync-cmapctl", "-g", "totem.version"]) == expected
 
 
-# -- who reads it ----------------------------------------------------------------------------------
+# -- compatibility with pcs and crmsh --------------------------------------------------------------
 
 
 def read_as_pcs(text: str) -> dict[str, Any]:
-    """The fields that pcs takes from `corosync-quorumtool -s -p`, the way it does."""
-    facts: dict[str, Any] = {"members": [], "devices": []}
+    """Parse the output of `corosync-quorumtool -s -p` in the same way as pcs."""
+    fields: dict[str, Any] = {"members": [], "devices": []}
     is_table = False
     for line in map(str.strip, text.splitlines()):
         words = line.split()
@@ -209,26 +204,26 @@ def read_as_pcs(text: str) -> dict[str, Any]:
             continue
         elif not is_table:
             name, _, value = line.partition(":")
-            facts[name.lower()] = value.strip()
+            fields[name.lower()] = value.strip()
         elif words[0] == "0":
-            facts["devices"].append((words[2], int(words[1])))
+            fields["devices"].append((words[2], int(words[1])))
         else:
-            facts["members"].append((words[3], int(words[1]), words[4:] == ["(local)"]))
-    return facts
+            fields["members"].append((words[3], int(words[1]), words[4:] == ["(local)"]))
+    return fields
 
 
-@pytest.mark.parametrize("device", [False, True])
-def test_quorum_when_read_as_pcs_does_then_verdict_votes_and_nodes(device: bool, run: Run) -> None:
+@in_one_test("device", [False, True])
+def test_pcs_can_parse_quorumtool_output(device: bool, run: Run) -> None:
     daemon = SimulatedDaemon(KEYS, device=device)
     output, errors, status = run(daemon, ["corosync-quorumtool", "-s", "-p"])
-    facts = read_as_pcs(output)
-    assert (errors, status, facts["quorate"]) == ("", 0, "Yes")
-    assert int(facts["quorum"].split()[0]) == 2 + device
-    assert facts["members"] == [("n1", 1, True), ("n2", 1, False), ("n3", 1, False)]
-    assert facts["devices"] == [("Qdevice", 1)] * device
+    fields = read_as_pcs(output)
+    assert (errors, status, fields["quorate"]) == ("", 0, "Yes")
+    assert int(fields["quorum"].split()[0]) == 2 + device
+    assert fields["members"] == [("n1", 1, True), ("n2", 1, False), ("n3", 1, False)]
+    assert fields["devices"] == [("Qdevice", 1)] * device
 
 
-def test_output_when_searched_as_crmsh_does_then_it_finds_links_votes_and_version(run: Run) -> None:
+def test_crmsh_can_parse_links_votes_and_version(run: Run) -> None:
     daemon = SimulatedDaemon(KEYS, members=(1, 2))
     links = run(daemon, ["corosync-cfgtool", "-s"])[0].splitlines()
     assert [m[1] for line in links if (m := re.search(r"LINK ID (\d+)", line))] == ["0"]
@@ -249,8 +244,8 @@ def test_output_when_searched_as_crmsh_does_then_it_finds_links_votes_and_versio
     assert version[1].startswith("3.")
 
 
-@pytest.mark.parametrize(
-    ("line", "place", "expected"),
+@in_one_test(
+    ("line", "path", "expected"),
     [
         ("corosync-cfgtool -s", ("links", "0", "nodes", "3"), "disconnected"),
         ("corosync-cfgtool -n", ("reachable", "2", "links", "0", "connected"), True),
@@ -263,31 +258,31 @@ def test_output_when_searched_as_crmsh_does_then_it_finds_links_votes_and_versio
         ("corosync-cmapctl totem.", ("totem.cluster_name", "type"), "str"),
     ],
 )
-def test_answer_when_json_is_asked_for_then_programs_find_the_same_in_it(
-    line: str, place: tuple[Any, ...], expected: object, run: Run
+def test_json_output_contains_expected_values(
+    line: str, path: tuple[Any, ...], expected: object, run: Run
 ) -> None:
     daemon = SimulatedDaemon(KEYS, members=(1, 2), groups=PROCESSES)
     output, errors, status = run(daemon, [*line.split(), "--json"])
     assert (errors, status) == ("", 0)
     found = json.loads(output)
-    for part in place:
+    for part in path:
         found = found[part]
     assert found == expected
 
 
-# -- links -----------------------------------------------------------------------------------------
+# -- link-tools ------------------------------------------------------------------------------------
 
 
-def test_links_when_made_twice_then_only_our_own_are_replaced(
+def test_link_tools_replaces_only_its_own_symlinks(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "corosync-cmapctl").write_text("another program")
     (tmp_path / "corosync-cfgtool").symlink_to("/usr/sbin/corosync-cfgtool")
     (tmp_path / "corosync-cpgtool").symlink_to("/old/bin/unisono")
     assert links.run([str(tmp_path)]) == 1
-    said = capsys.readouterr()
-    assert said.err.count("not replaced") == 2
-    assert "replaced: it led to /old/bin/unisono" in said.out
+    streams = capsys.readouterr()
+    assert streams.err.count("not replaced") == 2
+    assert "replaced (pointed to /old/bin/unisono)" in streams.out
     assert (tmp_path / "corosync-cmapctl").read_text() == "another program"
     assert (tmp_path / "corosync-cfgtool").readlink() == Path("/usr/sbin/corosync-cfgtool")
     (tmp_path / "agents").mkdir()
@@ -295,28 +290,28 @@ def test_links_when_made_twice_then_only_our_own_are_replaced(
     assert [each.name for each in (tmp_path / "agents").iterdir()] == ["fence_xvm"]
     assert links.run([str(tmp_path), "fence_ipmi"]) == 1
     program = tmp_path / "corosync-quorumtool"
-    answer = subprocess.run([program, "-V"], check=True, capture_output=True, text=True)
-    assert answer.stdout.startswith("corosync-quorumtool version: ")
+    result = subprocess.run([program, "-V"], check=True, capture_output=True, text=True)
+    assert result.stdout.startswith("corosync-quorumtool version: ")
 
 
-def test_tool_when_started_then_neither_loop_nor_cryptography_is_loaded() -> None:
+def test_tools_do_not_import_slow_modules() -> None:
     script = (
         "import sys; sys.argv = ['corosync-cmapctl', '-g', 'no.key', '--instance', '/nowhere'];"
         "from unisono._cli.main import main; main();"
         "print({'asyncio', 'cryptography', 'json', 'shutil', 'subprocess'} & set(sys.modules))"
     )
-    answer = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", script], check=True, capture_output=True, text=True
     )
-    assert answer.stdout == "set()\n"
+    assert result.stdout == "set()\n"
 
 
-def test_keys_when_printing_them_fails_then_the_rest_is_given_up_in_silence(
+def test_key_iterator_can_be_closed_after_its_connection(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The list ends behind the connection, when the error that came of printing is forgotten."""
+    """After an output error, the traceback keeps the iterator alive beyond the connection."""
     monkeypatch.setattr(service, "connect", SimulatedDaemon(KEYS).connect)
     with KeyMap() as key_map:
         names = key_map.keys()
         assert next(names) in KEYS
-    names.close()  # type: ignore[attr-defined]  # it is a generator
+    names.close()  # type: ignore[attr-defined]  # the iterator is a generator

@@ -1,4 +1,4 @@
-"""The demonstration for real: three programs, or daemons, one of them killed, and nothing left."""
+"""Tests for `unisono demo`."""
 
 import os
 import pty
@@ -25,8 +25,8 @@ ESCAPE_SEQUENCE = re.compile(r"\x1b\[[?0-9;]*[A-Za-z]")
 CURSOR_UP, ERASE_LINE, SHOW_CURSOR = "\x1b[1A", "\x1b[2K", "\x1b[?25h"
 
 
-def _hear_interrupts() -> None:
-    """A shell starts what runs in its background with SIGINT ignored, and that is inherited."""
+def _restore_sigint() -> None:
+    """Restore SIGINT, which is inherited as ignored if the tests run as a background shell job."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
@@ -37,12 +37,12 @@ def _demo(folder: Path, *arguments: str | Path) -> "subprocess.Popen[str]":
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        preexec_fn=_hear_interrupts,  # noqa: PLW1509  these tests have no threads
+        preexec_fn=_restore_sigint,  # noqa: PLW1509  these tests have no threads
     )
 
 
 def _processes_of(folder: Path) -> list[str]:
-    """Command lines that name the folder."""
+    """Return the command lines of all processes that mention `folder`."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
@@ -55,7 +55,7 @@ def _processes_of(folder: Path) -> list[str]:
 
 
 @pytest.mark.long
-def test_demo_of_a_text_file_ends_with_equal_replicas(tmp_path: Path) -> None:
+def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_bytes(b"".join(b"line %d\n" % number for number in range(5_000)))
     folder = tmp_path / "run"
@@ -72,7 +72,7 @@ def test_demo_of_a_text_file_ends_with_equal_replicas(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_demo_on_80_columns_shows_what_happens_and_cuts_nothing(tmp_path: Path) -> None:
+def test_demo_display_fits_80_columns(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
     ioctl(side, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     command = [sys.executable, "-m", "unisono._cli.main", "demo", "--seconds", "4"]
@@ -84,7 +84,7 @@ def test_demo_on_80_columns_shows_what_happens_and_cuts_nothing(tmp_path: Path) 
         while select.select([terminal], [], [], STOP_SECONDS_MAX)[0]:
             try:
                 output += os.read(terminal, 65_536)
-            except OSError:  # the other side is closed
+            except OSError:  # EIO: the demo has exited
                 break
     os.close(terminal)
     assert demo.returncode == 0
@@ -98,7 +98,7 @@ def test_demo_on_80_columns_shows_what_happens_and_cuts_nothing(tmp_path: Path) 
 
 
 @pytest.mark.long
-def test_demo_when_interrupted_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_interrupted_demo_cleans_up(tmp_path: Path) -> None:
     with _demo(tmp_path, "--seconds", "20") as demo:
         assert demo.stdout is not None
         for line in demo.stdout:

@@ -1,4 +1,4 @@
-"""`unisono keygen`: corosync-keygen's options and statuses, without its surprises."""
+"""Tests for `unisono keygen` and for reading key files."""
 
 import os
 import stat
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from tests.support.cases import in_one_test
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import ConfigError
 from unisono._cli.keygen import run
@@ -23,7 +24,7 @@ def config(tmp_path: Path) -> Path:
     return path
 
 
-def test_key_when_made_then_256_bytes_for_its_owner_and_the_fingerprint_of_the_cluster(
+def test_keygen_writes_private_file_and_prints_fingerprint(
     tmp_path: Path, config: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "authkey"
@@ -42,13 +43,13 @@ def test_key_when_made_then_256_bytes_for_its_owner_and_the_fingerprint_of_the_c
     assert sorted(each.name for each in tmp_path.iterdir()) == ["authkey", "corosync.conf"]
 
 
-def test_keys_when_made_twice_then_differ(tmp_path: Path) -> None:
+def test_generated_keys_differ(tmp_path: Path) -> None:
     for name in ("a", "b"):
         assert run(["-k", str(tmp_path / name)]) == 0
     assert (tmp_path / "a").read_bytes() != (tmp_path / "b").read_bytes()
 
 
-def test_key_when_one_exists_then_kept_unless_forced(
+def test_existing_key_is_kept_unless_forced(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "authkey"
@@ -61,7 +62,7 @@ def test_key_when_one_exists_then_kept_unless_forced(
     assert stat.S_IMODE(path.stat().st_mode) == 0o400
 
 
-def test_key_when_the_path_is_a_link_then_its_target_is_not_touched(tmp_path: Path) -> None:
+def test_symlink_target_is_never_overwritten(tmp_path: Path) -> None:
     target, path = tmp_path / "target", tmp_path / "authkey"
     target.write_bytes(b"precious")
     path.symlink_to(target)
@@ -71,19 +72,19 @@ def test_key_when_the_path_is_a_link_then_its_target_is_not_touched(tmp_path: Pa
     assert not path.is_symlink()
 
 
-@pytest.mark.parametrize("size", ["127", "4097", "-1", "many", ""])
-def test_size_when_out_of_range_then_status_1_and_the_range_is_named(
+@in_one_test("size", ["127", "4097", "-1", "many", ""])
+def test_invalid_size_is_rejected_with_allowed_range(
     tmp_path: Path, size: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "authkey"
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exit_info:
         run(["-k", str(path), f"--size={size}"])
-    assert ended.value.code == 1
+    assert exit_info.value.code == 1
     assert "128 to 4096" in capsys.readouterr().err
     assert not path.exists()
 
 
-def test_random_file_when_too_short_then_status_1_and_no_key(tmp_path: Path) -> None:
+def test_short_random_file_produces_no_key(tmp_path: Path) -> None:
     source, path = tmp_path / "source", tmp_path / "authkey"
     source.write_bytes(bytes(100))
     assert run(["-k", str(path), "-r", str(source), "-s", "128"]) == 1
@@ -94,13 +95,13 @@ def test_random_file_when_too_short_then_status_1_and_no_key(tmp_path: Path) -> 
     assert path.read_bytes() == bytes(range(128))
 
 
-def test_key_when_only_its_directory_is_missing_then_it_is_made(tmp_path: Path) -> None:
+def test_missing_parent_directory_is_created(tmp_path: Path) -> None:
     path = tmp_path / "corosync" / "authkey"
     assert run(["-k", str(path)]) == 0
     assert path.parent.stat().st_mode & 0o777 == 0o755
 
 
-def test_key_when_more_is_missing_then_status_2_and_the_command(
+def test_missing_ancestor_directory_suggests_mkdir(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     directory = tmp_path / "absent" / "below"
@@ -108,7 +109,7 @@ def test_key_when_more_is_missing_then_status_2_and_the_command(
     assert f"run `mkdir -p {directory}` as root" in capsys.readouterr().err
 
 
-def test_fingerprint_when_no_cluster_is_known_then_says_how(
+def test_fingerprint_requires_cluster_name(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     absent = str(tmp_path / "absent.conf")
@@ -120,9 +121,7 @@ def test_fingerprint_when_no_cluster_is_known_then_says_how(
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o404, 0o420, 0o777])
-def test_key_file_when_open_to_others_then_refused_with_the_command(
-    tmp_path: Path, mode: int
-) -> None:
+def test_key_file_with_open_permissions_is_rejected(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "authkey"
     path.write_bytes(bytes(128))
     path.chmod(mode)
@@ -130,7 +129,7 @@ def test_key_file_when_open_to_others_then_refused_with_the_command(
         read_key_file(path, 4096)
 
 
-def test_key_file_when_right_then_read_and_one_byte_more_than_allowed_shows(tmp_path: Path) -> None:
+def test_oversized_key_file_is_read_one_byte_past_limit(tmp_path: Path) -> None:
     path = tmp_path / "authkey"
     path.write_bytes(bytes(5000))
     path.chmod(0o400)
@@ -138,7 +137,7 @@ def test_key_file_when_right_then_read_and_one_byte_more_than_allowed_shows(tmp_
 
 
 @pytest.mark.parametrize("kind", ["directory", "pipe", "absent"])
-def test_key_file_when_no_regular_file_then_refused_at_once(tmp_path: Path, kind: str) -> None:
+def test_non_regular_key_file_is_rejected_without_blocking(tmp_path: Path, kind: str) -> None:
     path = tmp_path / "authkey"
     if kind == "directory":
         path.mkdir()
@@ -149,7 +148,7 @@ def test_key_file_when_no_regular_file_then_refused_at_once(tmp_path: Path, kind
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to somebody else")
-def test_key_file_when_somebody_elses_then_refused(tmp_path: Path) -> None:
+def test_key_file_of_another_user_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "authkey"
     path.write_bytes(bytes(128))
     path.chmod(0o400)
@@ -158,7 +157,7 @@ def test_key_file_when_somebody_elses_then_refused(tmp_path: Path) -> None:
         read_key_file(path, 4096)
 
 
-# -- a node's key pair -----------------------------------------------------------------------------
+# -- node keys -------------------------------------------------------------------------------------
 
 
 def public_line(key: bytes) -> str:
@@ -166,7 +165,7 @@ def public_line(key: bytes) -> str:
     return f"    ust_pubkey: {b64encode(public).decode()}\n"
 
 
-def test_node_key_when_made_then_the_private_half_is_kept_and_the_public_one_printed(
+def test_node_keygen_stores_private_key_and_prints_public_key(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "private"
@@ -180,14 +179,14 @@ def test_node_key_when_made_then_the_private_half_is_kept_and_the_public_one_pri
     assert key.hex() not in printed
 
 
-def test_node_key_when_the_configuration_names_its_file_then_it_goes_there(tmp_path: Path) -> None:
+def test_node_key_uses_configured_path(tmp_path: Path) -> None:
     config, path = tmp_path / "corosync.conf", tmp_path / "mine"
     config.write_text(f"totem {{\nversion: 2\nust_private_key_file: {path}\n}}\n")
     assert run(["--node", "-c", str(config)]) == 0
     assert len(path.read_bytes()) == 32
 
 
-def test_node_key_when_one_exists_then_kept_and_its_line_is_shown_once_more(
+def test_existing_node_key_is_kept_and_its_public_key_printed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "private"
@@ -195,9 +194,9 @@ def test_node_key_when_one_exists_then_kept_and_its_line_is_shown_once_more(
     path.chmod(0o400)
     assert run(["--node", "-k", str(path)]) == 2
     assert path.read_bytes() == b"k" * 32
-    told = capsys.readouterr()
-    assert told.out == public_line(b"k" * 32)
-    assert "--force" in told.err
+    reported = capsys.readouterr()
+    assert reported.out == public_line(b"k" * 32)
+    assert "--force" in reported.err
     assert run(["--node", "-k", str(path), "--force"]) == 0
     assert path.read_bytes() != b"k" * 32
 
@@ -205,7 +204,7 @@ def test_node_key_when_one_exists_then_kept_and_its_line_is_shown_once_more(
 @pytest.mark.parametrize(
     ("content", "mode"), [(b"x" * 200, 0o400), (b"x" * 31, 0o400), (b"x" * 32, 0o440)]
 )
-def test_node_key_when_another_file_is_there_then_nothing_of_it_is_shown(
+def test_invalid_existing_node_key_prints_nothing(
     tmp_path: Path, content: bytes, mode: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "authkey"
@@ -215,16 +214,16 @@ def test_node_key_when_another_file_is_there_then_nothing_of_it_is_shown(
     assert capsys.readouterr().out == ""
 
 
-def test_node_key_when_a_size_is_given_then_status_1(
+def test_node_keygen_rejects_size_option(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exit_info:
         run(["--node", "-s", "256", "-k", str(tmp_path / "private")])
-    assert ended.value.code == 1
+    assert exit_info.value.code == 1
     assert "32 bytes" in capsys.readouterr().err
 
 
-def test_node_key_when_the_source_is_too_short_then_status_1_and_no_key(tmp_path: Path) -> None:
+def test_short_random_file_produces_no_node_key(tmp_path: Path) -> None:
     source, path = tmp_path / "source", tmp_path / "private"
     source.write_bytes(bytes(31))
     assert run(["--node", "-k", str(path), "-r", str(source)]) == 1

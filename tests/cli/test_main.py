@@ -1,4 +1,4 @@
-"""The umbrella command: finds its parts, starts fast, fails in words."""
+"""Tests for command dispatch, start-up imports and error handling of `unisono`."""
 
 import json
 import os
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import forked
+from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._cli import main as umbrella
 from unisono._cli.demo import source
@@ -19,65 +20,63 @@ def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return forked.run("-m", "unisono._cli.main", *arguments)
 
 
-def test_command_without_arguments_lists_all_commands() -> None:
-    answer = _run()
-    assert answer.returncode == 2
-    assert all(name in answer.stdout for name in umbrella.COMMANDS)
+def test_no_arguments_lists_all_commands() -> None:
+    result = _run()
+    assert result.returncode == 2
+    assert all(name in result.stdout for name in umbrella.COMMANDS)
 
 
-def test_command_when_unknown_says_so() -> None:
-    answer = _run("nonsense")
-    assert answer.returncode == 2
-    assert "nonsense" in answer.stderr
+def test_unknown_command_is_reported() -> None:
+    result = _run("nonsense")
+    assert result.returncode == 2
+    assert "nonsense" in result.stderr
 
 
-def test_command_when_mistyped_suggests_the_right_one() -> None:
-    answer = _run("statsu")
-    assert answer.returncode == 2
-    assert answer.stderr == "unisono: unknown command 'statsu'; did you mean 'status'?\n"
+def test_mistyped_command_gets_suggestion() -> None:
+    result = _run("statsu")
+    assert result.returncode == 2
+    assert result.stderr == "unisono: unknown command 'statsu'; did you mean 'status'?\n"
 
 
-@pytest.mark.parametrize(
-    "name", [name for name, command in umbrella.COMMANDS.items() if command.module]
-)
-def test_help_always_has_arguments_and_exit_statuses_in_80_columns(
+@in_one_test("name", [name for name, command in umbrella.COMMANDS.items() if command.module])
+def test_help_lists_exit_statuses_within_80_columns(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for arguments in ([name, "--help"], ["help", name]):
-        with pytest.raises(SystemExit) as ended:
+        with pytest.raises(SystemExit) as exit_info:
             umbrella.main(arguments)
         text = capsys.readouterr().out
-        assert ended.value.code == 0
+        assert exit_info.value.code == 0
         assert text.startswith(f"usage: unisono {name} ")
         assert "exit status:" in text
         assert not [line for line in text.splitlines() if len(line) > 80]
 
 
-def test_version_is_printed_without_loading_the_loop() -> None:
+def test_version_does_not_import_asyncio() -> None:
     script = (
         "import sys; from unisono._cli.main import main; status = main(['version']);"
         "heavy = {'asyncio', 'unisono._client.aio', 'unisono._engine.daemon'} & set(sys.modules);"
         "sys.exit(status or ','.join(heavy) or 0)"
     )
-    answer = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", script], check=False, capture_output=True, text=True
     )
-    assert (answer.returncode, answer.stderr) == (0, "")
-    assert answer.stdout.startswith("unisono ")
+    assert (result.returncode, result.stderr) == (0, "")
+    assert result.stdout.startswith("unisono ")
 
 
-def test_status_without_a_daemon_fails_in_one_line(tmp_path: Path) -> None:
-    answer = _run("status", "--instance", str(tmp_path))
-    assert answer.returncode == 1
-    assert answer.stderr.count("\n") == 1
-    assert "is it running?" in answer.stderr
+def test_status_without_daemon_prints_one_line_error(tmp_path: Path) -> None:
+    result = _run("status", "--instance", str(tmp_path))
+    assert result.returncode == 1
+    assert result.stderr.count("\n") == 1
+    assert "is it running?" in result.stderr
 
 
-def test_output_when_nobody_reads_it_ends_quietly() -> None:
+def test_closed_stdout_exits_quietly() -> None:
     read_end, write_end = os.pipe()
     os.close(read_end)
     try:
-        answer = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-m", "unisono._cli.main", "version"],
             check=False,
             stdout=write_end,
@@ -86,16 +85,16 @@ def test_output_when_nobody_reads_it_ends_quietly() -> None:
         )
     finally:
         os.close(write_end)
-    assert (answer.returncode, answer.stderr) == (EXIT_PIPE_CLOSED, "")
+    assert (result.returncode, result.stderr) == (EXIT_PIPE_CLOSED, "")
 
 
-def test_source_of_a_text_file_is_its_lines(tmp_path: Path) -> None:
+def test_demo_input_file_is_split_into_lines(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_bytes(b"one\ntwo")
     assert source.read_items(text) == [(b"line 1", b"one\n"), (b"line 2", b"two")]
 
 
-def test_source_of_a_directory_is_its_files_with_large_ones_in_pieces(tmp_path: Path) -> None:
+def test_demo_input_directory_splits_large_files(tmp_path: Path) -> None:
     (tmp_path / "small").write_bytes(b"s")
     large = bytes(source.CHUNK_BYTES_MAX) + b"rest"
     (tmp_path / "large").write_bytes(large)
@@ -104,23 +103,23 @@ def test_source_of_a_directory_is_its_files_with_large_ones_in_pieces(tmp_path: 
     assert items[b"large#0"] + items[b"large#1"] == large
 
 
-def test_source_without_anything_to_feed_is_refused(tmp_path: Path) -> None:
+def test_empty_or_missing_demo_input_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(UsageError):
         source.read_items(tmp_path)
     with pytest.raises(UsageError):
         source.read_items(tmp_path / "absent")
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "command",
     [
         "ais list", "blackbox", "cfgtool -s", "cmapctl totem", "cpgtool", "keyring show",
         "quorumtool", "reload", "status",
     ],
 )  # fmt: skip
-def test_command_when_there_is_no_daemon_then_programs_that_read_json_hear_why(
+def test_missing_daemon_error_is_also_printed_as_json(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert umbrella.main([*command.split(), "--json", "--instance", str(tmp_path)]) == 1
-    said = capsys.readouterr()
-    assert json.loads(said.out)["error"] in said.err
+    captured = capsys.readouterr()
+    assert json.loads(captured.out)["error"] in captured.err

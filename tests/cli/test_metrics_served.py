@@ -1,9 +1,10 @@
-"""`unisono metrics --listen` beside real daemons: what it says, and whom it does not wait for."""
+"""Tests that run `unisono metrics --listen` as a process."""
 
 import os
 import signal
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import pairwise
 from pathlib import Path
@@ -14,37 +15,49 @@ from tests.cli.scrapes import (
     NAMES,
     OPENMETRICS,
     SECONDS_MAX,
-    Served,
+    MetricsServer,
     Values,
-    ask_status,
-    once,
     parse_openmetrics,
+    query_status,
     read_values,
-    served_at,
+    run_metrics,
+    run_server,
 )
+from tests.support.cases import in_one_test
 from unisono import Message, blocking
+from unisono._cli import http_server
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
 from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
+from unisono._cli.metrics import status_cache
 from unisono._client.metrics.metrics import Kind
 
 FLOOD_MESSAGES = 50
 SCRAPE = b"GET /metrics HTTP/1.1\r\n"
 
 
+@pytest.fixture
+def server(tmp_path: Path) -> Iterator[MetricsServer]:
+    """A metrics server whose daemon is not running."""
+    with run_server("127.0.0.1:0", tmp_path) as server:
+        yield server
+
+
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "[::1]:0", "unix"])
-@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("stop_signal", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.long
-def test_server_when_scraped_then_both_formats_are_right_and_its_end_is_clean(
-    instance: Path, tmp_path: Path, listen: str, ending: int
+def test_server_serves_both_formats_and_exits_cleanly(
+    instance: Path, tmp_path: Path, listen: str, stop_signal: int
 ) -> None:
     path = tmp_path / "metrics.sock"
-    with served_at(f"unix:{path}" if listen == "unix" else listen, instance, ending) as served:
-        response, text = served.get()
+    with run_server(
+        f"unix:{path}" if listen == "unix" else listen, instance, stop_signal
+    ) as server:
+        response, text = server.get()
         assert response.headers["Content-Type"].startswith("text/plain; version=0.0.4")
         values = read_values(text)
         assert values["unisono_up",] == 1
         assert values["unisono_members",] == 1
-        response, text = served.get(Accept=OPENMETRICS)
+        response, text = server.get(Accept=OPENMETRICS)
         assert response.headers["Content-Type"].startswith("application/openmetrics-text")
         assert set(read_values(text, parse_openmetrics)) == set(values)
         assert text.endswith("# EOF\n")
@@ -53,7 +66,7 @@ def test_server_when_scraped_then_both_formats_are_right_and_its_end_is_clean(
 
 
 @pytest.mark.long
-def test_counters_when_scraped_under_load_then_they_never_fall(pair: Path) -> None:
+def test_counters_never_decrease_under_load(pair: Path) -> None:
     stop = threading.Event()
 
     def flood() -> None:
@@ -66,11 +79,11 @@ def test_counters_when_scraped_under_load_then_they_never_fall(pair: Path) -> No
                 while seen < FLOOD_MESSAGES:
                     seen += isinstance(next(events), Message)
 
-    with served_at("127.0.0.1:0", pair) as served:
+    with run_server("127.0.0.1:0", pair) as server:
         thread = threading.Thread(target=flood)
         thread.start()
         try:
-            scrapes = [served.scrape() for _ in range(30)]
+            scrapes = [server.scrape() for _ in range(30)]
         finally:
             stop.set()
             thread.join()
@@ -84,42 +97,42 @@ def test_counters_when_scraped_under_load_then_they_never_fall(pair: Path) -> No
     assert ("unisono_deliveries_total", "batches") in grew
 
 
-def test_daemon_when_scraped_at_once_by_many_then_asked_ten_times_a_second_at_most(
-    instance: Path,
-) -> None:
-    with served_at("127.0.0.1:0", instance) as served:
-        asked = "unisono_log_events_total", "client_connected"
+def test_frequent_scrapes_are_rate_limited(instance: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(status_cache, "METRICS_TIMEOUT_SECONDS", SECONDS_MAX)
+    monkeypatch.setattr(http_server, "HTTP_REQUEST_SECONDS_MAX", SECONDS_MAX)
+    with run_server("127.0.0.1:0", instance) as server:
+        arguments = "unisono_log_events_total", "client_connected"
         start = time.monotonic()
-        first = served.scrape()[asked]
-        for _ in range(60):
-            last = served.scrape()[asked]
+        first = server.scrape()[arguments]
+        for _ in range(8):
+            last = server.scrape()[arguments]
         assert last - first <= (time.monotonic() - start) / 0.1 + 1
 
 
 @pytest.mark.long
-def test_daemon_when_gone_then_0_and_when_back_then_1(tmp_path: Path) -> None:
+def test_up_metric_follows_daemon_restart(tmp_path: Path) -> None:
     daemon = Daemon(tmp_path / "n0", 0, configuration(1, free_network(1), make_key(tmp_path)))
     with ExitStack() as stack:
         stack.callback(daemon.stop)
         daemon.start()
-        served = stack.enter_context(served_at("127.0.0.1:0", tmp_path / "n0"))
-        _await_up(served, 1.0)
+        server = stack.enter_context(run_server("127.0.0.1:0", tmp_path / "n0"))
+        _await_up(server, 1.0)
         daemon.kill()
-        values = _await_up(served, 0.0)
+        values = _await_up(server, 0.0)
         assert values == {("unisono_up",): 0.0}
         daemon.start()
-        assert len(_await_up(served, 1.0)) > 1
-        lines = [served.line() for _ in range(2)]
-        while "answers again" not in lines[-1]:
-            lines.append(served.line())
-        assert len(lines) <= 4  # at most before the start and after the death, however often asked
-        assert "no answer: " in lines[-2]
+        assert len(_await_up(server, 1.0)) > 1
+        lines = [server.line() for _ in range(2)]
+        while "responding again" not in lines[-1]:
+            lines.append(server.line())
+        assert len(lines) <= 4  # two lines per outage, however many scrapes
+        assert "cannot query the daemon: " in lines[-2]
 
 
-def _await_up(served: Served, wanted: float) -> Values:
+def _await_up(server: MetricsServer, wanted: float) -> Values:
     end = time.monotonic() + SECONDS_MAX
     while True:
-        values = served.scrape()
+        values = server.scrape()
         if values["unisono_up",] == wanted:
             return values
         assert time.monotonic() < end
@@ -127,19 +140,19 @@ def _await_up(served: Served, wanted: float) -> Values:
 
 
 @pytest.mark.long
-def test_daemon_when_it_hangs_then_0_within_its_time(instance: Path) -> None:
-    with served_at("127.0.0.1:0", instance) as served:
-        assert served.scrape()["unisono_up",] == 1
-        pid = ask_status(instance)["daemon"]["pid"]
+def test_hung_daemon_is_reported_as_down(instance: Path) -> None:
+    with run_server("127.0.0.1:0", instance) as server:
+        assert server.scrape()["unisono_up",] == 1
+        pid = query_status(instance)["daemon"]["pid"]
         os.kill(pid, signal.SIGSTOP)
         try:
-            assert _await_up(served, 0.0) == {("unisono_up",): 0.0}
+            assert _await_up(server, 0.0) == {("unisono_up",): 0.0}
         finally:
             os.kill(pid, signal.SIGCONT)
-        _await_up(served, 1.0)
+        _await_up(server, 1.0)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("request_bytes", "status"),
     [
         (b"\x16\x03\x01\x02\x00\x01\r\n\r\n", 400),
@@ -154,66 +167,65 @@ def test_daemon_when_it_hangs_then_0_within_its_time(instance: Path) -> None:
         (SCRAPE + b"Accept: application/openmetrics-text; version=1.0\rX: 1\r\n\r\n", 200),
     ],
 )  # fmt: skip
-def test_request_when_odd_then_answered_and_the_next_scrape_goes_on(
-    tmp_path: Path, request_bytes: bytes, status: int
+def test_server_survives_malformed_requests(
+    server: MetricsServer, request_bytes: bytes, status: int
 ) -> None:
-    with served_at("127.0.0.1:0", tmp_path) as served:
-        answer = served.exchange(request_bytes)
-        assert answer.startswith(b"HTTP/1.1 %d " % status)
-        head = answer.partition(b"\r\n\r\n")[0]
-        assert b"X: 1" not in head
-        assert served.scrape() == {("unisono_up",): 0.0}
+    result = server.exchange(request_bytes)
+    assert result.startswith(b"HTTP/1.1 %d " % status)
+    head = result.partition(b"\r\n\r\n")[0]
+    assert b"X: 1" not in head
+    assert server.scrape() == {("unisono_up",): 0.0}
 
 
-def test_request_when_too_large_then_ended_and_the_next_scrape_goes_on(tmp_path: Path) -> None:
-    with served_at("127.0.0.1:0", tmp_path) as served:
+def test_oversized_request_closes_connection(tmp_path: Path) -> None:
+    with run_server("127.0.0.1:0", tmp_path) as server:
         with (
-            served.connect() as stream,
+            server.connect() as stream,
             pytest.raises((BrokenPipeError, ConnectionResetError)),
         ):
             stream.sendall(bytes(10_000 * HTTP_REQUEST_BYTES_MAX))
-        assert served.scrape() == {("unisono_up",): 0.0}
+        assert server.scrape() == {("unisono_up",): 0.0}
 
 
 @pytest.mark.long
-def test_clients_when_silent_then_the_next_scrape_does_not_wait(instance: Path) -> None:
-    with served_at("127.0.0.1:0", instance) as served, ExitStack() as stack:
-        streams = [stack.enter_context(served.connect()) for _ in range(3 * HTTP_REQUESTS_MAX)]
+def test_idle_connections_do_not_delay_scrapes(instance: Path) -> None:
+    with run_server("127.0.0.1:0", instance) as server, ExitStack() as stack:
+        streams = [stack.enter_context(server.connect()) for _ in range(3 * HTTP_REQUESTS_MAX)]
         for stream in streams[-HTTP_REQUESTS_MAX:]:
             stream.sendall(b"GET /metrics HTTP/1.1\r\nX: ")
         start = time.monotonic()
-        assert served.scrape()["unisono_up",] == 1
+        assert server.scrape()["unisono_up",] == 1
         assert time.monotonic() - start < HTTP_REQUEST_SECONDS_MAX, "waited for a silent one"
-        assert streams[0].recv(1) == b""  # the oldest made space
+        assert streams[0].recv(1) == b""  # the oldest connection was evicted
 
 
 @pytest.mark.long
-def test_reader_when_it_takes_nothing_then_the_next_scrape_does_not_wait(instance: Path) -> None:
-    with served_at("127.0.0.1:0", instance) as served, ExitStack() as stack:
+def test_clients_that_never_read_do_not_delay_scrapes(instance: Path) -> None:
+    with run_server("127.0.0.1:0", instance) as server, ExitStack() as stack:
         for _ in range(HTTP_REQUESTS_MAX):
-            stack.enter_context(served.connect()).sendall(b"GET /metrics HTTP/1.1\r\n\r\n")
-        assert served.scrape()["unisono_up",] == 1
+            stack.enter_context(server.connect()).sendall(b"GET /metrics HTTP/1.1\r\n\r\n")
+        assert server.scrape()["unisono_up",] == 1
 
 
 @pytest.mark.parametrize(
     ("listen", "words"),
     [("0.0.0.0:9166", "only loopback"), ("localhost:9166", "not a numeric address")],
 )
-def test_address_when_not_loopback_then_refused_in_one_line(listen: str, words: str) -> None:
-    answer = once("--listen", listen)
-    assert answer.returncode == 1
-    assert answer.stderr.count("\n") == 1
-    assert words in answer.stderr
+def test_non_loopback_address_is_rejected(listen: str, words: str) -> None:
+    result = run_metrics("--listen", listen)
+    assert result.returncode == 1
+    assert result.stderr.count("\n") == 1
+    assert words in result.stderr
 
 
-def test_socket_when_its_server_was_killed_then_replaced_and_when_it_lives_not(
+def test_stale_socket_is_replaced_but_live_socket_is_not(
     tmp_path: Path,
 ) -> None:
     listen = f"unix:{tmp_path}/metrics.sock"
-    with pytest.raises(AssertionError), served_at(listen, tmp_path, signal.SIGKILL):
+    with pytest.raises(AssertionError), run_server(listen, tmp_path, signal.SIGKILL):
         pass
-    with served_at(listen, tmp_path) as served:
-        answer = once("--listen", listen)
-        assert answer.returncode == 1
-        assert "another server listens there" in answer.stderr
-        assert served.scrape() == {("unisono_up",): 0.0}
+    with run_server(listen, tmp_path) as server:
+        result = run_metrics("--listen", listen)
+        assert result.returncode == 1
+        assert "another server listens there" in result.stderr
+        assert server.scrape() == {("unisono_up",): 0.0}

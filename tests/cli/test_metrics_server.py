@@ -1,8 +1,10 @@
-"""The server of `unisono metrics` at its bounds, in this process."""
+"""In-process tests for the limits of the HTTP server and for the status cache."""
 
 import asyncio
+import math
 import os
 import resource
+import select
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -13,15 +15,21 @@ import pytest
 from unisono._cli import http_server as server_module
 from unisono._cli.http_server import Server
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
-from unisono._cli.metrics import status_cache as asking_module
+from unisono._cli.metrics import status_cache as cache_module
 from unisono._cli.metrics.scrape import serve_scrapes
 from unisono._cli.metrics.status_cache import StatusCache
-from unisono._client.metrics.metric_table import measure_silence
+from unisono._client.metrics.metric_table import measure_down
 from unisono._linux import acceptor
 from unisono._linux.listen_socket import Listener
 
 SECONDS_MAX = 30
 GET = b"GET /metrics HTTP/1.1\r\n\r\n"
+
+
+@pytest.fixture(autouse=True)
+def long_request_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the server from closing connections just because the machine is slow."""
+    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 2 * SECONDS_MAX)
 
 
 async def _page(accept: str) -> tuple[bytes, str]:
@@ -32,7 +40,7 @@ async def _page(accept: str) -> tuple[bytes, str]:
 async def _serving(
     path: Path, page: Callable[[str], Awaitable[tuple[bytes, str]]] = _page
 ) -> AsyncIterator[str]:
-    """The path of a socket on which a server answers with `page`."""
+    """Serve `page` on a Unix socket and yield the socket's path."""
     listener = Listener(f"unix:{path / 'socket'}")
     try:
         async with asyncio.timeout(SECONDS_MAX), asyncio.TaskGroup() as tasks:
@@ -46,7 +54,7 @@ async def _serving(
 
 
 async def _exchange(path: str, request: bytes) -> bytes:
-    """Everything that comes back."""
+    """Send a request and return the complete response."""
     reader, writer = await asyncio.open_unix_connection(path)
     try:
         writer.write(request)
@@ -56,7 +64,7 @@ async def _exchange(path: str, request: bytes) -> bytes:
         await writer.wait_closed()
 
 
-async def test_answer_when_read_then_it_is_whole_and_the_last_one(tmp_path: Path) -> None:
+async def test_response_is_complete_and_closes_connection(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
         assert await _exchange(path, b"GET /metrics HTTP/1.1\r\nAccept: a/b\r\n\r\n") == (
             b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nContent-Length: 4\r\nConnection: close\r\n"
@@ -64,7 +72,7 @@ async def test_answer_when_read_then_it_is_whole_and_the_last_one(tmp_path: Path
         )
 
 
-async def test_request_when_it_comes_byte_by_byte_then_answered(tmp_path: Path) -> None:
+async def test_request_can_arrive_byte_by_byte(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
         reader, writer = await asyncio.open_unix_connection(path)
         for byte in GET:
@@ -76,7 +84,7 @@ async def test_request_when_it_comes_byte_by_byte_then_answered(tmp_path: Path) 
         await writer.wait_closed()
 
 
-async def test_request_when_of_the_largest_size_then_answered_and_beyond_refused(
+async def test_request_size_limit_is_exact(
     tmp_path: Path,
 ) -> None:
     async with _serving(tmp_path) as path:
@@ -86,35 +94,46 @@ async def test_request_when_of_the_largest_size_then_answered_and_beyond_refused
         assert b" 431 " in await _exchange(path, filled + bytes(5))
 
 
-async def test_request_when_it_does_not_end_in_time_then_the_connection_does(
+async def _send_and_stall(path: str, request: bytes) -> int:
+    """Send `request`, read nothing until the server hangs up, and return the bytes received."""
+    loop = asyncio.get_running_loop()
+    with socket.socket(socket.AF_UNIX) as stream, select.epoll() as poller:
+        stream.setblocking(False)
+        stream.connect(path)
+        stream.send(request)
+        poller.register(stream, select.EPOLLRDHUP)
+        hung_up = asyncio.Event()
+        loop.add_reader(poller.fileno(), hung_up.set)
+        try:
+            await hung_up.wait()
+        finally:
+            loop.remove_reader(poller.fileno())
+        received = 0
+        while chunk := await loop.sock_recv(stream, 1 << 20):
+            received += len(chunk)
+        return received
+
+
+async def test_incomplete_request_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 0.001)
     async with _serving(tmp_path) as path:
-        assert await _exchange(path, b"GET /metr") == b""
+        assert await _send_and_stall(path, b"GET /metr") == 0
 
 
-async def test_answer_when_nobody_takes_it_in_time_then_the_connection_ends(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 0.1)
+async def test_unread_response_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 0.001)
+    size = 4 << 20  # more than the socket buffer holds
 
     async def page(_accept: str) -> tuple[bytes, str]:
-        return bytes(16 << 20), "text/plain"
+        return bytes(size), "text/plain"
 
     async with _serving(tmp_path, page) as path:
-        with socket.socket(socket.AF_UNIX) as stream:
-            stream.setblocking(False)
-            await asyncio.get_running_loop().sock_connect(stream, path)
-            stream.send(GET)
-            await asyncio.sleep(0.2)  # so long nobody reads: that is what is tried here
-            taken = 0
-            while chunk := await asyncio.get_running_loop().sock_recv(stream, 1 << 20):
-                taken += len(chunk)
-            assert taken < 16 << 20
+        assert 0 < await _send_and_stall(path, GET) < size
 
 
-async def test_connections_when_one_too_many_then_the_oldest_ends(tmp_path: Path) -> None:
+async def test_oldest_connection_is_evicted_at_limit(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
         pairs = [await asyncio.open_unix_connection(path) for _ in range(HTTP_REQUESTS_MAX)]
         assert (await _exchange(path, GET)).endswith(b"page")
@@ -127,20 +146,17 @@ async def test_connections_when_one_too_many_then_the_oldest_ends(tmp_path: Path
             await writer.wait_closed()
 
 
-async def test_server_when_closed_then_those_who_wait_are_ended_at_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server_module, "HTTP_REQUEST_SECONDS_MAX", 2 * SECONDS_MAX)
+async def test_close_drops_open_connections(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
         reader, writer = await asyncio.open_unix_connection(path)
         writer.write(b"GET")
-        assert (await _exchange(path, GET)).endswith(b"page")  # so that the first is accepted, too
+        assert (await _exchange(path, GET)).endswith(b"page")  # ensures the first one was accepted
     assert await reader.read() == b""
     writer.close()
     await writer.wait_closed()
 
 
-async def test_server_when_closed_then_it_accepts_nobody_though_the_socket_is_open(
+async def test_closed_server_stops_accepting(
     tmp_path: Path,
 ) -> None:
     listener = Listener(f"unix:{tmp_path / 'socket'}")
@@ -157,7 +173,7 @@ async def test_server_when_closed_then_it_accepts_nobody_though_the_socket_is_op
         listener.close()
 
 
-async def test_server_when_out_of_descriptors_then_it_looks_away_and_accepts_later(
+async def test_server_resumes_accepting_after_emfile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     backed_off = asyncio.Event()
@@ -192,61 +208,59 @@ async def test_server_when_out_of_descriptors_then_it_looks_away_and_accepts_lat
         await writer.wait_closed()
 
 
-# -- asking --------------------------------------------------------------------------------------
+# -- status cache ----------------------------------------------------------------------------------
 
 
-async def test_question_when_who_asked_first_goes_then_the_others_are_answered(
-    instance: Path,
+async def test_cancelled_caller_does_not_cancel_shared_query(
+    instance: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told: list[str] = []
+    monkeypatch.setattr(cache_module, "METRICS_QUERY_INTERVAL_SECONDS", math.inf)
+    monkeypatch.setattr(cache_module, "METRICS_TIMEOUT_SECONDS", SECONDS_MAX)
+    reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
-        asking = StatusCache(instance, tasks, told.append)
-        first, second = (tasks.create_task(asking.answer()) for _ in range(2))
+        cache = StatusCache(instance, tasks, reported.append)
+        first, second = (tasks.create_task(cache.get()) for _ in range(2))
         await asyncio.sleep(0)
         first.cancel()
         measured = await second
-        assert await asking.answer() is measured  # in the same tenth of a second
+        assert await cache.get() is measured  # served from the cache
     assert measured[0].samples == [((), 1.0)]
-    assert told == []
+    assert reported == []
 
 
-async def test_question_when_the_pause_is_over_then_asked_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(asking_module, "METRICS_ASK_SECONDS_MIN", 0)
-    told: list[str] = []
+async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_module, "METRICS_QUERY_INTERVAL_SECONDS", 0)
+    reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
-        asking = StatusCache(tmp_path, tasks, told.append)
-        answers = [await asking.answer() for _ in range(3)]
-    assert answers == [measure_silence()] * 3
+        cache = StatusCache(tmp_path, tasks, reported.append)
+        answers = [await cache.get() for _ in range(3)]
+    assert answers == [measure_down()] * 3
     assert answers[0] is not answers[1]
-    assert len(told) == 1
+    assert len(reported) == 1
 
 
-async def test_question_when_no_descriptor_is_left_then_silence_in_words(tmp_path: Path) -> None:
-    told: list[str] = []
+async def test_emfile_is_reported_as_daemon_down(tmp_path: Path) -> None:
+    reported: list[str] = []
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     async with asyncio.TaskGroup() as tasks:
-        asking = StatusCache(tmp_path, tasks, told.append)
+        cache = StatusCache(tmp_path, tasks, reported.append)
         resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
         try:
-            assert await asking.answer() == measure_silence()
+            assert await cache.get() == measure_down()
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-    assert os.strerror(24) in told[0]
+    assert os.strerror(24) in reported[0]
 
 
-async def test_question_when_closed_then_nobody_waits_for_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_close_cancels_pending_query(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(_instance: Path) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(asking_module, "measure_daemon", never)
+    monkeypatch.setattr(cache_module, "measure_daemon", never)
     async with asyncio.timeout(SECONDS_MAX), asyncio.TaskGroup() as tasks:
-        asking = StatusCache(tmp_path, tasks, print)
-        waiting = tasks.create_task(asking.answer())
+        cache = StatusCache(tmp_path, tasks, print)
+        waiting = tasks.create_task(cache.get())
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        asking.close()
+        cache.close()
     assert waiting.cancelled()

@@ -1,12 +1,11 @@
-"""An ordinary user starts a daemon and uses it: nothing here needs root, nor a `uidgid` section.
+"""Tests that an unprivileged user can run and use a daemon without a `uidgid` section.
 
-Run as root, the programs become the user nobody, after all was imported: he may not be able to read
-this repository.
+When the tests run as root, each process switches to the user nobody after importing its modules,
+because that user may be unable to read the repository.
 """
 
 import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import CONFIGURATION, START_SECONDS_MAX
+from tests.support import forked
 from unisono._cli.local_cluster import free_network
 
 NOBODY = 65_534
@@ -36,42 +36,38 @@ with unisono.blocking.connect(sys.argv[1]) as node, node.group("chat") as group:
 
 
 @pytest.fixture
-def own_instance() -> Iterator[Path]:
-    """Directory of a running daemon that an ordinary user has started."""
+def instance(tmp_path: Path) -> Iterator[Path]:
+    """The instance directory of a daemon that runs as an unprivileged user."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         if os.geteuid() == 0:
             os.chown(directory, NOBODY, NOBODY)
-        text = directory / "one.conf"
-        text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
+        config = directory / "one.conf"
+        config.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
         instance = directory / "one"
-        daemon = subprocess.Popen(
-            [sys.executable, "-c", DAEMON, "-c", text, "-f", "--instance", instance],
-            stderr=subprocess.PIPE,
-            text=True,
-        )
-        assert daemon.stderr is not None
-        with daemon, daemon.stderr:
-            lines = iter(daemon.stderr.readline, "")
-            assert any("ready to provide service" in line for line in lines)
-            yield instance
-            daemon.terminate()
-            daemon.stderr.read()
-            assert daemon.wait(START_SECONDS_MAX) == 0
+        command = (_script(tmp_path / "daemon.py", DAEMON), "-c", config, "-f")
+        with forked.start(
+            *command, "--instance", instance, stderr=subprocess.PIPE, text=True
+        ) as daemon:
+            try:
+                assert any("ready to provide service" in line for line in daemon.stderr)
+                yield instance
+                daemon.terminate()
+                daemon.stderr.read()
+                assert daemon.wait(START_SECONDS_MAX) == 0
+            finally:
+                daemon.kill()
 
 
-def _run(code: str, *arguments: str | Path) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-c", code, *arguments]
-    return subprocess.run(command, check=False, capture_output=True, text=True)
+def _script(path: Path, code: str) -> Path:
+    path.write_text(code)
+    return path
 
 
-def test_commands_when_the_daemon_is_the_users_own_then_they_work(own_instance: Path) -> None:
-    status = _run(COMMAND, "status", "--seconds", "0", "--instance", own_instance)
-    assert (status.returncode, status.stderr) == (0, "")
-    reload = _run(COMMAND, "reload", "--instance", own_instance)
-    assert (reload.returncode, reload.stderr) == (0, "")
-
-
-def test_program_when_the_daemon_is_the_users_own_then_it_hears_itself(own_instance: Path) -> None:
-    program = _run(PROGRAM, own_instance)
-    assert (program.stdout, program.stderr) == ("b'hello'\n", "")
+def test_unprivileged_user_can_run_commands_and_clients(instance: Path, tmp_path: Path) -> None:
+    command = _script(tmp_path / "command.py", COMMAND)
+    for arguments in (["status", "--seconds", "0"], ["reload"]):
+        result = forked.run(command, *arguments, "--instance", instance)
+        assert (result.returncode, result.stderr) == (0, "")
+    result = forked.run(_script(tmp_path / "client.py", PROGRAM), instance)
+    assert (result.stdout, result.stderr) == ("b'hello'\n", "")

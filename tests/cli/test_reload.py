@@ -1,4 +1,4 @@
-"""`unisono reload` with daemons that do not answer."""
+"""Tests for `unisono reload` against unresponsive daemons."""
 
 import os
 import socket
@@ -16,7 +16,7 @@ from unisono._client import request
 
 @pytest.fixture
 def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
-    """Where the daemon of the instance listens; nobody has patience."""
+    """A fake daemon socket, with the client's timeouts shortened."""
     monkeypatch.setattr(request, "_PATIENCE_SECONDS", 0.01)
     monkeypatch.setattr(request, "_GRACE_SECONDS", 0.1)
     monkeypatch.setattr(reload, "SECONDS_MAX", 0.1)
@@ -27,7 +27,7 @@ def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket
 
 
 @pytest.mark.usefixtures("listener")
-def test_reload_when_the_daemon_hangs_then_says_for_whom_it_waits_and_what_to_do(
+def test_hung_daemon_is_reported_with_remedy(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REFUSED
@@ -37,7 +37,7 @@ def test_reload_when_the_daemon_hangs_then_says_for_whom_it_waits_and_what_to_do
     assert "restart it" in end
 
 
-def test_reload_when_the_other_nodes_hang_then_says_so(
+def test_hung_peers_are_reported(
     tmp_path: Path, listener: socket.socket, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def greet() -> None:

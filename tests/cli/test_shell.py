@@ -1,4 +1,4 @@
-"""`unisono send`, `listen` and `run`: a cluster to try things out, without a program to write."""
+"""Tests for `unisono send`, `unisono listen` and `unisono run`."""
 
 import json
 import os
@@ -12,6 +12,7 @@ import pytest
 
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
+from tests.support.cases import in_one_test
 from unisono._cli import local_cluster, run
 
 SECONDS_MAX = 40.0
@@ -19,15 +20,15 @@ SECONDS_MAX = 40.0
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """A daemon of one node that needs no process."""
+    """The instance directory of a single-node daemon that runs in a thread."""
     with daemon_in_thread(tmp_path):
         yield tmp_path
 
 
 @contextmanager
 def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
-    """A command that runs."""
-    # A shell starts what runs in its background with SIGINT ignored, and that is inherited.
+    """Start a `unisono` command, and kill it when the block exits."""
+    # SIGINT is inherited as ignored if the tests run as a background shell job.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     with forked.start(
         *("-m", "unisono._cli.main", *arguments),
@@ -50,7 +51,7 @@ def _expect(process: "subprocess.Popen[str]", wanted: str) -> str:
     raise AssertionError(f"never said {wanted!r}: {process.communicate()}")
 
 
-def test_listen_when_something_is_sent_prints_it_in_order(instance: Path) -> None:
+def test_listen_prints_messages_in_order(instance: Path) -> None:
     with _command("listen", "chat", "--instance", instance, "--count", "4") as listener:
         _expect(listener, "* members: ")
         with _command("send", "chat", "hello", "world", "--instance", instance) as sender:
@@ -68,8 +69,8 @@ def test_listen_when_something_is_sent_prints_it_in_order(instance: Path) -> Non
         assert (listener.returncode, errors) == (0, "")
 
 
-def test_listen_with_json_gives_an_object_for_each_event(instance: Path) -> None:
-    group = "chat\udcff"  # as Python has what was typed in Latin-1
+def test_listen_prints_one_json_object_per_event(instance: Path) -> None:
+    group = "chat\udcff"  # a Latin-1 argument, as Python decodes it
     with _command("listen", group, "--instance", instance, "--json") as listener:
         seen = json.loads(_expect(listener, "members"))
         assert seen["members"] == seen["joined"] == [f"1:{listener.pid}"]
@@ -80,8 +81,8 @@ def test_listen_with_json_gives_an_object_for_each_event(instance: Path) -> None
             assert message == {"event": "message", "sender": f"1:{sender.pid}", **content}
 
 
-@pytest.mark.parametrize("name", ["listen", "send"])
-def test_command_when_interrupted_ends_without_a_word(name: str, instance: Path) -> None:
+@in_one_test("name", ["listen", "send"])
+def test_interrupted_command_exits_quietly(name: str, instance: Path) -> None:
     with _command("listen", "chat", "--instance", instance) as listener:
         _expect(listener, "* members: ")
         with _command(name, "chat", "--instance", instance) as process:
@@ -92,7 +93,7 @@ def test_command_when_interrupted_ends_without_a_word(name: str, instance: Path)
             _expect(listener, f"* 1:{process.pid} left")
 
 
-def test_listen_when_its_reader_is_gone_ends_without_a_word(instance: Path) -> None:
+def test_listen_exits_quietly_on_broken_pipe(instance: Path) -> None:
     with _command("listen", "chat", "--instance", instance) as listener:
         _expect(listener, "* members: ")
         assert listener.stdout is not None
@@ -105,7 +106,7 @@ def test_listen_when_its_reader_is_gone_ends_without_a_word(instance: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["listen", "send"])
-def test_command_without_a_daemon_says_so_in_one_line(name: str, tmp_path: Path) -> None:
+def test_missing_daemon_prints_one_line_error(name: str, tmp_path: Path) -> None:
     with _command(name, "chat", "--instance", tmp_path) as process:
         output, errors = process.communicate("", timeout=SECONDS_MAX)
         assert (process.returncode, output) == (1, "")
@@ -114,7 +115,7 @@ def test_command_without_a_daemon_says_so_in_one_line(name: str, tmp_path: Path)
 
 
 @pytest.mark.long
-def test_run_when_a_daemon_is_killed_starts_it_again_and_leaves_nothing_behind() -> None:
+def test_run_restarts_killed_daemon_and_cleans_up() -> None:
     with _command("run", "2") as cluster:
         directory = Path(_expect(cluster, "starting 2 daemons in").split()[-1])
         pid = int(_expect(cluster, "kill -KILL").split()[-1])
@@ -130,7 +131,7 @@ def test_run_when_a_daemon_is_killed_starts_it_again_and_leaves_nothing_behind()
 
 
 @pytest.mark.long
-def test_run_when_given_a_command_then_that_has_the_cluster_and_the_last_word() -> None:
+def test_run_passes_instance_to_command_and_returns_its_status() -> None:
     script = 'test -S "$UNISONO_INSTANCE/unisono.sock" && echo "$UNISONO_INSTANCE" && exit 3'
     with _command("run", "1", "sh", "-c", script) as cluster:
         output, errors = cluster.communicate(timeout=SECONDS_MAX)

@@ -1,4 +1,4 @@
-"""`unisono status` on the secure transport: real daemons, one of which has another key."""
+"""Tests for the transport section of `unisono status`."""
 
 import json
 import subprocess
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import in_one_test
 from unisono._cli import peers
 from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 
@@ -31,8 +32,8 @@ def _await(condition: Callable[[], bool]) -> None:
 
 
 def _transport(directory: Path) -> dict:
-    answer = _status(directory, "--json")
-    return json.loads(answer.stdout).get("daemon", {}).get("transport", {})
+    result = _status(directory, "--json")
+    return json.loads(result.stdout).get("daemon", {}).get("transport", {})
 
 
 def _all_up(directory: Path, count: int) -> bool:
@@ -41,7 +42,7 @@ def _all_up(directory: Path, count: int) -> bool:
 
 
 @pytest.mark.long
-def test_status_shows_links_and_ends_with_2_when_a_key_differs(tmp_path: Path) -> None:
+def test_status_shows_links_and_exits_with_2_on_key_mismatch(tmp_path: Path) -> None:
     network = free_network(3)
     text = configuration(3, network, make_key(tmp_path))
     (tmp_path / "other").mkdir()
@@ -53,9 +54,9 @@ def test_status_shows_links_and_ends_with_2_when_a_key_differs(tmp_path: Path) -
             stack.callback(daemon.stop)
             daemon.start()
         _await(lambda: _all_up(tmp_path / "n0", 1))
-        answer = _status(tmp_path / "n0")
-        assert (answer.returncode, answer.stderr) == (0, "")
-        lines = [line.split() for line in answer.stdout.splitlines()]
+        result = _status(tmp_path / "n0")
+        assert (result.returncode, result.stderr) == (0, "")
+        lines = [line.split() for line in result.stdout.splitlines()]
         key = _transport(tmp_path / "n0")["key"]
         assert ["transport", "ust,", "key", key, "(no", "totem.transport)"] in lines
         assert any(line[:5] == ["node", "2", "link", "0", "up"] for line in lines)
@@ -67,8 +68,8 @@ def test_status_shows_links_and_ends_with_2_when_a_key_differs(tmp_path: Path) -
             _await(lambda directory=directory: _status(directory).returncode == 2)
             theirs = _transport(tmp_path / "n2" if directory.name == "n0" else tmp_path / "n0")
             ours = _transport(directory)
-            wanted = f"reason=key-differs theirs={theirs['key']} ours={ours['key']}"
-            assert wanted in _status(directory).stdout
+            expected = f"reason=key-differs theirs={theirs['key']} ours={ours['key']}"
+            assert expected in _status(directory).stdout
         for daemon in daemons:
             log = (daemon.directory / "log").read_text()
             assert "Invalid digest" in log
@@ -76,16 +77,23 @@ def test_status_shows_links_and_ends_with_2_when_a_key_differs(tmp_path: Path) -
 
 
 def _link(**changes: object) -> dict:
-    usual = {"link": 0, "up": True, "one_way": False, "latency_us": 215, "losses": 0, "mtu": 1500}
-    return {**usual, **changes}
+    defaults = {
+        "link": 0,
+        "up": True,
+        "one_way": False,
+        "latency_us": 215,
+        "losses": 0,
+        "mtu": 1500,
+    }
+    return {**defaults, **changes}
 
 
 def _peer(*links: dict, **changes: object) -> dict:
-    usual = {"node": 2, "session": "0a", "key": "aa", "gone": False, "links": list(links)}
-    return {**usual, **changes}
+    defaults = {"node": 2, "session": "0a", "key": "aa", "gone": False, "links": list(links)}
+    return {**defaults, **changes}
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("peer", "lines"),
     [
         (
@@ -101,53 +109,51 @@ def _peer(*links: dict, **changes: object) -> dict:
             _peer(_link(), key="cc"),
             [
                 "  node 2     link 0  up      0.21 ms  MTU 1500",
-                "             session made with key cc, which is none of ours",
+                "             session uses key cc, which this node does not have",
             ],
         ),
     ],
 )
-def test_peer_is_described_link_by_link(peer: dict, lines: list[str]) -> None:
+def test_each_link_of_a_peer_gets_a_line(peer: dict, lines: list[str]) -> None:
     transport = {"kind": "ust", "key": "aa", "peers": [peer]}
     assert list(peers.describe_peers(transport)) == ["peers", *lines]
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("changes", "count"),
     [
         ({}, 0),
-        ({"key": "bb"}, 0),  # the next key, while an operator changes it
+        ({"key": "bb"}, 0),  # the next key, during a rotation
         ({"key": "cc"}, 1),
         ({"key": "cc", "links": [_link(up=False)]}, 0),
         ({"key": ""}, 0),
     ],
 )
-def test_faults_are_peers_that_are_up_with_a_foreign_key(changes: dict, count: int) -> None:
+def test_connected_peer_with_unknown_key_is_a_fault(changes: dict, count: int) -> None:
     transport = {"kind": "ust", "key": "aa", "key_next": "bb", "peers": [_peer(_link(), **changes)]}
-    assert peers.faults(transport) == count
+    assert peers.count_key_faults(transport) == count
 
 
-def test_faults_are_complaints_too_and_absent_without_the_secure_transport() -> None:
-    assert peers.faults({"kind": "ust", "complaints": [{}, {}]}) == 2
-    assert peers.faults({"kind": "udpu"}) == 0
+def test_rejected_packets_count_as_faults() -> None:
+    assert peers.count_key_faults({"kind": "ust", "complaints": [{}, {}]}) == 2
+    assert peers.count_key_faults({"kind": "udpu"}) == 0
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("transport", "text"),
     [
-        ({"kind": "udpu"}, "udp unicast, unauthenticated: for rings with Corosync members"),
+        ({"kind": "udpu"}, "udp unicast, unauthenticated (Corosync-compatible)"),
         ({"kind": "ust", "key": "aa", "key_next": "", "key_previous": "bb"},
          "ust, key aa, previous bb"),
     ],
 )  # fmt: skip
-def test_transport_is_described_in_a_line(transport: dict, text: str) -> None:
+def test_transport_is_described_in_one_line(transport: dict, text: str) -> None:
     assert peers.describe_transport(transport) == text
 
 
-def test_peers_when_some_nodes_do_not_hear_each_other_then_the_status_says_who_is_left_out() -> (
-    None
-):
+def test_nodes_excluded_by_partial_connectivity_are_listed() -> None:
     transport = {"kind": "ust", "peers": [], "left_out": [2, 5]}
     assert list(peers.describe_peers(transport)) == [
         "peers",
-        "  no ring with node 2 5: not all nodes hear each other, the log names which",
+        "  node 2 5 excluded from the ring: partial connectivity, see the log for details",
     ]

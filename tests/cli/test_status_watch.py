@@ -1,4 +1,4 @@
-"""`unisono status --watch`: in a terminal, without one, and without its library."""
+"""Tests for `unisono status --watch`."""
 
 import os
 import pty
@@ -12,51 +12,54 @@ from termios import TIOCSWINSZ
 import pytest
 from rich.console import Console
 
-from tests.cli.test_watch_history import peer, reply, watched
+from tests.cli.test_watch_history import history_of, peer, reply
 from tests.support import forked
-from unisono._cli.watch.terminal import plain
+from unisono._cli.watch.terminal import render_plain
 
 SECONDS_MAX = 60
 COLUMNS, ROWS = 80, 24
-WATCH = ["-m", "unisono._cli.main", "status", "--watch", "--seconds", "0.1"]
-EVIL = "[bold]a[/bold]\x1b[2J\n\u202e"
+WATCH = ["-m", "unisono._cli.main", "status", "--watch", "--seconds", "0.001"]
+HOSTILE_NAME = "[bold]a[/bold]\x1b[2J\n\u202e"
 
 
-def shown(*replies: "dict[str, object] | str", width: int = COLUMNS) -> str:
-    return plain(watched(*replies).picture, Console(width=width, highlight=False))
+def rendered(*replies: "dict[str, object] | str", width: int = COLUMNS) -> str:
+    return render_plain(history_of(*replies).snapshot, Console(width=width, highlight=False))
 
 
-def test_text_when_shown_then_nodes_quorum_rates_and_events_are_there() -> None:
-    text = shown(reply(1, 2, 3), reply(1, 2, peers=[peer(2), peer(3, gone=True)]))
+def test_view_shows_nodes_quorum_rates_and_events() -> None:
+    text = rendered(reply(1, 2, 3), reply(1, 2, peers=[peer(2), peer(3, gone=True)]))
     rows = [" ".join(line.split()) for line in text.splitlines()]
     assert "quorate: 2 of 3 votes present" in rows[0]
     assert "node 2 member link 0 up 1.50 ms" in rows
-    assert "node 3 not a member its daemon has ended" in rows
+    assert "node 3 not a member its daemon has exited" in rows
     assert any(row.startswith("CPG messages delivered 0.0") for row in rows)
     assert any(row.endswith("node 3 left; members now: 1 2") for row in rows)
 
 
-def test_names_when_hostile_then_neither_markup_nor_control_characters() -> None:
-    known = {"groups": {EVIL: [{"node": 1, "pid": 2}]}, "daemon": {"cluster_name": EVIL}}
-    text = shown(reply(1, 2, **known))
+def test_markup_and_control_characters_are_escaped() -> None:
+    overrides = {
+        "groups": {HOSTILE_NAME: [{"node": 1, "pid": 2}]},
+        "daemon": {"cluster_name": HOSTILE_NAME},
+    }
+    text = rendered(reply(1, 2, **overrides))
     assert text.count(r"[bold]a[/bold]\x1b[2J\n\u202e") == 2
     assert not {"\x1b", "\u202e"} & set(text)
 
 
-def test_daemon_when_away_then_everything_is_not_known() -> None:
-    text = shown(reply(1, 2), "is it running?")
-    assert "the state of the cluster is not known" in text
-    assert text.count("\n  not known\n") == 3
+def test_unreachable_daemon_shows_unknown_state() -> None:
+    text = rendered(reply(1, 2), "is it running?")
+    assert "cluster state unknown" in text
+    assert text.count("\n  unknown\n") == 3
     assert "is it running?" in text
 
 
 @pytest.mark.parametrize("width", [40, COLUMNS])
-def test_terminal_when_narrow_then_no_line_is_wider(width: int) -> None:
-    text = shown(reply(1, 2, 3), reply(1, 2, 3), width=width)
+def test_lines_fit_terminal_width(width: int) -> None:
+    text = rendered(reply(1, 2, 3), reply(1, 2, 3), width=width)
     assert max(map(len, text.splitlines())) <= width
 
 
-def test_watch_in_a_terminal_when_interrupted_then_the_terminal_is_given_back(
+def test_interrupt_restores_terminal(
     instance: Path,
 ) -> None:
     ours, theirs = pty.openpty()
@@ -69,7 +72,7 @@ def test_watch_in_a_terminal_when_interrupted_then_the_terminal_is_given_back(
         while b"bytes sent" not in seen:
             seen += os.read(ours, 1 << 16)
         process.send_signal(signal.SIGINT)
-        while not seen.endswith(b"\x1b[?25h\x1b[?1049l"):  # cursor shown, usual screen
+        while not seen.endswith(b"\x1b[?25h\x1b[?1049l"):  # cursor and main screen restored
             seen += os.read(ours, 1 << 16)
         assert process.wait(SECONDS_MAX) == 130
     finally:
@@ -79,7 +82,7 @@ def test_watch_in_a_terminal_when_interrupted_then_the_terminal_is_given_back(
     assert b"Traceback" not in seen
 
 
-def test_watch_without_a_terminal_then_one_plain_picture_for_each_interval(instance: Path) -> None:
+def test_piped_output_is_plain_text(instance: Path) -> None:
     environ = {**os.environ, "UNISONO_INSTANCE": str(instance)}
     with forked.start(*WATCH, stdout=subprocess.PIPE, text=True, env=environ) as process:
         assert process.stdout
@@ -94,7 +97,7 @@ def test_watch_without_a_terminal_then_one_plain_picture_for_each_interval(insta
 
 
 @pytest.mark.parametrize("wrong", [["--json"], ["--seconds", "0"]])
-def test_watch_when_combined_with_what_it_cannot_do_then_refused(wrong: list[str]) -> None:
-    answer = forked.run(*WATCH, *wrong)
-    assert answer.returncode == 2
-    assert "--watch needs --seconds above 0" in answer.stderr
+def test_watch_rejects_incompatible_options(wrong: list[str]) -> None:
+    result = forked.run(*WATCH, *wrong)
+    assert result.returncode == 2
+    assert "--watch requires --seconds greater than 0" in result.stderr

@@ -1,10 +1,12 @@
-"""Metrics out of a status, whatever stands in it."""
+"""Tests for the conversion of a status to metrics."""
 
 import json
 import math
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
+from typing import get_args, get_type_hints, is_typeddict
 
 import pytest
 from hypothesis import given
@@ -14,6 +16,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._base.limits import LINKS_MAX, NODES_MAX
 from unisono._base.log_events import LogEvent
+from unisono._base.status import Status
 from unisono._client.limits import METRIC_SAMPLES_MAX
 from unisono._client.metrics import metrics
 from unisono._client.metrics.metric_table import (
@@ -22,7 +25,7 @@ from unisono._client.metrics.metric_table import (
     SECTIONS,
     SYNC_STATES,
     UP,
-    measure_silence,
+    measure_down,
     measure_status,
 )
 from unisono._client.metrics.metrics import Family, Kind, find, measure
@@ -37,8 +40,8 @@ STATUS = {
     "members": [3, 7],
     "sync": {"state": "finished", "aborted": 2, "service": None},
     "quorate": False,
-    "votes": {"expected": 3, "total": 2, "quorum": 2, "of_tomorrow": 9},
-    "of_tomorrow": {"a": [None]},
+    "votes": {"expected": 3, "total": 2, "quorum": 2, "future_key": 9},
+    "future_key": {"a": [None]},
     "daemon": {
         "version": "1.2",
         "state": "gather",
@@ -64,13 +67,13 @@ STATUS = {
         },
         "recorder": {"on": True, "dumper": 0},
         "log_lines_lost": {"/var/log/a.log": 40},
-        "log_events": {"token_lost": 3, "of_tomorrow": 4},
+        "log_events": {"token_lost": 3, "future_key": 4},
     },
 }
 
 
 def _values(status: dict) -> dict[tuple[str, ...], float]:
-    """Every sample, by name and labels."""
+    """Return all sample values, keyed by name and labels."""
     return {
         (family.name, *labels): value
         for family, samples in measure_status(status)
@@ -78,8 +81,8 @@ def _values(status: dict) -> dict[tuple[str, ...], float]:
     }
 
 
-def _gauge(source: str, reading: metrics.Reading = metrics.number, *labels: str) -> Family:
-    return Family("unisono_tried", Kind.GAUGE, "", source, labels, reading)
+def _gauge(source: str, converter: metrics.Converter = metrics.number, *labels: str) -> Family:
+    return Family("unisono_test", Kind.GAUGE, "", source, labels, converter)
 
 
 @in_one_test(
@@ -118,40 +121,38 @@ def _gauge(source: str, reading: metrics.Reading = metrics.number, *labels: str)
         (("recorder_dumper_alive",), 0),
         (("log_lines_lost_total", "/var/log/a.log"), 40),
         (("log_events_total", "token_lost"), 3),
-        (("log_events_total", "of_tomorrow"), 4),
+        (("log_events_total", "future_key"), 4),
         (("log_events_total", "ring_slowed"), 0),
     ],
 )
-def test_status_when_measured_then_each_number_is_the_status_s(
-    name: tuple[str, ...], value: float
-) -> None:
+def test_samples_match_status_values(name: tuple[str, ...], value: float) -> None:
     values = _values(STATUS)
     assert values[f"unisono_{name[0]}", *name[1:]] == value
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "name",
     [
-        ("votes", "of_tomorrow"),  # unknown
-        ("link_latency_seconds", "3", "1"),  # not measured yet
-        ("link_pings_lost_total", "3", "0"),  # missing
+        ("votes", "future_key"),  # unknown key
+        ("link_latency_seconds", "3", "1"),  # no measurement yet
+        ("link_pings_lost_total", "3", "0"),  # missing key
         ("transport_reads_total",),
         ("ring_all_unisono",),
     ],
 )
-def test_status_when_unknown_or_missing_then_no_sample(name: tuple[str, ...]) -> None:
+def test_unknown_or_missing_keys_produce_no_sample(name: tuple[str, ...]) -> None:
     assert (f"unisono_{name[0]}", *name[1:]) not in _values(STATUS)
 
 
-def test_status_when_empty_then_the_daemon_is_up_and_nothing_else_is_known() -> None:
+def test_empty_status_exports_only_up() -> None:
     assert _values({}) == {("unisono_up",): 1.0}
 
 
-def test_silence_when_measured_then_the_daemon_is_down_and_nothing_else_is_known() -> None:
-    assert [(family, *samples) for family, samples in measure_silence()] == [(UP, ((), 0.0))]
+def test_unreachable_daemon_exports_only_up_0() -> None:
+    assert [(family, *samples) for family, samples in measure_down()] == [(UP, ((), 0.0))]
 
 
-def test_marks_when_none_was_made_then_each_known_one_is_0() -> None:
+def test_absent_log_events_are_exported_as_zero() -> None:
     values = _values({"daemon": {"log_events": {}}})
     log_events = {
         name[1]: value for name, value in values.items() if name[0] == "unisono_log_events_total"
@@ -159,106 +160,107 @@ def test_marks_when_none_was_made_then_each_known_one_is_0() -> None:
     assert log_events == {event.name.lower(): 0.0 for event in LogEvent}
 
 
-def test_state_when_of_a_newer_daemon_then_it_is_there_beside_the_known_ones() -> None:
+def test_unknown_state_is_exported_alongside_known_states() -> None:
     values = _values({"daemon": {"state": "levitating"}})
     states = {name[1]: value for name, value in values.items() if name[0] == "unisono_ring_state"}
     assert states == {**dict.fromkeys(RING_STATES, 0.0), "levitating": 1.0}
 
 
-def test_states_when_compared_with_the_machines_then_they_are_theirs() -> None:
+def test_state_names_match_the_engine() -> None:
     assert tuple(state.value for state in State) == RING_STATES
     assert tuple(state.value for state in SyncState) == SYNC_STATES
 
 
-# -- what a status can be ------------------------------------------------------------------------
+# -- malformed input -------------------------------------------------------------------------------
 
 
 @in_one_test(
-    ("status", "place"),
+    ("status", "path"),
     [
         ({"members": 3}, "status.members: expected a list or an object, found int"),
         ({"ring": 3}, "status.ring: expected an object, found int"),
         ({"node_id": "one"}, "status.node_id: expected a number, found str"),
         ({"node_id": True}, "status.node_id: expected a number, found bool"),
         ({"quorate": 1}, "status.quorate: expected true or false, found int"),
-        ({"node_id": math.nan}, "status.node_id: this number is too large"),
-        ({"node_id": 10**400}, "status.node_id: this number is too large"),
-        ({"sync": {"aborted": -1}}, "status.sync.aborted: expected a count, found int"),
-        ({"sync": {"state": 4}}, "status.sync.state: expected a text, found int"),
+        ({"node_id": math.nan}, "status.node_id: expected a finite number, found nan"),
+        ({"node_id": 10**400}, "status.node_id: expected a finite number, found inf"),
+        ({"sync": {"aborted": -1}},
+         "status.sync.aborted: expected a non-negative count, found int"),
+        ({"sync": {"state": 4}}, "status.sync.state: expected a string, found int"),
         ({"daemon": {"recorder": {"dumper": 1.5}}},
-         "status.daemon.recorder.dumper: expected a text or a whole number, found float"),
+         "status.daemon.recorder.dumper: expected a string or an integer, found float"),
         ({"daemon": {"transport": {"peers": {}}}},
          "status.daemon.transport.peers: expected a list, found dict"),
         ({"daemon": {"transport": {"peers": [1]}}},
          "status.daemon.transport.peers: expected a list of objects, found list"),
         ({"daemon": {"transport": {"peers": [{"node": [], "gone": True}]}}},
-         "status.daemon.transport.peers: expected a text, found list"),
+         "status.daemon.transport.peers: expected a string, found list"),
         ({"daemon": {"transport": {"peers": 2 * [{"node": 3, "gone": True}]}}},
-         "status.daemon.transport.peers[3].gone: 3 is there twice"),
+         "status.daemon.transport.peers[3].gone: duplicate sample for labels 3"),
     ],
 )  # fmt: skip
-def test_status_when_wrong_then_the_place_is_named(status: dict, place: str) -> None:
+def test_malformed_status_error_names_the_path(status: dict, path: str) -> None:
     with pytest.raises(WireError) as raised:
         measure_status(status)
-    assert str(raised.value) == place
+    assert str(raised.value) == path
 
 
-def test_status_when_null_then_no_sample() -> None:
+def test_null_produces_no_sample() -> None:
     assert not measure([_gauge("a.b")], {"a": None})
     assert not measure([_gauge("a.b")], {"a": {"b": None}})
 
 
-def test_entry_when_it_lacks_its_name_then_it_is_left_out() -> None:
+def test_list_entry_without_key_is_skipped() -> None:
     family = _gauge("peers[node].mtu", metrics.number, "node")
     status = {"peers": [{"mtu": 1}, {"node": "two", "mtu": 2}]}
     assert [each.samples for each in measure([family], status)] == [[(("two",), 2.0)]]
 
 
-def test_samples_when_more_than_the_bound_then_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_samples_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics, "METRIC_SAMPLES_MAX", 2)
     family = _gauge("clients.*", metrics.number, "service")
     assert len(measure([family], {"clients": {"a": 1, "b": 2}})[0].samples) == 2
-    with pytest.raises(WireError, match="more than 2 of these"):
+    with pytest.raises(WireError, match=r"too many samples \(maximum 2\)"):
         measure([family], {"clients": {"a": 1, "b": 2, "c": 3}})
 
 
-def test_bound_when_compared_with_the_largest_ring_then_every_link_fits() -> None:
+def test_sample_limit_fits_largest_cluster() -> None:
     assert METRIC_SAMPLES_MAX >= NODES_MAX * LINKS_MAX
 
 
-def test_text_when_it_could_upset_a_reader_then_it_is_made_harmless() -> None:
+def test_control_characters_in_labels_are_replaced() -> None:
     name = 'a\x1b[1m\n\ud800"\x85'
     values = _values({"daemon": {"log_events": {name: 1}}})
     label = next(labels[1] for labels, value in values.items() if value == 1 and len(labels) == 2)
     assert label == 'a?[1m??"?'
 
 
+# A small alphabet of troublesome characters; `st.text()` first builds a slow Unicode table.
+TEXT = st.lists(st.sampled_from('a0 "\\\n\x1b\x85\u00e4\ud800\U0001f600'), max_size=4).map("".join)
 JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
+    st.none() | st.booleans() | st.integers() | st.floats() | TEXT,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXT, inner, max_size=3),
     max_leaves=10,
 )
 
 
-def _places(part: object, path: tuple = ()) -> Iterator[tuple]:
-    """The way to everything in a status."""
+def _paths(part: object, path: tuple = ()) -> Iterator[tuple]:
+    """Yield the path of every value in a status."""
     entries = part.items() if isinstance(part, dict) else ()
     if isinstance(part, list):
         entries = enumerate(part)
-    for step, below in entries:
+    for step, child_path in entries:
         yield (*path, step)
-        yield from _places(below, (*path, step))
+        yield from _paths(child_path, (*path, step))
 
 
-@given(place=st.sampled_from(list(_places(STATUS))), value=JSON)
-def test_status_when_anything_stands_anywhere_then_nothing_but_wire_error(
-    place: tuple, value: object
-) -> None:
+@given(path=st.sampled_from(list(_paths(STATUS))), value=JSON)
+def test_corrupted_status_raises_only_wire_error(path: tuple, value: object) -> None:
     status = json.loads(json.dumps(STATUS))
     part = status
-    for step in place[:-1]:
+    for step in path[:-1]:
         part = part[step]
-    part[place[-1]] = value
+    part[path[-1]] = value
     try:
         measured = measure_status(status)
     except WireError:
@@ -268,13 +270,14 @@ def test_status_when_anything_stands_anywhere_then_nothing_but_wire_error(
         assert len({sample.labels for sample in samples}) == len(samples)
 
 
-# -- the table -----------------------------------------------------------------------------------
+# -- metric definitions ----------------------------------------------------------------------------
 
 
+_type_hints = cache(get_type_hints)
 ALL = [family for part in SECTIONS.values() for family in part]
 
 
-def test_table_when_read_then_names_differ_and_have_the_form() -> None:
+def test_metric_names_are_unique_and_well_formed() -> None:
     names = [family.name for family in ALL]
     assert len(set(names)) == len(names)
     for family in ALL:
@@ -285,29 +288,48 @@ def test_table_when_read_then_names_differ_and_have_the_form() -> None:
 
 
 @in_one_test("family", FAMILIES)
-def test_family_when_read_then_it_has_a_label_for_each_step_that_is_many(family: Family) -> None:
+def test_label_count_matches_wildcard_steps(family: Family) -> None:
     many = family.source.count("*") + family.source.count("[") + family.source.count("{")
-    adds_one = family.reading is metrics.word or family.reading.__name__ == "reading"
+    adds_one = family.converter is metrics.text_label or family.converter.__name__ == "converter"
     assert len(family.labels) == many + adds_one
     if family.zeros:
         assert many == 1
 
 
-def test_page_when_its_keys_are_read_then_each_metric_s_source_is_promised() -> None:
+def test_every_metric_source_is_documented() -> None:
     page = (ROOT / "docs" / "reference" / "status.md").read_text()
-    promised = "\n".join(re.findall(r"^\| `([^`]+)` \|", page, re.MULTILINE))
+    documented = "\n".join(re.findall(r"^\| `([^`]+)` \|", page, re.MULTILINE))
     whole = json.loads(json.dumps(STATUS))
-    for source in promised.splitlines():
-        list(find(source, whole))  # each can be read
-    assert not [family.source for family in FAMILIES if not _is_promised(family.source, promised)]
+    for source in documented.splitlines():
+        list(find(source, whole))  # must not raise
+    assert not [
+        family.source for family in FAMILIES if not _is_documented(family.source, documented)
+    ]
 
 
-def _is_promised(source: str, promised: str) -> bool:
-    """Whether a line of the page has this source, perhaps among `{others}`."""
+def _is_documented(source: str, documented: str) -> bool:
+    """Return True if the page documents `source`, possibly as part of a `{a,b}` group."""
     stem, _, last = source.rpartition(".")
     names = set(last.strip("{}").split(","))
-    for line in promised.splitlines():
+    for line in documented.splitlines():
         start, _, end = line.rpartition(".")
         if start == stem and names <= set(end.strip("{}").split(",")):
             return True
     return False
+
+
+@in_one_test("family", [family for family in FAMILIES if not family.source.startswith("fencing.")])
+def test_metric_source_exists_in_status_model(family: Family) -> None:
+    types = [Status]
+    for step in family.source.split("."):
+        name, is_list, _ = step.partition("[")
+        types = [
+            _member_type(parent, key) for parent in types for key in name.strip("{}").split(",")
+        ]
+        if is_list:
+            types = [get_args(list_type)[0] for list_type in types]
+
+
+def _member_type(parent: type, key: str) -> type:
+    """Return the type of `key` in a TypedDict or dict type. Raises KeyError if it is unknown."""
+    return _type_hints(parent)[key] if is_typeddict(parent) else get_args(parent)[1]

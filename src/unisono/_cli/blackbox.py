@@ -18,7 +18,7 @@ from typing import Any, Final
 from unisono._base.errors import CsError, UnisonoError, WireError
 from unisono._base.event import event
 from unisono._base.wire import stream_protocol
-from unisono._cli.configured import state_directory
+from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
 from unisono._client.discovery import find_instance
 from unisono._client.request import REQUEST, call
@@ -29,32 +29,32 @@ from unisono._runtime.blackbox.wire.dump import Dump, decode_dump, is_dump
 from unisono._runtime.blackbox.wire.dump_file import DIED
 from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
-from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, refuse
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
 from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
 
 STATUS_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
                   "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")  # fmt: skip
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
-_NANOS: Final = 1_000_000_000
-_NANOS_OF_MILLI: Final = 1_000_000
+_NANOS_PER_SECOND: Final = 1_000_000_000
+_NANOS_PER_MILLISECOND: Final = 1_000_000
 _SECONDS_MAX: Final = 1 << 33
 _EXPORT_MODE: Final = 0o600
 
 
-class NoDump(UnisonoError):
+class DumpError(UnisonoError):
     """A dump cannot be obtained, read or exported."""
 
 
 @event
-class Reading:
+class DecodedDump:
     """A decoded dump in either format. `metadata` describes the process that wrote it."""
 
     kind: str
     entries: list[Entry]
-    faults: list[str]
+    defects: list[str]
     warnings: list[str]
-    about: dict[str, Any]
+    metadata: dict[str, Any]
 
 
 def parser() -> CommandParser:
@@ -87,10 +87,10 @@ def parser() -> CommandParser:
 
 
 REQUEST_SECONDS_MAX: Final = 30.0
-REFUSALS: Final[dict[int, str]] = {
+_ERROR_MESSAGES: Final[dict[int, str]] = {
     CsError.ACCESS: "permission denied: only root and the daemon's own user may request a dump",
     CsError.TRY_AGAIN: "dump requests are rate-limited; try again in a second",
-    CsError.NOT_SUPPORTED: "the blackbox is disabled (logging.blackbox), or its helper process has exited",
+    CsError.NOT_SUPPORTED: "the blackbox is disabled (logging.blackbox) or its helper has exited",
 }
 
 
@@ -100,17 +100,17 @@ def request_dump(instance: Path | None) -> Path:
     Raises:
         UnisonoError: If the daemon is unreachable or rejects the request.
     """
-    question = stream_protocol.encode_query(REQUEST, stream_protocol.What.DUMP)
-    for said in call(instance, question, seconds=REQUEST_SECONDS_MAX):
-        if isinstance(said, stream_protocol.Answer):
-            body = bytes(said.body)
-            if said.error != CsError.OK:
-                text = REFUSALS.get(said.error, os.fsdecode(body))
-                raise NoDump(
-                    f"the daemon did not write a dump: {text or cs_error(said.error).name}"
+    request_frame = stream_protocol.encode_query(REQUEST, stream_protocol.What.DUMP)
+    for message in call(instance, request_frame, seconds=REQUEST_SECONDS_MAX):
+        if isinstance(message, stream_protocol.Answer):
+            body = bytes(message.body)
+            if message.error != CsError.OK:
+                text = _ERROR_MESSAGES.get(message.error, os.fsdecode(body))
+                raise DumpError(
+                    f"the daemon did not write a dump: {text or cs_error(message.error).name}"
                 )
             return Path(os.fsdecode(body))
-    raise NoDump("the daemon did not respond to the dump request")
+    raise DumpError("the daemon did not respond to the dump request")
 
 
 def newest_dump(directory: Path) -> Path:
@@ -118,13 +118,13 @@ def newest_dump(directory: Path) -> Path:
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except OSError as error:
-        raise NoDump(f"cannot open the state directory {directory}: {error.strerror}") from error
+        raise DumpError(f"cannot open the state directory {directory}: {error.strerror}") from error
     try:
         dumps = list_dumps(descriptor)
     finally:
         os.close(descriptor)
     if not dumps:
-        raise NoDump(
+        raise DumpError(
             f"{directory} contains no dump; use --request to get one from a running daemon"
         )
     return directory / dumps[-1][0]
@@ -136,29 +136,29 @@ def read_file(path: Path) -> bytes:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         with os.fdopen(descriptor, "rb") as file:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise NoDump(f"{path} is not a regular file")
+                raise DumpError(f"{path} is not a regular file")
             return file.read(LIBQB_DUMP_BYTES_MAX + 1)
     except OSError as error:
-        raise NoDump(f"cannot read {path}: {error.strerror}") from error
+        raise DumpError(f"cannot read {path}: {error.strerror}") from error
 
 
-def read(data: bytes) -> Reading:
+def read(data: bytes) -> DecodedDump:
     """Decode a dump in either format. Raises WireError if it is unrecognised or unusable."""
     if is_dump(data):
         dump = decode_dump(data)
-        warnings = [] if dump.header.boot_id == boot_id() else [FOREIGN_BOOT]
-        faults = dump.damage.words()
-        return Reading("unisono", format_records(dump), faults, warnings, _about(dump))
+        warnings = [] if dump.header.boot_id == boot_id() else [_OTHER_BOOT_WARNING]
+        defects = dump.damage.words()
+        return DecodedDump("unisono", format_records(dump), defects, warnings, _metadata(dump))
     if is_libqb(data):
         entries, damage = decode_libqb(data)
-        return Reading("libqb", entries, damage.words(), [], {})
+        return DecodedDump("libqb", entries, damage.words(), [], {})
     raise WireError("unrecognised file format: expected a Unisono or libqb blackbox dump")
 
 
-FOREIGN_BOOT: Final = "this dump was written before the last boot, or on another host"
+_OTHER_BOOT_WARNING: Final = "this dump was written before the last boot, or on another host"
 
 
-def _about(dump: Dump) -> dict[str, Any]:
+def _metadata(dump: Dump) -> dict[str, Any]:
     header = dump.header
     same_boot = header.boot_id == boot_id()
     return {
@@ -176,57 +176,57 @@ def describe(entry: Entry) -> str:
     """Format an entry as qb-blackbox does, replacing control characters."""
     text = entry.text.rstrip("\n")  # many libqb callers end their messages with a newline
     line = (
-        f"{PRIORITIES[entry.priority]:<7} {_stamp(entry.when_ns)} "
+        f"{PRIORITIES[entry.priority]:<7} {_format_timestamp(entry.when_ns)} "
         f"{entry.function}({entry.line}):{entry.tag}: {text}"
     )
     return line.translate(_UNPRINTABLE)
 
 
-def _stamp(when_ns: int) -> str:
-    seconds, nanos = divmod(when_ns, _NANOS)
+def _format_timestamp(when_ns: int) -> str:
+    seconds, nanos = divmod(when_ns, _NANOS_PER_SECOND)
     if not 0 <= seconds < _SECONDS_MAX:
         return "??? ?? ??:??:??.???"
     when = time.localtime(seconds)
     clock = f"{when.tm_hour:02d}:{when.tm_min:02d}:{when.tm_sec:02d}"
-    return f"{_MONTHS[when.tm_mon - 1]} {when.tm_mday:02d} {clock}.{nanos // _NANOS_OF_MILLI:03d}"
+    millis = nanos // _NANOS_PER_MILLISECOND
+    return f"{_MONTHS[when.tm_mon - 1]} {when.tm_mday:02d} {clock}.{millis:03d}"
 
 
-def _tell(text: str) -> None:
+def _log(text: str) -> None:
     print(f"unisono blackbox: {text}", file=sys.stderr)
 
 
-def _headline(path: Path, reading: Reading) -> str:
-    if not reading.about:
-        return f"{path}: {len(reading.entries)} entries in libqb format"
-    about = reading.about
-    end = "written on request"
-    if about["why"] == "died":
-        end = (
-            f"terminated by {about['signal']}"
-            if about["signal"]
+def _headline(path: Path, decoded: DecodedDump) -> str:
+    if not decoded.metadata:
+        return f"{path}: {len(decoded.entries)} entries in libqb format"
+    metadata = decoded.metadata
+    cause = "written on request"
+    if metadata["why"] == "died":
+        cause = (
+            f"terminated by {metadata['signal']}"
+            if metadata["signal"]
             else "terminated without a recorded signal"
         )
-    now = ", still running" if about["running"] else ""
-    count = len(reading.entries)
-    return (
-        f"{path}: {count} entries of process {about['pid']} on node {about['node_id']}; {end}{now}"
-    )
+    running_note = ", still running" if metadata["running"] else ""
+    count = len(decoded.entries)
+    origin = f"process {metadata['pid']} on node {metadata['node_id']}"
+    return f"{path}: {count} entries of {origin}; {cause}{running_note}"
 
 
-def _print(path: Path, reading: Reading, *, as_json: bool) -> None:
+def _print(path: Path, decoded: DecodedDump, *, as_json: bool) -> None:
     if as_json:
         fields = ("when_ns", "priority", "function", "line", "tag", "text")
-        entries = [{name: getattr(entry, name) for name in fields} for entry in reading.entries]
-        whole = {
+        entries = [{name: getattr(entry, name) for name in fields} for entry in decoded.entries]
+        document = {
             "file": str(path),
-            "kind": reading.kind,
-            **reading.about,
-            "damage": reading.faults,
+            "kind": decoded.kind,
+            **decoded.metadata,
+            "damage": decoded.defects,
             "entries": entries,
         }
-        print(json.dumps(whole, indent=1))
+        print(json.dumps(document, indent=1))
         return
-    sys.stdout.writelines(f"{describe(entry)}\n" for entry in reading.entries)
+    sys.stdout.writelines(f"{describe(entry)}\n" for entry in decoded.entries)
 
 
 def _export(path: Path, entries: list[Entry]) -> None:
@@ -235,40 +235,42 @@ def _export(path: Path, entries: list[Entry]) -> None:
         with os.fdopen(os.open(path, flags, _EXPORT_MODE), "wb") as file:
             file.write(encode_libqb(entries))
     except OSError as error:
-        raise NoDump(f"cannot write {path}: {error.strerror}") from error
+        raise DumpError(f"cannot write {path}: {error.strerror}") from error
 
 
-def _find(instance: Path | None, *, request: bool) -> Path:
+def _locate_dump(instance: Path | None, *, request: bool) -> Path:
     return request_dump(instance) if request else newest_dump(instance or state_directory())
 
 
-def _run(given: argparse.Namespace) -> int:
-    path: Path = given.file or _find(find_instance(given.instance), request=given.request)
+def _run(options: argparse.Namespace) -> int:
+    path: Path = options.file or _locate_dump(
+        find_instance(options.instance), request=options.request
+    )
     data = read_file(path)
     try:
-        reading = read(data)
-    except WireError as fault:
-        _tell(f"{path}: {fault}")
+        decoded = read(data)
+    except WireError as error:
+        _log(f"{path}: {error}")
         return STATUS_DAMAGED
-    _tell(_headline(path, reading))
-    for warning in reading.warnings:
-        _tell(f"warning: {warning}")
-    if given.libqb:
-        _export(given.libqb, reading.entries)
+    _log(_headline(path, decoded))
+    for warning in decoded.warnings:
+        _log(f"warning: {warning}")
+    if options.libqb:
+        _export(options.libqb, decoded.entries)
     else:
-        _print(path, reading, as_json=given.json)
-    for each in reading.faults:
-        _tell(f"damaged: {each}")
-    return STATUS_DAMAGED if reading.faults else 0
+        _print(path, decoded, as_json=options.json)
+    for defect in decoded.defects:
+        _log(f"damaged: {defect}")
+    return STATUS_DAMAGED if decoded.defects else 0
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print or convert a dump and return the exit status."""
     command = parser()
-    given = command.parse_args(arguments)
-    if given.file and (given.request or given.instance):
+    options = command.parse_args(arguments)
+    if options.file and (options.request or options.instance):
         command.error("FILE cannot be combined with --request or --instance")
     try:
-        return _run(given)
-    except UnisonoError as reason:
-        return refuse("blackbox", reason, as_json=given.json)
+        return _run(options)
+    except UnisonoError as error:
+        return report_error("blackbox", error, as_json=options.json)

@@ -14,8 +14,8 @@ from unisono._base.config.quorum import STOCK_CLUSTER_NAMES
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus, RejectionStatus, Status, TransportStatus
 
-_WAITS: Final = "wait_for_all"
-CLOCKS_APART_MS: Final = 1_000
+_WAIT_FOR_ALL: Final = "wait_for_all"
+CLOCK_OFFSET_MS_MIN: Final = 1_000
 """Clock offset worth reporting. It exceeds network latency enough to reorder merged log lines."""
 
 
@@ -31,15 +31,15 @@ def examine(status: Status) -> Iterator[Finding]:
     """Yield the problems that `status` reveals, with causes before their consequences."""
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
-    yield from _about_files(status)
-    yield from _about_absent(status)
-    yield from _about_links(transport)
-    yield from _about_clocks(transport)
-    yield from _about_quorum(status)
-    yield from _about_device(status)
-    if trouble := daemon.get("ring_seq_trouble"):
+    yield from _check_configuration(status)
+    yield from _check_missing_nodes(status)
+    yield from _check_links(transport)
+    yield from _check_clocks(transport)
+    yield from _check_quorum(status)
+    yield from _check_quorum_device(status)
+    if error := daemon.get("ring_seq_trouble"):
         yield Finding(
-            f"The ring sequence cannot be stored: {trouble}",
+            f"The ring sequence cannot be stored: {error}",
             "Check the free space and permissions of the state directory: `df -h "
             "/var/lib/corosync`",
         )
@@ -51,7 +51,7 @@ def examine(status: Status) -> Iterator[Finding]:
             )
 
 
-def _about_files(status: Status) -> Iterator[Finding]:
+def _check_configuration(status: Status) -> Iterator[Finding]:
     """Report configuration differences between nodes."""
     if nodes := status.get("settings_differ"):
         yield Finding(
@@ -66,23 +66,23 @@ def _about_files(status: Status) -> Iterator[Finding]:
         )
 
 
-def _about_absent(status: Status) -> Iterator[Finding]:
+def _check_missing_nodes(status: Status) -> Iterator[Finding]:
     """Report configured nodes that are not in the ring."""
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
     ports = ", ".join(map(str, daemon.get("ports", ())))
     members = set(status.get("members", ()))
     peers = {int(peer["node"]): peer for peer in transport.get("peers", ())}
-    complaints = list(transport.get("complaints", ()))
-    for node, addresses in _nodes(daemon).items():
+    rejections = list(transport.get("complaints", ()))
+    for node, addresses in _nodelist(daemon).items():
         if node in members:
             continue
         name = f"Node {node} ({', '.join(addresses)})"
-        about = [one for one in complaints if _is_from(one, node, addresses)]
-        if about:
-            why = about[0]["reason"].replace("-", " ")
-            text = f"{name} cannot be authenticated: {why}"
-            help_text = about[0]["help"]
+        matching = [rejection for rejection in rejections if _is_from(rejection, node, addresses)]
+        if matching:
+            reason = matching[0]["reason"].replace("-", " ")
+            text = f"{name} cannot be authenticated: {reason}"
+            help_text = matching[0]["help"]
             yield Finding(text, help_text[0].upper() + help_text[1:])
             continue
         peer = peers.get(node)
@@ -110,48 +110,49 @@ def _about_absent(status: Status) -> Iterator[Finding]:
             )
 
 
-def _nodes(daemon: DaemonStatus) -> dict[int, list[str]]:
+def _nodelist(daemon: DaemonStatus) -> dict[int, list[str]]:
     """Return the configured addresses, by node ID."""
     return {int(node): addresses for node, addresses in daemon.get("nodelist", {}).items()}
 
 
-def _is_from(complaint: RejectionStatus, node: int, addresses: Sequence[str]) -> bool:
-    address = complaint["source"].rpartition(":")[0].strip("[]")
-    return complaint.get("node") == node or address in addresses
+def _is_from(rejection: RejectionStatus, node: int, addresses: Sequence[str]) -> bool:
+    address = rejection["source"].rpartition(":")[0].strip("[]")
+    return rejection.get("node") == node or address in addresses
 
 
-def _about_links(transport: TransportStatus) -> Iterator[Finding]:
+def _check_links(transport: TransportStatus) -> Iterator[Finding]:
     """Report failed redundant links, and paths whose MTU is smaller than the local device's."""
     devices = {int(link): size for link, size in transport.get("device_bytes", {}).items()}
     for peer in transport.get("peers", ()):
         if peer.get("gone") or not any(link["up"] for link in peer["links"]):
             continue
         for link in peer["links"]:
-            where = f"Link {link['link']} to node {peer['node']}"
+            link_name = f"Link {link['link']} to node {peer['node']}"
             if not link["up"]:
                 yield Finding(
-                    f"{where} is down; the remaining links carry all traffic",
+                    f"{link_name} is down; the remaining links carry all traffic",
                     "Check the cables, switches and firewalls of that network",
                 )
             elif link["max_payload"] < devices.get(link["link"], 0):
                 yield Finding(
-                    f"{where} has a path MTU of {link['mtu']} bytes, which is less than the MTU "
+                    f"{link_name} has a path MTU of {link['mtu']} bytes, less than the MTU "
                     "of the local device",
                     "Set the same MTU on all devices and switches of that network: `ip link`",
                 )
 
 
-def _about_clocks(transport: TransportStatus) -> Iterator[Finding]:
+def _check_clocks(transport: TransportStatus) -> Iterator[Finding]:
     """Report wall clock offsets, which do not affect the ring but do affect logs and Pacemaker."""
-    apart = {
-        peer["node"]: ahead
+    offsets = {
+        peer["node"]: offset_ms
         for peer in transport.get("peers", ())
-        if not peer.get("gone") and abs(ahead := peer.get("clock_ahead_ms") or 0) >= CLOCKS_APART_MS
+        if not peer.get("gone")
+        and abs(offset_ms := peer.get("clock_ahead_ms") or 0) >= CLOCK_OFFSET_MS_MIN
     }
-    if apart:
+    if offsets:
         clocks = ", ".join(
             f"node {node} is {abs(ms) / 1000:,.0f} s {'ahead' if ms > 0 else 'behind'}"
-            for node, ms in apart.items()
+            for node, ms in offsets.items()
         )
         yield Finding(
             f"The clocks are not synchronised: relative to this node, {clocks}",
@@ -159,21 +160,21 @@ def _about_clocks(transport: TransportStatus) -> Iterator[Finding]:
         )
 
 
-def _about_quorum(status: Status) -> Iterator[Finding]:
+def _check_quorum(status: Status) -> Iterator[Finding]:
     if status.get("quorate", True):
         return
-    why = status.get("quorum_shortage") or "too few votes"
+    reason = status.get("quorum_shortage") or "too few votes"
     remedy = "Bring the missing nodes back online"
-    if _WAITS in why:
+    if _WAIT_FOR_ALL in reason:
         remedy += (
             "; if you are sure that they are powered off, run `unisono cmapctl -s "
             "quorum.cancel_wait_for_all u8 1`"
         )
-    yield Finding(f"No quorum: {why}", remedy)
+    yield Finding(f"No quorum: {reason}", remedy)
 
 
-def _about_device(status: Status) -> Iterator[Finding]:
-    """Report a quorum device that is unresponsive, abstains or may be confused by the cluster name."""
+def _check_quorum_device(status: Status) -> Iterator[Finding]:
+    """Report an unresponsive or abstaining quorum device, and an ambiguous cluster name."""
     if status.get("quorum_device") in ("absent", "silent"):
         yield Finding(
             "A quorum device is configured, but corosync-qdevice is not communicating with this "
@@ -181,7 +182,9 @@ def _about_device(status: Status) -> Iterator[Finding]:
             "Run `systemctl restart corosync-qdevice`, then check `corosync-qdevice-tool -s`",
         )
     daemon = status.get("daemon", {})
-    if status.get("quorum_device") == "abstains" and _nodes(daemon).keys() <= {*status["members"]}:
+    if status.get("quorum_device") == "abstains" and _nodelist(daemon).keys() <= {
+        *status["members"]
+    }:
         yield Finding(
             "The quorum device is not voting although all nodes are present",
             "Check its connection to the arbiter with `corosync-qdevice-tool -s`",

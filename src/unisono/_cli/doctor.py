@@ -14,10 +14,10 @@ from unisono._cli.status import sample
 from unisono._client.discovery import connect_stream, cpg_endpoint
 from unisono._runtime.cli_arguments import CommandParser, add_instance
 
-STATUS_FOUND: Final = 1
-SECONDS_MAX: Final = 60
+EXIT_PROBLEMS_FOUND: Final = 1
+CHECK_TIMEOUT_SECONDS: Final = 60
 """Time limit for `unisonod -t`, which may block on name resolution."""
-NO_FAULT: Final = (" (warning)", ": a start would wait for this")
+NON_ERROR_SUFFIXES: Final = (" (warning)", ": a start would wait for this")
 """Suffixes of the `unisonod -t` output lines that are not errors."""
 _REMEDIES: Final = {
     CsError.ACCESS: "Run `unisono doctor` as root",
@@ -33,7 +33,7 @@ def parser() -> CommandParser:
         "Explain why this node is not in a cluster or why the cluster has no quorum, and suggest "
         "a fix. If the daemon is running, its status is analysed. Otherwise the configuration "
         "file and the daemon's other prerequisites are checked.",
-        {0: "no problems were found", STATUS_FOUND: "at least one problem was found"},
+        {0: "no problems were found", EXIT_PROBLEMS_FOUND: "at least one problem was found"},
     )
     add_instance(parser)
     parser.add_argument("-c", dest="config", metavar="FILE", help="configuration file")
@@ -50,16 +50,13 @@ def check_file(config: str | None, directory: Path | None) -> list[str]:
     command += ["-c", config] if config else []
     command += ["--instance", str(directory)] if directory else []
     try:
-        done = subprocess.run(
-            command, capture_output=True, text=True, timeout=SECONDS_MAX, check=False
+        result = subprocess.run(
+            command, capture_output=True, text=True, timeout=CHECK_TIMEOUT_SECONDS, check=False
         )
     except subprocess.TimeoutExpired:
-        return [
-            f"`unisonod -t` timed out after {SECONDS_MAX} s; check that the name server is "
-            "reachable"
-        ]
-    lines = [line for line in done.stderr.splitlines() if not line.endswith(NO_FAULT)]
-    return lines if done.returncode else []
+        return [f"`unisonod -t` timed out after {CHECK_TIMEOUT_SECONDS} s; check the name server"]
+    lines = [line for line in result.stderr.splitlines() if not line.endswith(NON_ERROR_SUFFIXES)]
+    return lines if result.returncode else []
 
 
 def is_corosync(directory: Path | None) -> bool:
@@ -74,11 +71,11 @@ def is_corosync(directory: Path | None) -> bool:
     return True
 
 
-def look(config: str | None, directory: Path | None) -> Iterator[Finding]:
+def diagnose(config: str | None, directory: Path | None) -> Iterator[Finding]:
     """Yield all problems on this node, with causes before their consequences."""
     try:
         status = sample(directory, 0)
-    except ConnectionLost as reason:
+    except ConnectionLost as failure:
         if is_corosync(directory):
             yield Finding(
                 "This node is running Corosync, not unisonod",
@@ -90,13 +87,13 @@ def look(config: str | None, directory: Path | None) -> Iterator[Finding]:
             yield Finding(error.removeprefix("unisonod: "), "Fix this error, then start the daemon")
         if not errors:
             yield Finding(
-                str(reason),
+                str(failure),
                 "Run `systemctl start unisono`; if the daemon exits again, check `journalctl -u "
                 "unisono`",
             )
-    except ClusterError as reason:  # the daemon is running, so its files are not the cause
+    except ClusterError as failure:  # the daemon is running, so its files are not the cause
         yield Finding(
-            str(reason), _REMEDIES.get(reason.code, "Check `journalctl -u unisono` for details")
+            str(failure), _REMEDIES.get(failure.code, "Check `journalctl -u unisono` for details")
         )
     else:
         yield from examine(status)
@@ -104,9 +101,9 @@ def look(config: str | None, directory: Path | None) -> Iterator[Finding]:
 
 def run(arguments: Sequence[str]) -> int:
     """Print the findings and return the exit status."""
-    given = parser().parse_args(arguments)
-    findings = list(look(given.config, given.instance))
-    if given.json:
+    options = parser().parse_args(arguments)
+    findings = list(diagnose(options.config, options.instance))
+    if options.json:
         print(json.dumps([finding._asdict() for finding in findings], indent=2))
     else:
         for number, finding in enumerate(findings, 1):
@@ -114,4 +111,4 @@ def run(arguments: Sequence[str]) -> int:
         if not findings:
             print("No problems found: all configured nodes are in the ring, and it has quorum.")
     sys.stdout.flush()
-    return STATUS_FOUND if findings else 0
+    return EXIT_PROBLEMS_FOUND if findings else 0

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
 from unisono._linux.acceptor import Acceptor
 
-PLAIN: Final = "text/plain; charset=utf-8"
+PLAIN_TEXT: Final = "text/plain; charset=utf-8"
 _REASONS: Final = {
     200: "OK",
     400: "Bad Request",
@@ -24,7 +24,7 @@ _REASONS: Final = {
 }
 
 
-class Refused(Exception):
+class HttpError(Exception):
     """An error that is sent to the client as a response with the given status code."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -80,30 +80,30 @@ class Server:
             oldest = next(iter(self._open))
             self._open.pop(oldest).cancel()
         task = self._open[stream] = self._tasks.create_task(self._serve(stream))
-        task.add_done_callback(partial(self._on_end, stream))
+        task.add_done_callback(partial(self._on_done, stream))
 
-    def _on_end(self, stream: socket.socket, _task: object) -> None:
+    def _on_done(self, stream: socket.socket, _task: object) -> None:
         self._open.pop(stream, None)
         stream.close()
 
     async def _serve(self, stream: socket.socket) -> None:
         try:
             async with asyncio.timeout(HTTP_REQUEST_SECONDS_MAX):
-                answer = await self._answer(stream)
-                await self._loop.sock_sendall(stream, answer)
+                response = await self._build_response(stream)
+                await self._loop.sock_sendall(stream, response)
         except (OSError, TimeoutError):
             return  # the client disconnected or was too slow
 
     # -- requests ----------------------------------------------------------------------------------
 
-    async def _answer(self, stream: socket.socket) -> bytes:
+    async def _build_response(self, stream: socket.socket) -> bytes:
         try:
-            response = await self._handler(read_request(await self._head(stream)))
-        except Refused as reason:
-            return _encode(reason.status, Response(f"{reason}\n".encode(), PLAIN))
+            response = await self._handler(parse_request(await self._read_head(stream)))
+        except HttpError as error:
+            return _encode(error.status, Response(f"{error}\n".encode(), PLAIN_TEXT))
         return _encode(200, response)
 
-    async def _head(self, stream: socket.socket) -> bytes:
+    async def _read_head(self, stream: socket.socket) -> bytes:
         """Read the request line and headers, up to the empty line.
 
         Raises:
@@ -120,27 +120,27 @@ class Server:
             if end >= 0:
                 return bytes(head[:end])
             if len(head) > HTTP_REQUEST_BYTES_MAX:
-                raise Refused(
+                raise HttpError(
                     431, f"request headers too large (maximum {HTTP_REQUEST_BYTES_MAX} bytes)"
                 )
 
 
-def read_request(head: bytes) -> Request:
+def parse_request(head: bytes) -> Request:
     """Parse the request line and headers. Raises HttpError unless they form a valid GET request."""
     # Split on every type of line break, so that a header value cannot inject one into the response.
-    first, *rest = head.decode("latin-1").splitlines() or [""]
-    words = first.split(" ")
+    request_line, *header_lines = head.decode("latin-1").splitlines() or [""]
+    words = request_line.split(" ")
     if len(words) != 3 or not words[2].startswith("HTTP/1."):
-        raise Refused(400, "malformed request line: expected METHOD TARGET HTTP/1.x")
+        raise HttpError(400, "malformed request line: expected METHOD TARGET HTTP/1.x")
     method, target, _ = words
     if method != "GET":
-        raise Refused(405, "method not allowed: only GET is supported")
-    found = {"accept": "", "host": ""}
-    for line in rest:
+        raise HttpError(405, "method not allowed: only GET is supported")
+    headers = {"accept": "", "host": ""}
+    for line in header_lines:
         name, _, value = line.partition(":")
-        if name.lower() in found:
-            found[name.lower()] = value.strip()
-    return Request(method, target.partition("?")[0], **found)
+        if name.lower() in headers:
+            headers[name.lower()] = value.strip()
+    return Request(method, target.partition("?")[0], **headers)
 
 
 def _encode(status: int, response: Response) -> bytes:

@@ -17,7 +17,7 @@ from unisono._base.config.security import encode_public_key
 from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
 from unisono._base.crypto.noise import KEY_BYTES
 from unisono._base.errors import ConfigError, UsageError
-from unisono._cli.configured import configuration_file, read_keys
+from unisono._cli.local_config import configuration_file, read_keys
 from unisono._linux.command import between
 from unisono._linux.key_file import read_key_file, write_key_file
 from unisono._runtime.cli_arguments import CommandParser
@@ -82,7 +82,7 @@ def parser() -> CommandParser:
     return parser
 
 
-def _take(source: Path | None, size: int) -> bytes:
+def _read_random(source: Path | None, size: int) -> bytes:
     """Read `size` random bytes from `source`, or from the kernel if it is None.
 
     Raises:
@@ -109,10 +109,12 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _run_cluster(options: argparse.Namespace, config: Path) -> int:
-    path = Path(choose(PathSetting.KEY_FILE, os.environ, argument=_text(options.key_file)).path)
+    path = Path(
+        choose(PathSetting.KEY_FILE, os.environ, argument=_optional_str(options.key_file)).path
+    )
     size = options.size or KEY_BYTES_DEFAULT
     try:
-        key = _take(options.random_file, size)
+        key = _read_random(options.random_file, size)
     except (OSError, UsageError) as error:
         print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
         return EXIT_BAD_OPTION
@@ -140,7 +142,7 @@ def _run_node(options: argparse.Namespace, config: Path) -> int:
     keys = read_keys(config) or KeyMap(Diagnostics(str(config)))
     path = options.key_file or Path(keys.section("totem").text("ust_private_key_file"))
     try:
-        key = _take(options.random_file, KEY_BYTES)
+        key = _read_random(options.random_file, KEY_BYTES)
     except (OSError, UsageError) as error:
         print(f"unisono keygen: cannot create a key: {error}", file=sys.stderr)
         return EXIT_BAD_OPTION
@@ -192,5 +194,5 @@ def _write(path: Path, key: bytes, reason: str, *, replace: bool) -> int:
     return 0
 
 
-def _text(path: Path | None) -> str | None:
+def _optional_str(path: Path | None) -> str | None:
     return None if path is None else str(path)

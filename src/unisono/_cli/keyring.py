@@ -16,7 +16,7 @@ from unisono._client.discovery import find_instance
 from unisono._client.keyring import Said, ask
 from unisono._linux.command import between
 from unisono._linux.key_file import read_key_file
-from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
 SECONDS_DEFAULT: Final = 30.0
 SECONDS_MIN: Final = 0.1
@@ -84,61 +84,63 @@ def parser() -> CommandParser:
     remove = verbs.add_parser(
         "remove", parents=[change], help="remove the old key so that it is no longer accepted"
     )
-    for verb, what in ((use, "next"), (remove, "previous")):
+    for verb, role_name in ((use, "next"), (remove, "previous")):
         verb.add_argument(
             "kid",
             nargs="?",
             type=_fingerprint,
             default=b"",
             metavar="FINGERPRINT",
-            help=f"fingerprint of the key (default: the {what} key)",
+            help=f"fingerprint of the key (default: the {role_name} key)",
         )
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run a keyring command and return the exit status."""
-    given = parser().parse_args(arguments)
-    verb = Verb[given.verb.upper()]
+    options = parser().parse_args(arguments)
+    verb = Verb[options.verb.upper()]
     try:
-        answer = _converse(given, verb)
-    except UnisonoError as reason:
-        return refuse("keyring", reason, as_json=given.json)
-    if given.json:
+        answer = _send_command(options, verb)
+    except UnisonoError as error:
+        return report_error("keyring", error, as_json=options.json)
+    if options.json:
         print(json.dumps(answer.body, indent=2))
     elif answer.error is CsError.OK:
         print("\n".join(_DESCRIBE[verb](answer.body)))
     if answer.error is not CsError.OK:
-        print(f"unisono keyring: {_refusal(answer)}", file=sys.stderr)
+        print(f"unisono keyring: {_format_error(answer)}", file=sys.stderr)
         return EXIT_REFUSED
     return 0
 
 
-def _converse(given: argparse.Namespace, verb: Verb) -> Said:
+def _send_command(options: argparse.Namespace, verb: Verb) -> Said:
     """Send the command, print progress updates and return the final response."""
-    seconds = SECONDS_DEFAULT if verb is Verb.SHOW else given.timeout
-    force = verb is not Verb.SHOW and given.force
-    argument = _key(given) if verb is Verb.INSTALL else getattr(given, "kid", b"")
-    said = Said(True, CsError.LIBRARY, {})
-    for said in ask(find_instance(given.instance), verb, argument, force=force, seconds=seconds):
-        if not said.is_answer and not given.json:
-            print(f"waiting for {_nodes(said.body.get('missing'))}", flush=True)
-    return said
+    seconds = SECONDS_DEFAULT if verb is Verb.SHOW else options.timeout
+    force = verb is not Verb.SHOW and options.force
+    argument = _key_to_install(options) if verb is Verb.INSTALL else getattr(options, "kid", b"")
+    response = Said(True, CsError.LIBRARY, {})
+    for response in ask(
+        find_instance(options.instance), verb, argument, force=force, seconds=seconds
+    ):
+        if not response.is_answer and not options.json:
+            print(f"waiting for {_format_nodes(response.body.get('missing'))}", flush=True)
+    return response
 
 
-def _key(given: argparse.Namespace) -> bytes:
+def _key_to_install(options: argparse.Namespace) -> bytes:
     """Return the key to install, or empty bytes to resume an interrupted installation."""
-    if given.generate:
+    if options.generate:
         return os.urandom(KEY_BYTES)
-    if given.file is None:
+    if options.file is None:
         return b""
-    key = read_key_file(given.file, AUTHKEY_BYTES_MAX)
+    key = read_key_file(options.file, AUTHKEY_BYTES_MAX)
     if not key:
-        raise UsageError(f"key file {given.file} is empty")
+        raise UsageError(f"key file {options.file} is empty")
     return key
 
 
-def _refusal(answer: Said) -> str:
+def _format_error(answer: Said) -> str:
     if answer.error is CsError.NOT_SUPPORTED and not answer.body:
         return (
             "this daemon does not use transport ust (totem.transport); with knet, write the new "
@@ -146,7 +148,7 @@ def _refusal(answer: Said) -> str:
         )
     text = str(answer.body.get("text") or answer.error.name)
     missing = answer.body.get("missing")
-    return f"{text}: {_nodes(missing)}" if missing else text
+    return f"{text}: {_format_nodes(missing)}" if missing else text
 
 
 # -- text output -----------------------------------------------------------------------------------
@@ -170,12 +172,13 @@ def _describe_show(body: Body) -> Iterator[str]:
 
 
 def _describe_install(body: Body) -> Iterator[str]:
-    yield f"{body['kid']} is installed on {_nodes(body['done'])}; next: unisono keyring use"
+    yield f"{body['kid']} is installed on {_format_nodes(body['done'])}; next: unisono keyring use"
     yield from _describe_absent(body)
 
 
 def _describe_use(body: Body) -> Iterator[str]:
-    yield f"{body['kid']} is active on {_nodes(body['done'])}; the previous key is still accepted"
+    nodes = _format_nodes(body["done"])
+    yield f"{body['kid']} is active on {nodes}; the previous key is still accepted"
     yield from _describe_absent(body)
     if not body["absent"]:
         yield "next: unisono keyring remove"
@@ -183,14 +186,14 @@ def _describe_use(body: Body) -> Iterator[str]:
 
 def _describe_absent(body: Body) -> Iterator[str]:
     if body["absent"]:
-        yield f"absent: {_nodes(body['absent'])}; the key is sent when they are back"
+        yield f"absent: {_format_nodes(body['absent'])}; the key is sent when they are back"
 
 
 def _describe_remove(body: Body) -> Iterator[str]:
-    yield f"{body['kid']} is removed from {_nodes(body['done'])} and no longer accepted"
+    yield f"{body['kid']} is removed from {_format_nodes(body['done'])} and no longer accepted"
     if body["by_hand"]:
         yield (
-            f"absent: {_nodes(body['by_hand'])}; they may not have the current key: "
+            f"absent: {_format_nodes(body['by_hand'])}; they may not have the current key: "
             "copy the key file to them by hand"
         )
 
@@ -203,7 +206,7 @@ _DESCRIBE: Final[dict[Verb, Callable[[Body], Iterator[str]]]] = {
 }
 
 
-def _nodes(nodes: Sequence[int] | None) -> str:
+def _format_nodes(nodes: Sequence[int] | None) -> str:
     if not nodes:
         return "no node"
     return f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))}"

@@ -4,9 +4,9 @@ from typing import Final
 
 from unisono._base.limits import KIB
 
-METRICS_ASK_SECONDS_MIN: Final = 0.1
+METRICS_QUERY_INTERVAL_SECONDS: Final = 0.1
 """Minimum interval between status queries. Scrapes within it share the previous result."""
-METRICS_ANSWER_SECONDS_MAX: Final = 2
+METRICS_TIMEOUT_SECONDS: Final = 2
 """Time after which an unresponsive daemon is reported as down."""
 HTTP_REQUESTS_MAX: Final = 8
 """Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
@@ -18,7 +18,7 @@ WATCH_EVENTS_MAX: Final = 200
 """Number of recent events that `unisono view` and `unisono status --watch` keep."""
 WATCH_GROUPS_MAX: Final = 100
 """Maximum number of groups, and of processes per group, that the live views list."""
-WATCH_ANSWER_SECONDS_MAX: Final = 5
+WATCH_TIMEOUT_SECONDS: Final = 5
 """Time after which the live views report a daemon as unresponsive.
 
 A daemon does not read from clients while a new ring forms, which can take as long as the `token`

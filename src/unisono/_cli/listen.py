@@ -46,20 +46,23 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Print events until `--count` messages have arrived, and return the exit status."""
-    given = parser().parse_args(arguments)
-    left = given.count
+    options = parser().parse_args(arguments)
+    remaining = options.count
     try:
-        with blocking.connect(given.instance) as node, node.group(as_bytes(given.group)) as group:
+        with (
+            blocking.connect(options.instance) as node,
+            node.group(as_bytes(options.group)) as group,
+        ):
             for event in group:
-                lines = [json.dumps(as_json(event))] if given.json else describe(event)
+                lines = [json.dumps(as_json(event))] if options.json else describe(event)
                 for line in lines:
                     print(line, flush=True)
-                if left is not None and isinstance(event, blocking.Message):
-                    left -= 1
-                    if not left:
+                if remaining is not None and isinstance(event, blocking.Message):
+                    remaining -= 1
+                    if not remaining:
                         break
-    except UnisonoError as reason:
-        print(f"unisono listen: {reason}", file=sys.stderr)
+    except UnisonoError as error:
+        print(f"unisono listen: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 
@@ -72,7 +75,10 @@ def describe(event: object) -> Iterator[str]:
             yield f"{sender}  {printable(text)}"
         case blocking.View(members, joined, left):
             yield from (f"* {member} joined" for member in joined)
-            yield from (f"* {member} left ({why.name.lower()})" for member, why in left.items())
+            yield from (
+                f"* {member} left ({leave_reason.name.lower()})"
+                for member, leave_reason in left.items()
+            )
             yield f"* members: {' '.join(map(str, members))}"
 
 
@@ -90,7 +96,9 @@ def as_json(event: object) -> dict[str, Any]:
                 "event": "members",
                 "members": [str(member) for member in members],
                 "joined": [str(member) for member in joined],
-                "left": {str(member): why.name.lower() for member, why in left.items()},
+                "left": {
+                    str(member): leave_reason.name.lower() for member, leave_reason in left.items()
+                },
             }
         case _:
             return {"event": type(event).__name__.lower()}

@@ -34,7 +34,7 @@ TOKEN_MILLISECONDS: Final = 1_000
 TEMPORARY_BYTES_MAX: Final = 60
 """Maximum length of the temporary directory, so that socket paths below it fit into 107 bytes."""
 START_SECONDS_MAX: Final = 60.0
-ANSWER_SECONDS_MAX: Final = 5.0
+STATUS_TIMEOUT_SECONDS: Final = 5.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 
 
@@ -187,15 +187,15 @@ def member_status(daemon: Daemon) -> "Status | None":
     """
     try:
         with blocking.connect(
-            daemon.directory, protocol="stream", timeout=ANSWER_SECONDS_MAX
+            daemon.directory, protocol="stream", timeout=STATUS_TIMEOUT_SECONDS
         ) as node:
             return cast("Status", node.status())
-    except ClusterError as reason:
-        if reason.code in (CsError.ACCESS, CsError.SECURITY):
+    except ClusterError as error:
+        if error.code in (CsError.ACCESS, CsError.SECURITY):
             raise UnisonoError(
-                f"the daemon of node {daemon.node_id} refused the connection: {reason}\n"
+                f"the daemon of node {daemon.node_id} refused the connection: {error}\n"
                 + daemon.log_tail()
-            ) from reason
+            ) from error
         return None
 
 

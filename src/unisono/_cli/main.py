@@ -84,8 +84,8 @@ def find_program(name: str) -> str | None:
     """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
     import shutil  # slow to import: it loads all compression modules
 
-    beside = Path(sys.executable).with_name(name)
-    return str(beside) if beside.exists() else shutil.which(name)
+    sibling = Path(sys.executable).with_name(name)
+    return str(sibling) if sibling.exists() else shutil.which(name)
 
 
 def _execute(name: str, arguments: Sequence[str]) -> int:
@@ -112,8 +112,8 @@ def _load(module: str) -> Callable[[Sequence[str]], int]:
 def _suggestion(name: str) -> str:
     from difflib import get_close_matches
 
-    near = get_close_matches(name, COMMANDS, n=1)
-    return f"; did you mean {near[0]!r}?" if near else "; `unisono --help` lists all commands"
+    matches = get_close_matches(name, COMMANDS, n=1)
+    return f"; did you mean {matches[0]!r}?" if matches else "; `unisono --help` lists all commands"
 
 
 def _run(argv: Sequence[str]) -> int:
@@ -134,9 +134,9 @@ def _run(argv: Sequence[str]) -> int:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status."""
-    called = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
-    if argv is None and called in TOOLS:
-        return finish(called, lambda: _load(f".corosync.{TOOLS[called]}")(sys.argv[1:]))
+    invoked_as = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
+    if argv is None and invoked_as in TOOLS:
+        return finish(invoked_as, lambda: _load(f".corosync.{TOOLS[invoked_as]}")(sys.argv[1:]))
     return finish("unisono", lambda: _run(sys.argv[1:] if argv is None else argv))
 
 

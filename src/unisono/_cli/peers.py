@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 SECURE: Final = "ust"
 KNET: Final = "knet"
-_USUAL_REASON: Final = "totem.transport"
-_PLAIN: Final = {
+_EXPLICIT_REASON: Final = "totem.transport"
+_UNAUTHENTICATED: Final = {
     "udp": "udp multicast, unauthenticated (Corosync-compatible)",
     "udpu": "udp unicast, unauthenticated (Corosync-compatible)",
 }
@@ -22,16 +22,16 @@ _PLAIN: Final = {
 
 def describe_transport(transport: TransportStatus) -> str:
     """Describe the transport and its keys, and why it was chosen if it is not set explicitly."""
-    reason = transport.get("reason", _USUAL_REASON)
-    return _kind_text(transport) + (f" ({reason})" if reason != _USUAL_REASON else "")
+    reason = transport.get("reason", _EXPLICIT_REASON)
+    return _describe_kind(transport) + (f" ({reason})" if reason != _EXPLICIT_REASON else "")
 
 
-def _kind_text(transport: TransportStatus) -> str:
+def _describe_kind(transport: TransportStatus) -> str:
     kind = str(transport.get("kind"))
     if kind == KNET:
         return f"{kind}, crypto {transport.get('crypto')} (Corosync-compatible)"
     if kind != SECURE:
-        return _PLAIN.get(kind, kind)
+        return _UNAUTHENTICATED.get(kind, kind)
     text = f"{kind}, key {transport.get('key')}"
     if next_key := transport.get("key_next"):
         text += f", next {next_key}"
@@ -51,46 +51,46 @@ def describe_peers(transport: TransportStatus) -> Iterator[str]:
             yield f"  {name:<10} {'gone' if peer['gone'] else 'no session'}"
             continue
         for link in peer["links"]:
-            yield f"  {name:<10} {_link_text(link)}"
+            yield f"  {name:<10} {_describe_link(link)}"
             name = ""
-        if _is_other_key(transport, peer):
+        if _uses_unknown_key(transport, peer):
             yield f"  {name:<10} session uses key {peer['key']}, which this node does not have"
     if left_out := transport.get("left_out"):
         nodes = " ".join(map(str, left_out))
         yield (
             f"  node {nodes} excluded from the ring: partial connectivity, see the log for details"
         )
-    if complaints := transport.get("complaints"):
+    if rejections := transport.get("complaints"):
         yield "complaints"
-        yield from (f"  {complaint_text(complaint)}" for complaint in complaints)
+        yield from (f"  {format_rejection(rejection)}" for rejection in rejections)
 
 
-def faults(transport: TransportStatus) -> int:
+def count_key_faults(transport: TransportStatus) -> int:
     """Count the sources of rejected packets and the connected peers that use an unknown key."""
-    peers = [peer for peer in transport.get("peers", ()) if _is_other_key(transport, peer)]
+    peers = [peer for peer in transport.get("peers", ()) if _uses_unknown_key(transport, peer)]
     return len(peers) + len(transport.get("complaints", ()))
 
 
-def complaint_text(complaint: RejectionStatus) -> str:
+def format_rejection(rejection: RejectionStatus) -> str:
     """Format a source of rejected packets in the same way as the daemon's log."""
-    node = complaint.get("node")
+    node = rejection.get("node")
     text = (
-        f"Invalid digest from {complaint['source']} link={complaint['link']} "
-        f"claims-node={node if node is not None else 'unknown'} reason={complaint['reason']}"
+        f"Invalid digest from {rejection['source']} link={rejection['link']} "
+        f"claims-node={node if node is not None else 'unknown'} reason={rejection['reason']}"
     )
-    if complaint.get("theirs"):
-        text += f" theirs={complaint['theirs']} ours={complaint['ours']}"
-    return f"{text} packets={complaint['packets']} {complaint['seconds_ago']} s ago"
+    if rejection.get("theirs"):
+        text += f" theirs={rejection['theirs']} ours={rejection['ours']}"
+    return f"{text} packets={rejection['packets']} {rejection['seconds_ago']} s ago"
 
 
-def _link_text(link: LinkStatus) -> str:
+def _describe_link(link: LinkStatus) -> str:
     state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
     latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
     text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
     return text + (f"  {link['losses']} pings lost" if link["losses"] else "")
 
 
-def _is_other_key(transport: TransportStatus, peer: PeerStatus) -> bool:
+def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:
     """Return True if a connected ust peer has a session with a key that this node does not have."""
     ours = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
     is_up = any(link["up"] for link in peer["links"])

@@ -16,7 +16,7 @@ from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
 from unisono._client.discovery import find_instance
 from unisono._client.request import REQUEST, call
-from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
 SECONDS_MAX: Final = 60.0
 EXIT_REFUSED: Final = 1
@@ -38,12 +38,12 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Request a reload, print each node's report and return the exit status."""
-    given = parser().parse_args(arguments)
+    options = parser().parse_args(arguments)
     try:
-        error, outcome = ask(find_instance(given.instance))
-    except UnisonoError as reason:
-        return refuse("reload", reason, as_json=given.json)
-    if given.json:
+        error, outcome = request_reload(find_instance(options.instance))
+    except UnisonoError as failure:
+        return report_error("reload", failure, as_json=options.json)
+    if options.json:
         print(json.dumps(outcome, indent=2))
     else:
         print("\n".join(describe(outcome)))
@@ -53,47 +53,52 @@ def run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def ask(directory: Path | None) -> tuple[CsError, Outcome]:
+def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
     """Request a reload and return its result code and the reports of the nodes.
 
     Raises:
         ConnectionLost: If the daemon is unreachable or disconnects.
         ClusterError: With code ACCESS or TIMEOUT.
     """
-    question = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
-    for said in call(directory, question, seconds=SECONDS_MAX, tell=_tell):
-        if isinstance(said, stream_protocol.Answer):
-            error = cs_error(said.error)
+    query = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
+    for message in call(directory, query, seconds=SECONDS_MAX, tell=_log_waiting):
+        if isinstance(message, stream_protocol.Answer):
+            error = cs_error(message.error)
             if error is CsError.ACCESS:
                 text = "Permission denied: reload as root, or as the user that runs the daemon"
                 raise ClusterError(error, text)
-            return error, json.loads(bytes(said.body))
+            return error, json.loads(bytes(message.body))
     raise ConnectionLost
 
 
-def _tell(text: str) -> None:
+def _log_waiting(text: str) -> None:
     print(f"unisono reload: waiting for {text} ...", file=sys.stderr, flush=True)
 
 
 def describe(outcome: Outcome) -> Iterator[str]:
     """Yield lines that describe the outcome on each node."""
-    done = "changed" if outcome["is_applied"] else "would change"
+    verb = "changed" if outcome["is_applied"] else "would change"
     for node, report in outcome["nodes"].items():
         yield from (f"node {node}: invalid configuration: {text}" for text in report["problems"])
-        yield from (f"node {node}: {done} {_words(change)}" for change in report["applied"])
+        yield from (f"node {node}: {verb} {_format_change(change)}" for change in report["applied"])
         for change in report["refused"]:
-            yield f"node {node}: needs a restart: {_words(change)}"
+            yield f"node {node}: needs a restart: {_format_change(change)}"
         if not any(report[name] for name in ("problems", "applied", "refused")):
             yield f"node {node}: nothing to change"
         if report.get("is_cut"):
             yield f"node {node}: report truncated, see that node's log"
-    kept = {change[0] for report in outcome["nodes"].values() for change in report["refused"]}
-    yield from (f"{directive} {RESTART_TOGETHER}" for directive in sorted(filter(must_agree, kept)))
+    restart_directives = {
+        change[0] for report in outcome["nodes"].values() for change in report["refused"]
+    }
+    yield from (
+        f"{directive} {RESTART_TOGETHER}"
+        for directive in sorted(filter(must_agree, restart_directives))
+    )
     if outcome["is_applied"] and outcome["text"]:
         yield outcome["text"]
 
 
-def _words(change: Sequence[str]) -> str:
+def _format_change(change: Sequence[str]) -> str:
     directive, before, after = change
     if not (before or after):
         return directive

@@ -27,9 +27,9 @@ from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 
 NODES_DEFAULT: Final = 3
 NODES_MAX: Final = 16
-LOOK_SECONDS: Final = 0.5
+POLL_INTERVAL_SECONDS: Final = 0.5
 RESTART_SECONDS: Final = 5.0
-SIGNALLED: Final = 128
+SIGNAL_EXIT_OFFSET: Final = 128
 """The offset that shells add to a signal number to form an exit status."""
 
 
@@ -68,25 +68,25 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Run the cluster until the command exits or the user interrupts it."""
-    given = parser().parse_args(arguments)
-    if given.command and shutil.which(given.command[0]) is None:
-        parser().error(f"command not found: {given.command[0]}")
+    options = parser().parse_args(arguments)
+    if options.command and shutil.which(options.command[0]) is None:
+        parser().error(f"command not found: {options.command[0]}")
     try:
         with private_directory("unisono-run-") as directory, ExitStack() as stack:
-            if given.command:  # reserve standard output for the command
+            if options.command:  # reserve standard output for the command
                 stack.enter_context(redirect_stdout(sys.stderr))
-            print(f"starting {given.nodes} daemons in {directory}", flush=True)
-            daemons = make_daemons(directory, given.nodes)
+            print(f"starting {options.nodes} daemons in {directory}", flush=True)
+            daemons = make_daemons(directory, options.nodes)
             for daemon in daemons:
                 stack.callback(daemon.stop)
                 daemon.start()
             await_members(daemons)
-            if given.command:
-                return _run_command(given.command, daemons)
-            print("\n".join(introduce(daemons)), flush=True)
-            _watch(daemons, partial(time.sleep, LOOK_SECONDS))
-    except UnisonoError as reason:
-        print(f"unisono run: {reason}", file=sys.stderr)
+            if options.command:
+                return _run_command(options.command, daemons)
+            print("\n".join(usage_hints(daemons)), flush=True)
+            _supervise(daemons, partial(time.sleep, POLL_INTERVAL_SECONDS))
+    except UnisonoError as error:
+        print(f"unisono run: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 
@@ -95,26 +95,26 @@ def _run_command(command: Sequence[str], daemons: Sequence[Daemon]) -> int:
     """Run `command` against the cluster and return its exit status, as a shell would report it."""
     environment = {**os.environ, INSTANCE_VARIABLE: str(daemons[0].directory)}
 
-    def has_ended() -> bool:
+    def has_exited() -> bool:
         with suppress(subprocess.TimeoutExpired):
-            process.wait(LOOK_SECONDS)
+            process.wait(POLL_INTERVAL_SECONDS)
         return process.returncode is not None
 
     with subprocess.Popen(command, env=environment) as process:
         try:
-            _watch(daemons, has_ended)
+            _supervise(daemons, has_exited)
         finally:
             process.kill()
     status = process.returncode
-    return status if status >= 0 else SIGNALLED - status
+    return status if status >= 0 else SIGNAL_EXIT_OFFSET - status
 
 
-def introduce(daemons: Sequence[Daemon]) -> Iterator[str]:
+def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
     """Yield instructions for using the running cluster."""
     yield ""
     yield "The cluster is up. In another terminal:"
     yield ""
-    if sys.prefix != sys.base_prefix and not _is_found_everywhere():
+    if sys.prefix != sys.base_prefix and not _is_on_default_path():
         yield f"  . {sys.prefix}/bin/activate"
     yield f"  export UNISONO_INSTANCE={daemons[0].directory}"
     yield "  unisono status"
@@ -129,25 +129,28 @@ def introduce(daemons: Sequence[Daemon]) -> Iterator[str]:
     yield ""
 
 
-def _is_found_everywhere() -> bool:
+def _is_on_default_path() -> bool:
     """Return True if this installation is on the default PATH without activating its virtualenv."""
     found = shutil.which("unisono", path="/usr/local/bin:/usr/bin:/bin")
     return found is not None and Path(found).resolve().parent == Path(sys.prefix, "bin").resolve()
 
 
-def _watch(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
+def _supervise(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
     """Log membership changes and restart exited daemons until `pause` returns a true value."""
-    shown = ""
-    due: dict[int, float] = {}
+    last_line = ""
+    restart_at: dict[int, float] = {}
     while not pause():
         for daemon in daemons:
             if daemon.pid:
                 continue
-            if daemon.node_id not in due:
-                due[daemon.node_id] = time.monotonic() + RESTART_SECONDS
-                _tell(f"node {daemon.node_id} {_end(daemon)}, restarting in {RESTART_SECONDS:g} s")
-            elif time.monotonic() >= due[daemon.node_id]:
-                del due[daemon.node_id]
+            if daemon.node_id not in restart_at:
+                restart_at[daemon.node_id] = time.monotonic() + RESTART_SECONDS
+                _log(
+                    f"node {daemon.node_id} {_describe_exit(daemon)}, "
+                    f"restarting in {RESTART_SECONDS:g} s"
+                )
+            elif time.monotonic() >= restart_at[daemon.node_id]:
+                del restart_at[daemon.node_id]
                 daemon.start()
         running = next((daemon for daemon in daemons if daemon.pid), None)
         status = running and member_status(running)
@@ -155,17 +158,17 @@ def _watch(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:
             line = f"members: {' '.join(map(str, status['members']))}" + (
                 "" if status["quorate"] else "  (no quorum)"
             )
-            if line != shown:
-                _tell(line)
-            shown = line
+            if line != last_line:
+                _log(line)
+            last_line = line
 
 
-def _end(daemon: Daemon) -> str:
+def _describe_exit(daemon: Daemon) -> str:
     status = daemon.exit_status or 0
     if status >= 0:
         return f"exited with status {status}"
     return f"was killed by {signal.Signals(-status).name}"
 
 
-def _tell(text: str) -> None:
+def _log(text: str) -> None:
     print(f"{time.strftime('%H:%M:%S')}  {text}", flush=True)

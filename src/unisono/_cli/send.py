@@ -44,13 +44,16 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Send the messages, wait until they are committed and return the exit status."""
-    given = parser().parse_args(arguments)
-    lines = iter([[as_bytes(" ".join(given.text))]]) if given.text else read_lines()
+    options = parser().parse_args(arguments)
+    lines = iter([[as_bytes(" ".join(options.text))]]) if options.text else read_lines()
     try:
-        with blocking.connect(given.instance) as node, node.group(as_bytes(given.group)) as group:
+        with (
+            blocking.connect(options.instance) as node,
+            node.group(as_bytes(options.group)) as group,
+        ):
             _send(group, lines)
-    except UnisonoError as reason:
-        print(f"unisono send: {reason}", file=sys.stderr)
+    except UnisonoError as error:
+        print(f"unisono send: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
 

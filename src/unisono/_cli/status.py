@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, UnisonoError
-from unisono._cli.peers import describe_peers, describe_transport, faults
+from unisono._cli.peers import count_key_faults, describe_peers, describe_transport
 from unisono._cli.rates import rates
 from unisono._linux.command import EXIT_INTERRUPTED, between
-from unisono._runtime.cli_arguments import CommandParser, add_instance, refuse
+from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 RATE_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 3600
-STATUS_NO_DAEMON: Final = 1
-STATUS_FAULTS: Final = 2
+EXIT_NO_DAEMON: Final = 1
+EXIT_KEY_FAULTS: Final = 2
 LABEL_WIDTH: Final = 12
 
 
@@ -34,10 +34,9 @@ def parser() -> CommandParser:
         "Show members, quorum, links, groups and rates, as seen by the local daemon.",
         {
             0: "no problem found",
-            STATUS_NO_DAEMON: "cannot connect to the daemon",
+            EXIT_NO_DAEMON: "cannot connect to the daemon",
             EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
-            STATUS_FAULTS: "some packets cannot be authenticated (Invalid digest), or a peer uses "
-            "a different key",
+            EXIT_KEY_FAULTS: "packets failed authentication, or a peer uses an unknown key",
         },
     )
     add_instance(parser)
@@ -97,22 +96,22 @@ def describe(status: Status) -> Iterator[str]:
     if daemon.get("ring_slowed"):
         yield line("slowed", "yes: local clients are not keeping up with incoming messages")
     for unread in daemon.get("unread", ()):
-        what = "unread" if unread["reads"] else "unread, has stopped reading"
-        yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {what}")
-    if trouble := daemon.get("ring_seq_trouble"):
-        yield line("storage", trouble)
+        backlog_state = "unread" if unread["reads"] else "unread, has stopped reading"
+        yield line("client", f"{unread['who']}: {unread['bytes'] / 1e6:.1f} MB {backlog_state}")
+    if storage_error := daemon.get("ring_seq_trouble"):
+        yield line("storage", storage_error)
     clients = {name: count for name, count in daemon.get("clients", {}).items() if count}
     yield line("clients", ", ".join(f"{count} {name}" for name, count in clients.items()) or "none")
     transport = daemon.get("transport", {})
     yield line("transport", describe_transport(transport))
     yield from describe_peers(transport)
-    yield from _batches(status)
+    yield from _describe_groups_and_rates(status)
 
 
-def _batches(status: Status) -> Iterator[str]:
+def _describe_groups_and_rates(status: Status) -> Iterator[str]:
     yield "groups"
     for name, members in status.get("groups", {}).items():
-        shown = _listed(f"{member['node']}:{member['pid']}" for member in members)
+        shown = _join_or_none(f"{member['node']}:{member['pid']}" for member in members)
         yield f"  {printable(name):<24} {len(members):>3}  {shown}"
     if left_out := status.get("groups_left_out"):
         yield f"  and {left_out} more; run `unisono cpgtool` to list all"
@@ -129,33 +128,33 @@ def _members(status: Status) -> str:
     if len(members) < 2:
         return f"only node {members[0]}" if members else "none yet"
     kind = "all Unisono" if status.get("all_unisono") else "with Corosync members"
-    return f"{len(members)} nodes: {_listed(members)} ({kind})"
+    return f"{len(members)} nodes: {_join_or_none(members)} ({kind})"
 
 
-def _listed(values: Iterable[object]) -> str:
+def _join_or_none(values: Iterable[object]) -> str:
     return " ".join(map(str, values)) or "none"
 
 
-def _watch(given: argparse.Namespace) -> int:
+def _watch(options: argparse.Namespace) -> int:
     """Run the live view, which is imported late because it loads rich."""
-    if given.json or not given.seconds:
+    if options.json or not options.seconds:
         parser().error(
             "--watch requires --seconds greater than 0 and cannot be combined with --json"
         )
     from unisono._cli.watch.terminal import watch
 
-    return watch(given.instance, given.seconds)
+    return watch(options.instance, options.seconds)
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print the status and return the exit status."""
-    given = parser().parse_args(arguments)
-    if given.watch:
-        return _watch(given)
+    options = parser().parse_args(arguments)
+    if options.watch:
+        return _watch(options)
     try:
-        status = sample(given.instance, given.seconds)
-    except UnisonoError as reason:
-        more = "; run `unisono doctor` for details" * isinstance(reason, ConnectionLost)
-        return refuse("status", f"{reason}{more}", as_json=given.json)
-    print(json.dumps(status, indent=2) if given.json else "\n".join(describe(status)))
-    return STATUS_FAULTS if faults(status.get("daemon", {}).get("transport", {})) else 0
+        status = sample(options.instance, options.seconds)
+    except UnisonoError as error:
+        hint = "; run `unisono doctor` for details" * isinstance(error, ConnectionLost)
+        return report_error("status", f"{error}{hint}", as_json=options.json)
+    print(json.dumps(status, indent=2) if options.json else "\n".join(describe(status)))
+    return EXIT_KEY_FAULTS if count_key_faults(status.get("daemon", {}).get("transport", {})) else 0

@@ -66,7 +66,7 @@ def as_bytes(argument: str) -> bytes:
     return argument.encode(errors="surrogateescape")
 
 
-def refuse(name: str, reason: object, *, as_json: bool = False) -> int:
+def report_error(name: str, reason: object, *, as_json: bool = False) -> int:
     """Print an error for the command `name`, additionally as JSON if requested, and return 1."""
     if as_json:
         import json  # imported late to keep the start-up of the Corosync tools fast

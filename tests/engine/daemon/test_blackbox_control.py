@@ -98,9 +98,9 @@ def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
     assert result.returncode == 0, result.stderr
     assert "A new membership (1.5) was formed" in result.stdout
     if name == "SIGKILL":
-        assert "died without a recorded signal" in result.stderr
+        assert "terminated without a recorded signal" in result.stderr
     else:
-        assert f"it died of {name}" in result.stderr
+        assert f"terminated by {name}" in result.stderr
         assert "most recent call first" in result.stdout
 
 
@@ -112,7 +112,7 @@ def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     wait_for_dump(host)
     result = blackbox(host)
     assert result.returncode == 0, result.stderr
-    assert "it died of SIGSEGV" in result.stderr
+    assert "terminated by SIGSEGV" in result.stderr
     assert "fatal_signal(0):0:   File " in result.stdout
     assert result.stdout.splitlines()[-1].startswith("crit ")
 
@@ -145,7 +145,7 @@ def test_requested_dump_leaves_the_daemon_running(host, start):
     process = start(host)
     result = blackbox(host, "--request")
     assert result.returncode == 0, result.stderr
-    assert "it is running" in result.stderr
+    assert "still running" in result.stderr
     assert "Members[1]: 1" in result.stdout
     assert len(dumps(host)) == 1
     assert process.poll() is None
@@ -159,7 +159,7 @@ def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsy
     start(host)
     with as_nobody():
         assert run(["--instance", str(host.instance), "--request"]) == 1
-    assert "dumps are for root and the daemon's own user" in capsys.readouterr().err
+    assert "only root and the daemon's own user" in capsys.readouterr().err
     assert dumps(host) == []
     assert blackbox(host, "--request").returncode == 0
     with as_nobody():

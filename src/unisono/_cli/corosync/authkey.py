@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
-from unisono._cli.corosync.options import fail, print_json, tool_parser, whole
+from unisono._cli.corosync.options import fail, parse_integer, print_json, tool_parser
 from unisono._linux.key_file import write_key_file
 from unisono._runtime.cli_arguments import CommandParser
 
-PATH: Final = Path("/etc/corosync/authkey")
-KERNEL: Final = Path("/dev/urandom")
+DEFAULT_KEY_FILE: Final = Path("/etc/corosync/authkey")
+DEFAULT_RANDOM_SOURCE: Final = Path("/dev/urandom")
 KEY_BYTES: Final = 256
 EXIT_NOT_CREATED: Final = 2
 
@@ -35,12 +35,12 @@ def parser() -> CommandParser:
         },
     )
     add = parser.add_argument
-    add("-k", "--key-file", type=Path, default=PATH, metavar="FILE",
-        help=f"file to write (default {PATH})")  # fmt: skip
+    add("-k", "--key-file", type=Path, default=DEFAULT_KEY_FILE, metavar="FILE",
+        help=f"file to write (default {DEFAULT_KEY_FILE})")  # fmt: skip
     add("-s", "--size", default=str(KEY_BYTES), metavar="BYTES",
         help=f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX} (default {KEY_BYTES})")  # fmt: skip
-    add("-r", "--random-file", type=Path, default=KERNEL, metavar="FILE",
-        help=f"read the random bytes from FILE (default {KERNEL})")  # fmt: skip
+    add("-r", "--random-file", type=Path, default=DEFAULT_RANDOM_SOURCE, metavar="FILE",
+        help=f"read the random bytes from FILE (default {DEFAULT_RANDOM_SOURCE})")  # fmt: skip
     add("-l", "--less-secure", action="store_true", help="ignored, for compatibility")
     add("--json", action="store_true", help="print JSON")
     add("--force", action="store_true", help="replace an existing key without confirmation")
@@ -49,47 +49,45 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Generate a key and return the exit status."""
-    given = parser().parse_args(arguments)
-    size = whole(given.size)
+    options = parser().parse_args(arguments)
+    size = parse_integer(options.size)
     if size is None or not AUTHKEY_BYTES_MIN <= size <= AUTHKEY_BYTES_MAX:
         bounds = f"<{AUTHKEY_BYTES_MIN},{AUTHKEY_BYTES_MAX}>"
         return fail(f"corosync-keygen: Unsupported key size (supported {bounds})\n")
-    if not given.json:
+    if not options.json:
         print("Corosync Cluster Engine Authentication key generator.")
-        print(f"Gathering {size * 8} bits for key from {given.random_file}.", flush=True)
+        print(f"Gathering {size * 8} bits for key from {options.random_file}.", flush=True)
     try:
-        with given.random_file.open("rb", buffering=0) as source:
+        with options.random_file.open("rb", buffering=0) as source:
             key = _read(source.fileno(), size)
     except OSError as error:
         return fail(f"corosync-keygen: Failed to open random source: {error.strerror}")
     if len(key) < size:
-        return fail(
-            f"corosync-keygen: {given.random_file} is too short: got {len(key)} bytes, need {size}"
-        )
-    if given.key_file.exists() and not (given.force or _may_replace(given.key_file)):
-        fail(f"corosync-keygen: {given.key_file} already exists; use --force to replace it")
+        return fail(f"corosync-keygen: {options.random_file} has only {len(key)} of {size} bytes")
+    if options.key_file.exists() and not (options.force or _confirm_replace(options.key_file)):
+        fail(f"corosync-keygen: {options.key_file} already exists; use --force to replace it")
         return EXIT_NOT_CREATED
     try:
-        write_key_file(given.key_file, key, replace=True)
+        write_key_file(options.key_file, key, replace=True)
     except OSError as error:
-        fail(f"corosync-keygen: Could not create {given.key_file}: {error.strerror}")
+        fail(f"corosync-keygen: Could not create {options.key_file}: {error.strerror}")
         return EXIT_NOT_CREATED
-    if given.json:
-        print_json({"file": str(given.key_file), "bytes": size})
+    if options.json:
+        print_json({"file": str(options.key_file), "bytes": size})
     else:
-        print(f"Writing corosync key to {given.key_file}.")
+        print(f"Writing corosync key to {options.key_file}.")
     return 0
 
 
 def _read(descriptor: int, size: int) -> bytes:
     """Read `size` bytes, or fewer if the source ends first."""
     key = b""
-    while len(key) < size and (part := os.read(descriptor, size - len(key))):
-        key += part
+    while len(key) < size and (chunk := os.read(descriptor, size - len(key))):
+        key += chunk
     return key
 
 
-def _may_replace(path: Path) -> bool:
+def _confirm_replace(path: Path) -> bool:
     if not sys.stdin.isatty():
         return False
     return input(

@@ -13,10 +13,10 @@ from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.wire.ipc import cfg, cfg_status, qb
 from unisono._cli.corosync.nodelist import node_addresses
 from unisono._cli.corosync.options import (
-    Choose,
-    add_shared,
+    SelectAction,
+    add_common_options,
     fail,
-    number,
+    integer_type,
     print_json,
     tool_parser,
 )
@@ -31,10 +31,10 @@ from unisono._client.service import (
 from unisono._runtime.cli_arguments import CommandParser
 
 SHUTDOWN_ATTEMPTS_MAX: Final = 30
-REASON: Final = b"Killed by corosync-cfgtool"
+KILL_REASON: Final = b"Killed by corosync-cfgtool"
 KNET: Final = "knet"
 """Corosync's default transport. unisonod always sets `totem.transport` explicitly."""
-_NODE: Final = number(1, U32_MAX, "The nodeid was not valid, try a positive number")
+_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
 
 
 def parser() -> CommandParser:
@@ -61,9 +61,9 @@ def parser() -> CommandParser:
         ("-H", "--shutdown", "shutdown", "shut down the daemon on this node"),
     ):
         add(short, long, dest="action", action="store_const", const=action, help=text)
-    add("-k", "--kill", dest="node", action=Choose, const="kill", type=_NODE, metavar="NODEID",
-        help="stop the daemon on a node immediately")  # fmt: skip
-    add("-a", "--address", dest="node", action=Choose, const="address", type=_NODE,
+    add("-k", "--kill", dest="node", action=SelectAction, const="kill", type=_NODE,
+        metavar="NODEID", help="stop the daemon on a node immediately")  # fmt: skip
+    add("-a", "--address", dest="node", action=SelectAction, const="address", type=_NODE,
         metavar="NODEID", help="show the addresses of a node")  # fmt: skip
     add("-b", "--brief", action="store_true", help="with -s: print one character per node")
     add(
@@ -74,7 +74,7 @@ def parser() -> CommandParser:
         help="with -s: show only this link number or address",
     )
     add("--force", action="store_true", help="with -H: shut down even if a client vetoes it")
-    add_shared(parser)
+    add_common_options(parser)
     return parser
 
 
@@ -89,21 +89,27 @@ class Links:
         with _connect(instance) as service, KeyMap(instance) as keys:
             self.transport = keys.text("totem.transport") or KNET
             self.local = service.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
-            listed = [keys.number(key) for key in keys.keys("nodelist.node.") if _is_node_id(key)]
-            self.nodes = {node: _ask_status(service, node) for node in sorted(filter(None, listed))}
+            node_ids = [keys.number(key) for key in keys.keys("nodelist.node.") if _is_node_id(key)]
+            self.nodes = {
+                node: _query_node_status(service, node) for node in sorted(filter(None, node_ids))
+            }
             self._addresses = node_addresses(service, self.local)
-            kinds = [(number, f"totem.interface.{number}.knet_transport") for number in range(8)]
+            link_transports = [
+                (number, f"totem.interface.{number}.knet_transport") for number in range(8)
+            ]
             default = "udp" if self.transport == KNET else ""
-            self.kinds = {number: keys.text(key) or default for number, key in kinds}
+            self.link_transports = {
+                number: keys.text(key) or default for number, key in link_transports
+            }
 
     @property
-    def own(self) -> Mapping[int, cfg_status.Link]:
-        """The local links, taken from a remote node's entry because the local entry has only one."""
+    def local_links(self) -> Mapping[int, cfg_status.Link]:
+        """The local links, read from a remote node's entry: the local entry lists only one."""
         others = [status.links for node, status in self.nodes.items() if node != self.local]
         return others[-1] if others else self.nodes[self.local].links
 
     def address(self, link: cfg_status.Link) -> str:
-        """Return the local address of a link. With udp and udpu, Corosync reports the remote one."""
+        """Return a link's local address. With udp and udpu, Corosync reports the remote one."""
         return link.source if link.source in self._addresses else self._addresses[0]
 
 
@@ -112,97 +118,101 @@ def _is_node_id(key: str) -> bool:
     return len(words) == 4 and words[2].isdecimal() and words[3] == "nodeid"
 
 
-def _ask_status(service: Service, node: int) -> cfg_status.NodeStatus:
+def _query_node_status(service: Service, node: int) -> cfg_status.NodeStatus:
     request = cfg_status.encode_node_status_get(node)
     status = service.ask(request, cfg_status.decode_node_status_reply)
     assert status is not None
     return status
 
 
-def _show_links(given: argparse.Namespace) -> int:
-    links = Links(given.instance)
-    chosen = {
+def _show_links(options: argparse.Namespace) -> int:
+    links = Links(options.instance)
+    selected = {
         number: link
-        for number, link in links.own.items()
-        if given.link is None or given.link in (str(number), links.address(link))
+        for number, link in links.local_links.items()
+        if options.link is None or options.link in (str(number), links.address(link))
     }
-    if given.json:
-        print_json(_plain_links(links, chosen))
+    if options.json:
+        print_json(_links_to_json(links, selected))
     else:
         print(f"Local node ID {links.local}, transport {links.transport}")
-        for number, link in chosen.items():
-            print(f"LINK ID {number} {links.kinds[number]}\n\taddr\t= {links.address(link)}")
-            print("\n".join(_states(links, number, brief=given.brief)))
+        for number, link in selected.items():
+            print(
+                f"LINK ID {number} {links.link_transports[number]}\n\taddr\t= {links.address(link)}"
+            )
+            print("\n".join(_format_link_states(links, number, brief=options.brief)))
     return (
         0
-        if chosen
-        else fail(f"No such link: {given.link}" if given.link else "No links are configured")
+        if selected
+        else fail(f"No such link: {options.link}" if options.link else "No links are configured")
     )
 
 
-def _states(links: Links, number: int, *, brief: bool) -> Iterator[str]:
+def _format_link_states(links: Links, number: int, *, brief: bool) -> Iterator[str]:
     """Yield the lines that show the state of link `number` to every node."""
     if brief:
-        yield "\tstatus\t= " + "".join(_letter(links, node, number) for node in links.nodes)
+        yield "\tstatus\t= " + "".join(_link_code(links, node, number) for node in links.nodes)
         return
     yield "\tstatus:"
     for node in links.nodes:
-        yield f"\t\tnodeid: {node:>10}:\t{_word(links, node, number)}"
+        yield f"\t\tnodeid: {node:>10}:\t{_link_state(links, node, number)}"
 
 
-def _letter(links: Links, node: int, number: int) -> str:
+def _link_code(links: Links, node: int, number: int) -> str:
     link = links.nodes[node].links.get(number)
     if node == links.local:
         return "n"
     return "0" if link is None else "3" if link.connected else "1"
 
 
-def _word(links: Links, node: int, number: int) -> str:
+def _link_state(links: Links, node: int, number: int) -> str:
     link = links.nodes[node].links.get(number)
     if node == links.local:
         return "localhost"
     return "connected" if link is not None and link.connected else "disconnected"
 
 
-def _plain_links(links: Links, chosen: Mapping[int, cfg_status.Link]) -> dict[str, Any]:
+def _links_to_json(links: Links, selected: Mapping[int, cfg_status.Link]) -> dict[str, Any]:
     return {
         "node_id": links.local,
         "transport": links.transport,
         "links": {
             number: {
                 "address": links.address(link),
-                "nodes": {node: _word(links, node, number) for node in links.nodes},
+                "nodes": {node: _link_state(links, node, number) for node in links.nodes},
             }
-            for number, link in chosen.items()
+            for number, link in selected.items()
         },
     }
 
 
-def _show_nodes(given: argparse.Namespace) -> int:
-    links = Links(given.instance)
-    shown = {
+def _show_nodes(options: argparse.Namespace) -> int:
+    links = Links(options.instance)
+    reachable_nodes = {
         node: status
         for node, status in links.nodes.items()
         if status.reachable and node != links.local
     }
-    if given.json:
-        nodes = {node: _plain_node(status) for node, status in shown.items()}
+    if options.json:
+        nodes = {node: _node_to_json(status) for node, status in reachable_nodes.items()}
         print_json({"node_id": links.local, "transport": links.transport, "reachable": nodes})
         return 0
     print(f"Local node ID {links.local}, transport {links.transport}")
-    for node, status in shown.items():
+    for node, status in reachable_nodes.items():
         flags = [name for name in ("remote", "external") if getattr(status, name)]
         print(" ".join([f"nodeid: {node} reachable", *flags]))
-        for place, link in status.links.items():
+        for link_number, link in status.links.items():
             states = [" connected"] * link.connected + [" dynconnected"] * link.dynamic
             path = "->".join(filter(None, (link.source, link.destination)))
-            kind = links.kinds[place]
-            print(f"   LINK: {place} {kind} ({path}) enabled{''.join(states)} mtu: {link.mtu}")
+            kind = links.link_transports[link_number]
+            print(
+                f"   LINK: {link_number} {kind} ({path}) enabled{''.join(states)} mtu: {link.mtu}"
+            )
         print()
     return 0
 
 
-def _plain_node(status: cfg_status.NodeStatus) -> dict[str, Any]:
+def _node_to_json(status: cfg_status.NodeStatus) -> dict[str, Any]:
     names = ("source", "destination", "connected", "mtu")
     links = {
         number: {name: getattr(link, name) for name in names}
@@ -214,7 +224,7 @@ def _plain_node(status: cfg_status.NodeStatus) -> dict[str, Any]:
 # -- commands --------------------------------------------------------------------------------------
 
 
-class Unreachable(UnisonoError):
+class ServiceUnavailableError(UnisonoError):
     """The connection to the CFG service failed."""
 
 
@@ -227,40 +237,40 @@ def _connect(instance: str | None, *, named: bool = False) -> Service:
     try:
         return Service("cfg", instance)
     except ClusterError as error:
-        shown = error_name(error) if named else error_number(error)
-        text = f"Could not initialize corosync configuration API error {shown}"
-        raise Unreachable(text) from error
+        detail = error_name(error) if named else error_number(error)
+        text = f"Could not initialize corosync configuration API error {detail}"
+        raise ServiceUnavailableError(text) from error
 
 
-def _reload(given: argparse.Namespace) -> int:
-    _tell(given, "Reloading corosync.conf...")
+def _reload(options: argparse.Namespace) -> int:
+    _log(options, "Reloading corosync.conf...")
     request = qb.encode_request(cfg.Request.RELOAD_CONFIG)
-    if status := _order(given, request, "Could not reload configuration."):
+    if status := _send_command(options, request, "Could not reload configuration."):
         return status
-    _tell(given, "Done")
+    _log(options, "Done")
     return 0
 
 
-def _reopen(given: argparse.Namespace) -> int:
+def _reopen(options: argparse.Namespace) -> int:
     request = qb.encode_request(cfg.Request.REOPEN_LOG_FILES)
-    return _order(given, request, "Could not reopen corosync logging files.")
+    return _send_command(options, request, "Could not reopen corosync logging files.")
 
 
-def _order(given: argparse.Namespace, request: bytes, complaint: str) -> int:
+def _send_command(options: argparse.Namespace, request: bytes, error_message: str) -> int:
     """Send a request and return the exit status: 0, or the cs_error_t value on failure."""
-    with _connect(given.instance, named=True) as service:
+    with _connect(options.instance, named=True) as service:
         try:
             service.order(request, VOTE_SECONDS_MAX)
         except ClusterError as error:
-            fail(f"{complaint} Error {error_name(error)}")
+            fail(f"{error_message} Error {error_name(error)}")
             return error_number(error)
     return 0
 
 
-def _shut_down(given: argparse.Namespace) -> int:
-    flag = cfg.ShutdownFlag.REGARDLESS if given.force else cfg.ShutdownFlag.REQUEST
-    with _connect(given.instance) as service:
-        _tell(given, "Shutting down corosync")
+def _shut_down(options: argparse.Namespace) -> int:
+    flag = cfg.ShutdownFlag.REGARDLESS if options.force else cfg.ShutdownFlag.REQUEST
+    with _connect(options.instance) as service:
+        _log(options, "Shutting down corosync")
         request = cfg.encode_tryshutdown(flag)
         try:
             insist(lambda: service.order(request, VOTE_SECONDS_MAX), SHUTDOWN_ATTEMPTS_MAX)
@@ -269,32 +279,32 @@ def _shut_down(given: argparse.Namespace) -> int:
     return 0
 
 
-def _kill(given: argparse.Namespace) -> int:
-    _tell(given, f"Killing node {given.node}")
-    with _connect(given.instance) as service:
+def _kill(options: argparse.Namespace) -> int:
+    _log(options, f"Killing node {options.node}")
+    with _connect(options.instance) as service:
         try:
-            service.order(cfg.encode_killnode(given.node, REASON))
+            service.order(cfg.encode_killnode(options.node, KILL_REASON))
         except ClusterError as error:
             return fail(f"Could not kill node (error = {error_name(error)})")
     return 0
 
 
-def _show_addresses(given: argparse.Namespace) -> int:
-    with _connect(given.instance) as service:
+def _show_addresses(options: argparse.Namespace) -> int:
+    with _connect(options.instance) as service:
         try:
-            addresses = node_addresses(service, given.node)
+            addresses = node_addresses(service, options.node)
         except ClusterError:
-            return fail(f"Could not get node address for nodeid {given.node}")
-    if given.json:
+            return fail(f"Could not get node address for nodeid {options.node}")
+    if options.json:
         print_json(addresses)
     else:
         print(" ".join(addresses))
     return 0
 
 
-def _tell(given: argparse.Namespace, text: str) -> None:
+def _log(options: argparse.Namespace, text: str) -> None:
     """Print a progress message, unless JSON output was requested."""
-    if not given.json:
+    if not options.json:
         print(text, flush=True)
 
 
@@ -312,12 +322,12 @@ _ACTIONS: Final[dict[str, Callable[[argparse.Namespace], int]]] = {
 def run(arguments: Sequence[str]) -> int:
     """Run the selected action and return the exit status."""
     command = parser()
-    given = command.parse_args(arguments)
-    if not given.action:
+    options = command.parse_args(arguments)
+    if not options.action:
         command.error(
             "no action specified: use -s to show the links, or --help to list all options"
         )
     try:
-        return _ACTIONS[given.action](given)
+        return _ACTIONS[options.action](options)
     except UnisonoError as error:
-        return fail(str(error), as_json=given.json)
+        return fail(str(error), as_json=options.json)

@@ -38,13 +38,13 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Replace this process with the daemon, or print the versions."""
     command = parser()
-    given = command.parse_args(arguments)
-    if given.version and given.json:
+    options = command.parse_args(arguments)
+    if options.version and options.json:
         print_json({"corosync": COMPATIBLE_VERSION, "unisono": VERSION})
         return 0
-    if given.json:
+    if options.json:
         command.error("--json requires -v")
-    if given.version:
+    if options.version:
         print(f"Compatible with Corosync Cluster Engine, version '{COMPATIBLE_VERSION}'")
         print(f"Unisono Cluster Engine {VERSION}")
         return 0

@@ -15,13 +15,13 @@ from typing import Any, Final
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cmap
 from unisono._cli.corosync.options import (
-    Choose,
-    add_shared,
+    SelectAction,
+    add_common_options,
     escape,
     fail,
+    parse_integer,
     print_json,
     tool_parser,
-    whole,
 )
 from unisono._client.key_map import TYPE_NAMES, KeyMap, Value
 from unisono._client.service import error_name, insist, naming
@@ -29,9 +29,9 @@ from unisono._runtime.cli_arguments import CommandParser
 
 ATTEMPTS_MAX: Final = 10
 """Maximum number of connection attempts, one per second, while the daemon is starting."""
-CLEARED: Final = ("knet", "ipc", "totem", "schedmiss", "all")
-EVERY_CHANGE: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
-_KINDS: Final = {
+STATS_CATEGORIES: Final = ("knet", "ipc", "totem", "schedmiss", "all")
+ALL_CHANGES: Final = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.MODIFY
+_CHANGE_NAMES: Final = {
     cmap.Track.ADD: "create",
     cmap.Track.MODIFY: "modify",
     cmap.Track.DELETE: "delete",
@@ -55,8 +55,7 @@ def parser() -> CommandParser:
         (
             "-s",
             "set",
-            "set a key: NAME TYPE VALUE; for type bin, VALUE is a file name or - for "
-            "standard input",
+            "set a key: NAME TYPE VALUE; for bin, VALUE is a file or - for stdin",
         ),
         ("-d", "delete", "delete the given keys"),
         ("-D", "delete_prefix", "delete all keys with the given prefixes"),
@@ -64,16 +63,16 @@ def parser() -> CommandParser:
         ("-T", "track_prefix", "print changes to all keys with the given prefixes"),
     ):
         add(flag, dest="action", action="store_const", const=action, help=text)
-    add("-p", dest="file", action=Choose, const="load", metavar="FILE",
+    add("-p", dest="file", action=SelectAction, const="load", metavar="FILE",
         help="apply the lines of FILE: NAME TYPE VALUE sets a key, ^NAME and ^^PREFIX delete "
             "keys")  # fmt: skip
-    add("-C", dest="cleared", action=Choose, const="clear", metavar="PART",
-        help=f"reset statistics: {', '.join(CLEARED)}")  # fmt: skip
+    add("-C", dest="stats_category", action=SelectAction, const="clear", metavar="PART",
+        help=f"reset statistics: {', '.join(STATS_CATEGORIES)}")  # fmt: skip
     add("-m", dest="map", metavar="MAP", default="icmap",
         help="map to use: icmap (default) or stats")  # fmt: skip
     add("-b", dest="binary", action="store_true", help="print binary values")
     add("-q", dest="quiet", action="store_true", help="print values only")
-    add_shared(parser)
+    add_common_options(parser)
     add(
         "keys",
         nargs="*",
@@ -86,7 +85,7 @@ def parser() -> CommandParser:
 # -- values ------------------------------------------------------------------------------------
 
 
-def show(value: Value, *, binary: bool) -> str | None:
+def format_value(value: Value, *, binary: bool) -> str | None:
     """Format a value for printing. Return None for a binary value unless `binary` is set."""
     content = value.content
     if isinstance(content, float):
@@ -98,22 +97,22 @@ def show(value: Value, *, binary: bool) -> str | None:
     return escape(content) or "*empty*"
 
 
-def line(key: str, value: Value, *, binary: bool, quiet: bool = False) -> str:
+def format_entry(key: str, value: Value, *, binary: bool, quiet: bool = False) -> str:
     """Format a key as `KEY (TYPE) = VALUE`, or only its value if `quiet` is set."""
-    shown = show(value, binary=binary or quiet)
+    formatted = format_value(value, binary=binary or quiet)
     if quiet:
-        return shown or ""
-    return f"{key} ({value.type_name})" + ("" if shown is None else f" = {shown}")
+        return formatted or ""
+    return f"{key} ({value.type_name})" + ("" if formatted is None else f" = {formatted}")
 
 
-def plain(value: Value) -> dict[str, Any]:
+def to_json(value: Value) -> dict[str, Any]:
     """Convert a value for JSON output, with binary data in hexadecimal."""
     content = value.content
-    shown = content.hex() if isinstance(content, bytes) else content
-    return {"type": value.type_name, "value": shown}
+    formatted = content.hex() if isinstance(content, bytes) else content
+    return {"type": value.type_name, "value": formatted}
 
 
-def read_value(type_name: str, text: str) -> Value:
+def parse_value(type_name: str, text: str) -> Value:
     """Parse a value from the command line. Raises UsageError if the type or value is invalid."""
     kind = TYPE_NAMES.get(type_name)
     if kind is None:
@@ -131,7 +130,7 @@ def read_value(type_name: str, text: str) -> Value:
 
 
 def _integer(text: str) -> int:
-    value = whole(text)
+    value = parse_integer(text)
     if value is None:
         raise ValueError(text)
     return value
@@ -159,56 +158,56 @@ def _read_binary(name: str) -> bytes:
 # -- actions -----------------------------------------------------------------------------------
 
 
-def _print(given: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> int:
+def _print(options: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> int:
     """Print key-value pairs and return their number."""
-    if given.json:
-        found = {key: plain(value) for key, value in pairs}
+    if options.json:
+        found = {key: to_json(value) for key, value in pairs}
         print_json(found)
         return len(found)
     count = 0
     for key, value in pairs:
         count += 1
-        print(line(key, value, binary=given.binary, quiet=given.quiet))
+        print(format_entry(key, value, binary=options.binary, quiet=options.quiet))
     return count
 
 
-def _print_prefixes(given: argparse.Namespace, keys: KeyMap) -> int:
-    found = (pair for prefix in given.keys or [""] for pair in keys.items(prefix))
-    return 0 if _print(given, found) else 1
+def _print_prefixes(options: argparse.Namespace, keys: KeyMap) -> int:
+    found = (pair for prefix in options.keys or [""] for pair in keys.items(prefix))
+    return 0 if _print(options, found) else 1
 
 
-def _get(given: argparse.Namespace, keys: KeyMap) -> int:
+def _get(options: argparse.Namespace, keys: KeyMap) -> int:
     def found() -> Iterable[tuple[str, Value]]:
-        for key in given.keys:
+        for key in options.keys:
             with naming(f"Can't get key {key}. Error "):
                 value = keys.get(key)
             yield key, value
 
-    _print(given, found())
+    _print(options, found())
     return 0
 
 
-def _set(given: argparse.Namespace, keys: KeyMap) -> int:
-    if len(given.keys) != 3:
-        few = "At least 3 parameters are expected for set"
+def _set(options: argparse.Namespace, keys: KeyMap) -> int:
+    if len(options.keys) != 3:
+        too_few_message = "At least 3 parameters are expected for set"
         return fail(
-            few
-            if len(given.keys) < 3
-            else f"-s takes exactly NAME TYPE VALUE, got {len(given.keys)} arguments"
+            too_few_message
+            if len(options.keys) < 3
+            else f"-s takes exactly NAME TYPE VALUE, got {len(options.keys)} arguments"
         )
-    write(keys, *given.keys)
+    write(keys, *options.keys)
     return 0
 
 
 def write(keys: KeyMap, key: str, type_name: str, text: str) -> None:
     """Parse `text` as a value of the named type and store it under `key`."""
-    value = read_value(type_name, text)
+    value = parse_value(type_name, text)
     with naming(f"Failed to set key {key}. Error "):
         keys.set(key, value)
 
 
-def _delete(given: argparse.Namespace, keys: KeyMap) -> int:
-    for key in given.keys:
+def _delete(options: argparse.Namespace, keys: KeyMap) -> int:
+    for key in options.keys:
         with naming(f"Can't delete key {key}. Error "):
             keys.delete(key)
     return 0
@@ -226,21 +225,21 @@ def delete_prefix(keys: KeyMap, prefix: str) -> int:
     return status
 
 
-def _delete_prefixes(given: argparse.Namespace, keys: KeyMap) -> int:
-    return max([delete_prefix(keys, prefix) for prefix in given.keys])
+def _delete_prefixes(options: argparse.Namespace, keys: KeyMap) -> int:
+    return max([delete_prefix(keys, prefix) for prefix in options.keys])
 
 
-def _load(given: argparse.Namespace, keys: KeyMap) -> int:
+def _load(options: argparse.Namespace, keys: KeyMap) -> int:
     status = 0
-    with Path(given.file).open(errors="surrogateescape") as file:
+    with Path(options.file).open(errors="surrogateescape") as file:
         for text in file:
             words = text.split(maxsplit=2)
             if words and not words[0].startswith("#"):
-                status = max(status, _obey(keys, words))
+                status = max(status, _apply_line(keys, words))
     return status
 
 
-def _obey(keys: KeyMap, words: Sequence[str]) -> int:
+def _apply_line(keys: KeyMap, words: Sequence[str]) -> int:
     """Execute one line of a `-p` file and return its exit status."""
     key = words[0]
     if key.startswith("^^"):
@@ -258,18 +257,18 @@ def _obey(keys: KeyMap, words: Sequence[str]) -> int:
     return 0
 
 
-def _clear(given: argparse.Namespace, keys: KeyMap) -> int:
-    write(keys, f"stats.clear.{given.cleared}", "u32", "1")
+def _clear(options: argparse.Namespace, keys: KeyMap) -> int:
+    write(keys, f"stats.clear.{options.stats_category}", "u32", "1")
     return 0
 
 
-def _track(given: argparse.Namespace, keys: KeyMap) -> int:
+def _track(options: argparse.Namespace, keys: KeyMap) -> int:
     """Print changes until the user enters `q` or standard input ends."""
-    extent = cmap.Track.PREFIX if given.action == "track_prefix" else cmap.Track(0)
-    for key in given.keys:
+    scope = cmap.Track.PREFIX if options.action == "track_prefix" else cmap.Track(0)
+    for key in options.keys:
         with naming("Failed to add tracking function. Error "):
-            keys.track(key, EVERY_CHANGE | extent)
-    if not given.json:
+            keys.track(key, ALL_CHANGES | scope)
+    if not options.json:
         print('Type "q" to finish', flush=True)
     poll = select.poll()
     for descriptor in (*keys.descriptors(), sys.stdin.fileno()):
@@ -277,21 +276,21 @@ def _track(given: argparse.Namespace, keys: KeyMap) -> int:
     while True:
         ready = {descriptor for descriptor, _ in poll.poll()}
         for change in keys.changes():
-            _print_change(given, change)
+            _print_change(options, change)
         sys.stdout.flush()
         if sys.stdin.fileno() in ready:
-            typed = os.read(sys.stdin.fileno(), 4096)
-            if not typed or b"\nq" in b"\n" + typed:
+            user_input = os.read(sys.stdin.fileno(), 4096)
+            if not user_input or b"\nq" in b"\n" + user_input:
                 return 0
 
 
-def _print_change(given: argparse.Namespace, change: cmap.Change) -> None:
-    key, kind = change.key.decode(errors="surrogateescape"), _KINDS[change.event]
+def _print_change(options: argparse.Namespace, change: cmap.Change) -> None:
+    key, kind = change.key.decode(errors="surrogateescape"), _CHANGE_NAMES[change.event]
     value = Value(*(change.old if change.event is cmap.Track.DELETE else change.new))
-    if given.json:
-        print_json({"change": kind, "key": key, **plain(value)}, indent=None)
+    if options.json:
+        print_json({"change": kind, "key": key, **to_json(value)}, indent=None)
     else:
-        print(f"{kind}> {line(key, value, binary=given.binary, quiet=given.quiet)}")
+        print(f"{kind}> {format_entry(key, value, binary=options.binary, quiet=options.quiet)}")
 
 
 _ACTIONS: Final[dict[str, Callable[[argparse.Namespace, KeyMap], int]]] = {
@@ -307,29 +306,29 @@ _ACTIONS: Final[dict[str, Callable[[argparse.Namespace, KeyMap], int]]] = {
 }
 
 
-def _which_map(given: argparse.Namespace) -> cmap.Map:
-    if given.action == "clear":
-        if given.cleared not in CLEARED:
+def _select_map(options: argparse.Namespace) -> cmap.Map:
+    if options.action == "clear":
+        if options.stats_category not in STATS_CATEGORIES:
             raise UsageError(
                 "argument to -C should be 'knet', 'totem', 'ipc', 'schedmiss' or 'all'"
             )
         return cmap.Map.STATS
     maps = {"icmap": cmap.Map.ICMAP, "default": cmap.Map.ICMAP, "stats": cmap.Map.STATS}
-    if given.map not in maps:
+    if options.map not in maps:
         raise UsageError("invalid map name, must be 'default', 'icmap' or 'stats'")
-    return maps[given.map]
+    return maps[options.map]
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run the selected action and return the exit status."""
-    given = parser().parse_intermixed_args(arguments)
-    if not given.keys and given.action not in {"print", "load", "clear"}:
+    options = parser().parse_intermixed_args(arguments)
+    if not options.keys and options.action not in {"print", "load", "clear"}:
         return fail("Expected key after options")
     try:
-        which = _which_map(given)
+        selected_map = _select_map(options)
         with naming("Failed to initialize the cmap API. Error "):
-            keys = insist(lambda: KeyMap(given.instance, which), ATTEMPTS_MAX)
+            keys = insist(lambda: KeyMap(options.instance, selected_map), ATTEMPTS_MAX)
         with keys:
-            return _ACTIONS[given.action](given, keys)
+            return _ACTIONS[options.action](options, keys)
     except UnisonoError as error:
-        return fail(str(error), as_json=given.json)
+        return fail(str(error), as_json=options.json)

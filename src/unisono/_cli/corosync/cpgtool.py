@@ -11,7 +11,7 @@ from typing import Any
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cpg
 from unisono._cli.corosync.nodelist import node_addresses
-from unisono._cli.corosync.options import add_shared, escape, fail, print_json, tool_parser
+from unisono._cli.corosync.options import add_common_options, escape, fail, print_json, tool_parser
 from unisono._client.service import Service, check, error_number
 from unisono._runtime.cli_arguments import CommandParser
 
@@ -30,18 +30,18 @@ def parser() -> CommandParser:
         help="separate fields with CHARACTER and print one process per line")  # fmt: skip
     add("-e", dest="raw", action="store_true", help="do not escape group names")
     add("-n", dest="names_only", action="store_true", help="show only group names")
-    add_shared(parser)
+    add_common_options(parser)
     return parser
 
 
-def processes(service: Service, kind: cpg.IterationType) -> Iterator[cpg.IterationReply]:
+def iter_processes(service: Service, kind: cpg.IterationType) -> Iterator[cpg.IterationReply]:
     """Yield all processes, ordered by group, or one entry per group for NAME_ONLY.
 
     Raises:
         ClusterError: If the daemon fails the iteration.
     """
-    begin = cpg.encode_iteration_initialize(kind)
-    handle = service.ask(begin, cpg.decode_iteration_initialize_reply)
+    request = cpg.encode_iteration_initialize(kind)
+    handle = service.ask(request, cpg.decode_iteration_initialize_reply)
     while True:
         reply = cpg.decode_iteration_next_reply(service.call(cpg.encode_iteration_next(handle)))
         if reply.error == CsError.NO_SECTIONS:
@@ -50,51 +50,54 @@ def processes(service: Service, kind: cpg.IterationType) -> Iterator[cpg.Iterati
         yield reply
 
 
-def _show(given: argparse.Namespace, found: list[cpg.IterationReply], service: Service) -> None:
-    name = (lambda raw: raw.decode(errors="replace")) if given.raw else escape
-    between = given.delimiter[:1]
-    if given.names_only:
-        names = [name(each.name) + (between or "\n") for each in found]
-        print("".join(names), end="\n" if between else "")
-    elif between:
-        print(between.join(("GRP_NAME", "PID", "NODEID")))
-        for each in found:
-            print(between.join((name(each.name), str(each.pid), str(each.node_id))))
+def _show(options: argparse.Namespace, entries: list[cpg.IterationReply], service: Service) -> None:
+    name = (lambda raw: raw.decode(errors="replace")) if options.raw else escape
+    separator = options.delimiter[:1]
+    if options.names_only:
+        names = [name(entry.name) + (separator or "\n") for entry in entries]
+        print("".join(names), end="\n" if separator else "")
+    elif separator:
+        print(separator.join(("GRP_NAME", "PID", "NODEID")))
+        for entry in entries:
+            print(separator.join((name(entry.name), str(entry.pid), str(entry.node_id))))
     else:
-        nodes = {each.node_id for each in found}
+        nodes = {entry.node_id for entry in entries}
         addresses = {node: " ".join(node_addresses(service, node)) for node in nodes}
         print(f"Group Name\t{'PID':>10}\t{'Node ID':>10}")
-        for group, members in groupby(found, lambda each: each.name):
+        for group, members in groupby(entries, lambda entry: entry.name):
             print(name(group))
-            for each in members:
-                print(f"\t\t{each.pid:>10}\t{each.node_id:>10} ({addresses[each.node_id]})")
+            for entry in members:
+                print(f"\t\t{entry.pid:>10}\t{entry.node_id:>10} ({addresses[entry.node_id]})")
 
 
-def _plain(found: list[cpg.IterationReply], *, names_only: bool) -> list[dict[str, Any]]:
+def _to_json(entries: list[cpg.IterationReply], *, names_only: bool) -> list[dict[str, Any]]:
     groups = []
-    for group, members in groupby(found, lambda each: each.name):
-        listed = [{"node_id": each.node_id, "pid": each.pid} for each in members]
-        named: dict[str, Any] = {"name": escape(group)}
-        groups.append(named if names_only else {**named, "members": listed})
+    for group, members in groupby(entries, lambda entry: entry.name):
+        processes = [{"node_id": entry.node_id, "pid": entry.pid} for entry in members]
+        group_json: dict[str, Any] = {"name": escape(group)}
+        groups.append(group_json if names_only else {**group_json, "members": processes})
     return groups
 
 
 def run(arguments: Sequence[str]) -> int:
     """List the groups and return the exit status."""
-    given = parser().parse_args(arguments)
-    kind = cpg.IterationType.NAME_ONLY if given.names_only else cpg.IterationType.ALL
+    options = parser().parse_args(arguments)
+    kind = cpg.IterationType.NAME_ONLY if options.names_only else cpg.IterationType.ALL
     try:
-        with _connect("cpg", given.instance) as groups, _connect("cfg", given.instance) as nodes:
+        with (
+            _connect("cpg", options.instance) as groups,
+            _connect("cfg", options.instance) as nodes,
+        ):
             try:
-                found = list(processes(groups, kind))
+                entries = list(iter_processes(groups, kind))
             except ClusterError as error:
                 return fail(f"cpg iteration error {error_number(error)}")
-            if given.json:
-                print_json(_plain(found, names_only=given.names_only))
+            if options.json:
+                print_json(_to_json(entries, names_only=options.names_only))
             else:
-                _show(given, found, nodes)
+                _show(options, entries, nodes)
     except UnisonoError as error:
-        return fail(str(error), as_json=given.json)
+        return fail(str(error), as_json=options.json)
     return 0
 
 

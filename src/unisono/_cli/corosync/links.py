@@ -45,36 +45,36 @@ def link(path: Path, program: Path) -> str:
             return "already exists"
         if target.name not in PROGRAMS.values():
             raise UsageError(f"{path} is a link to {target}: not replaced; {_HINT}")
-        draft = path.with_name(f".{path.name}.{os.getpid()}")
-        draft.symlink_to(program)
-        draft.replace(path)
+        temporary = path.with_name(f".{path.name}.{os.getpid()}")
+        temporary.symlink_to(program)
+        temporary.replace(path)
         return f"replaced (pointed to {target})"
     if path.exists():
         raise UsageError(f"{path} exists and is not a symlink: not replaced; {_HINT}")
     path.symlink_to(program)
-    return "made"
+    return "created"
 
 
 def run(arguments: Sequence[str]) -> int:
     """Create the links and return the exit status."""
-    given = parser().parse_args(arguments)
-    if not given.directory.is_dir():
-        return fail(f"unisono link-tools: {given.directory} is not a directory")
-    if unknown := [name for name in given.names if name not in PROGRAMS]:
+    options = parser().parse_args(arguments)
+    if not options.directory.is_dir():
+        return fail(f"unisono link-tools: {options.directory} is not a directory")
+    if unknown := [name for name in options.names if name not in PROGRAMS]:
         return fail(
             f"unisono link-tools: unknown tool {unknown[0]!r}: expected one of "
             f"{', '.join(PROGRAMS)}"
         )
     status = 0
-    for name, wanted in PROGRAMS.items():
-        if given.names and name not in given.names:
+    for name, program_name in PROGRAMS.items():
+        if options.names and name not in options.names:
             continue
-        program = find_program(wanted)
+        program = find_program(program_name)
         if program is None:
-            status = fail(f"unisono link-tools: {wanted} is not installed")
+            status = fail(f"unisono link-tools: {program_name} is not installed")
             continue
         try:
-            print(f"{given.directory / name}: {link(given.directory / name, Path(program))}")
+            print(f"{options.directory / name}: {link(options.directory / name, Path(program))}")
         except UnisonoError as error:
             status = fail(f"unisono link-tools: {error}")
     return status

@@ -18,9 +18,9 @@ from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cfg, cmap, quorum
-from unisono._cli.corosync.cmapctl import show
+from unisono._cli.corosync.cmapctl import format_value
 from unisono._cli.corosync.nodelist import node_name
-from unisono._cli.corosync.options import add_shared, fail, print_json, tool_parser
+from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._client.key_map import KeyMap, Value
 from unisono._client.service import Service, error_name
 from unisono._linux.notify import Notifier
@@ -30,7 +30,7 @@ MEMBER: Final = re.compile(r"runtime\.members\.(\d+)\.status")
 CONNECTION: Final = re.compile(r"stats\.ipcs\.service\d+\.(\d+)\.([^.]+)\.procname")
 LINK: Final = re.compile(r"stats\.knet\.node(\d+)\.link(\d+)\.connected")
 _ADDRESS: Final = re.compile(r"ip\(([^)]*)\)\s*$")
-_ELSEWHERE: Final = "use Debian's corosync-notifyd, which also works with unisonod"
+_UNSUPPORTED_HINT: Final = "use Debian's corosync-notifyd, which also works with unisonod"
 
 
 def parser() -> CommandParser:
@@ -55,11 +55,11 @@ def parser() -> CommandParser:
     add("-m", dest="manager", metavar="ADDRESS", help="not supported: the SNMP manager")
     add("-c", dest="community", metavar="NAME", help="not supported: the SNMP community")
     add("-d", dest="dbus", action="store_true", help="not supported: D-Bus signals")
-    add_shared(parser)
+    add_common_options(parser)
     return parser
 
 
-class Changes:
+class EventMonitor:
     """Subscriptions to the daemon's events, which are converted to log messages."""
 
     def __init__(self, instance: str | None, *, numeric: bool) -> None:
@@ -74,24 +74,24 @@ class Changes:
         self._local = f"{socket.gethostname()}[{local}]"
         self._quorate = False
         self.sources: dict[int, Callable[[], Iterator[str]]] = {
-            descriptor: tell
-            for service, tell in (
-                (self._keys, self._members),
-                (self._statistics, self._connections),
-                (self._quorum, self._verdicts),
+            descriptor: handler
+            for service, handler in (
+                (self._keys, self._member_events),
+                (self._statistics, self._connection_events),
+                (self._quorum, self._quorum_events),
             )
             for descriptor in service.descriptors()
         }
         """The handler for each descriptor. It reads the pending events and yields their messages.
         """
 
-    def begin(self) -> Iterator[str]:
-        """Subscribe to events, and yield a warning for each type that the daemon does not support."""
-        both = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.PREFIX
-        self._keys.track("runtime.members.", both | cmap.Track.MODIFY)
+    def subscribe(self) -> Iterator[str]:
+        """Subscribe to events, and yield a warning for each type the daemon does not support."""
+        add_or_delete = cmap.Track.ADD | cmap.Track.DELETE | cmap.Track.PREFIX
+        self._keys.track("runtime.members.", add_or_delete | cmap.Track.MODIFY)
         for prefix, name in (("stats.ipcs.", "local connections"), ("stats.knet.", "links")):
             try:
-                self._statistics.track(prefix, both)
+                self._statistics.track(prefix, add_or_delete)
             except ClusterError as error:
                 yield f"this daemon does not report {name}: {error_name(error)}"
         for key in list(self._statistics.keys("stats.knet.")):
@@ -99,46 +99,46 @@ class Changes:
                 self._statistics.track(key, cmap.Track.MODIFY)
         self._quorum.order(quorum.encode_trackstart(quorum.TRACK_CHANGES))
 
-    def _members(self) -> Iterator[str]:
+    def _member_events(self) -> Iterator[str]:
         for change in self._keys.changes():
-            found = MEMBER.fullmatch(change.key.decode(errors="replace"))
-            if found is None or change.event is cmap.Track.DELETE:
+            match = MEMBER.fullmatch(change.key.decode(errors="replace"))
+            if match is None or change.event is cmap.Track.DELETE:
                 continue
-            node = int(found[1])
+            node = int(match[1])
             address = _ADDRESS.search(self._lookups.text(f"runtime.members.{node}.ip") or "")
-            shown = address[1] if address else "unknown"
-            state = show(Value(*change.new), binary=True)
+            host = address[1] if address else "unknown"
+            state = format_value(Value(*change.new), binary=True)
             name = None if self._numeric else node_name(self._lookups, node)
-            yield f"{name or shown}[{node}] ip:{shown} {state}"
+            yield f"{name or host}[{node}] ip:{host} {state}"
 
-    def _connections(self) -> Iterator[str]:
+    def _connection_events(self) -> Iterator[str]:
         for change in self._statistics.changes():
             key = change.key.decode(errors="replace")
             is_new = change.event is cmap.Track.ADD
-            if found := CONNECTION.fullmatch(key):
-                program = show(Value(*(change.new if is_new else change.old)), binary=True)
-                what = "connected to" if is_new else "disconnected from"
-                yield f"{self._local} {found[2]}.{found[1]}.{program} is now {what} corosync"
-            elif found := LINK.fullmatch(key):
+            if match := CONNECTION.fullmatch(key):
+                program = format_value(Value(*(change.new if is_new else change.old)), binary=True)
+                transition = "connected to" if is_new else "disconnected from"
+                yield f"{self._local} {match[2]}.{match[1]}.{program} is now {transition} corosync"
+            elif match := LINK.fullmatch(key):
                 if is_new:
                     self._statistics.track(key, cmap.Track.MODIFY)
                 elif change.event is cmap.Track.MODIFY:
                     state = "operational" if cmap.decode_value(*change.new) else "disconnected"
-                    yield f"{self._local} link {found[2]} to node {found[1]} is now {state}"
+                    yield f"{self._local} link {match[2]} to node {match[1]} is now {state}"
 
-    def _verdicts(self) -> Iterator[str]:
-        while (said := self._quorum.read_event()) is not None:
-            quorate = quorum.decode_notification(said).quorate
+    def _quorum_events(self) -> Iterator[str]:
+        while (message := self._quorum.read_event()) is not None:
+            quorate = quorum.decode_notification(message).quorate
             if quorate != self._quorate:
                 self._quorate = quorate
                 yield f"{self._local} {'is now quorate' if quorate else 'has lost quorum'}"
 
 
-def _follow(given: argparse.Namespace) -> NoReturn:
+def _follow(options: argparse.Namespace) -> NoReturn:
     """Log events until a signal arrives or the connection is lost."""
-    changes = Changes(given.instance, numeric=given.numeric)
-    for lack in changes.begin():
-        print(f"corosync-notifyd: {lack}", file=sys.stderr)
+    changes = EventMonitor(options.instance, numeric=options.numeric)
+    for warning in changes.subscribe():
+        print(f"corosync-notifyd: {warning}", file=sys.stderr)
     Notifier(os.environ).ready("Monitoring cluster events")
     poll = select.poll()
     for descriptor in changes.sources:
@@ -147,27 +147,27 @@ def _follow(given: argparse.Namespace) -> NoReturn:
     while True:
         for descriptor in ready:
             for text in changes.sources[descriptor]():
-                _tell(given, text)
+                _log(options, text)
         ready = [descriptor for descriptor, _ in poll.poll()]
 
 
-def _tell(given: argparse.Namespace, text: str) -> None:
+def _log(options: argparse.Namespace, text: str) -> None:
     syslog.syslog(syslog.LOG_NOTICE, text)
-    if given.json:
+    if options.json:
         print_json({"time": time.time(), "text": text}, indent=None)
-    elif given.output:
+    elif options.output:
         print(f"[notice] {text}", flush=True)
 
 
-def _check(given: argparse.Namespace) -> None:
+def _check(options: argparse.Namespace) -> None:
     """Raise UsageError if the options are unsupported or incomplete."""
-    if given.snmp or given.manager or given.community:
-        raise UsageError(f"corosync-notifyd: SNMP traps are not supported: {_ELSEWHERE}")
-    if given.dbus:
-        raise UsageError(f"corosync-notifyd: D-Bus signals are not supported: {_ELSEWHERE}")
-    if not (given.log or given.output or given.json):
+    if options.snmp or options.manager or options.community:
+        raise UsageError(f"corosync-notifyd: SNMP traps are not supported: {_UNSUPPORTED_HINT}")
+    if options.dbus:
+        raise UsageError(f"corosync-notifyd: D-Bus signals are not supported: {_UNSUPPORTED_HINT}")
+    if not (options.log or options.output or options.json):
         raise UsageError("corosync-notifyd: no output selected: use -l (syslog) or -o (stdout)")
-    if not given.foreground:
+    if not options.foreground:
         raise UsageError(
             "corosync-notifyd: background mode is not supported: use -f and run it under systemd"
         )
@@ -175,12 +175,12 @@ def _check(given: argparse.Namespace) -> None:
 
 def run(arguments: Sequence[str]) -> int:
     """Log events until interrupted, and return the exit status."""
-    given = parser().parse_args(arguments)
+    options = parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        _check(given)
+        _check(options)
         syslog.openlog("corosync-notifyd", syslog.LOG_PID, syslog.LOG_DAEMON)
-        _follow(given)
+        _follow(options)
     except UnisonoError as error:
         return fail(str(error))
     except KeyboardInterrupt:

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 
-_WHOLE: Final = re.compile(r"[+-]?[0-9]+")
+_INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 
 
-class Choose(argparse.Action):
-    """An argparse action that selects `const` as the tool's action and stores the option's value."""
+class SelectAction(argparse.Action):
+    """An option that selects `const` as the tool's action and stores its own value."""
 
     def __call__(
         self,
@@ -40,7 +40,7 @@ def tool_parser(
     return parser
 
 
-def add_shared(parser: CommandParser) -> None:
+def add_common_options(parser: CommandParser) -> None:
     """Add `--json` and `--instance`, which the original tools do not have."""
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument(
@@ -51,21 +51,21 @@ def add_shared(parser: CommandParser) -> None:
     )
 
 
-def whole(text: str) -> int | None:
+def parse_integer(text: str) -> int | None:
     """Parse a decimal integer strictly. Return None if `text` contains anything else."""
-    return int(text) if _WHOLE.fullmatch(text) else None
+    return int(text) if _INTEGER.fullmatch(text) else None
 
 
-def number(low: int, high: int, complaint: str) -> Callable[[str], int]:
+def integer_type(low: int, high: int, error_message: str) -> Callable[[str], int]:
     """Return an argparse type for an integer from `low` to `high`.
 
     On invalid input it prints `error_message` verbatim and exits, as the original tools do.
     """
 
     def read(text: str) -> int:
-        value = whole(text)
+        value = parse_integer(text)
         if value is None or not low <= value <= high:
-            fail(complaint)
+            fail(error_message)
             raise SystemExit(EXIT_FAILED)
         return value
 

@@ -44,7 +44,7 @@ class QuorumView:
     nodes: list[Node]
 
     @property
-    def own(self) -> votequorum.Info | None:
+    def local_info(self) -> votequorum.Info | None:
         """The vote information of the local node, or None without votequorum."""
         return next((node.info for node in self.nodes if node.node_id == self.local), None)
 
@@ -55,16 +55,16 @@ class QuorumServices:
     def __init__(self, instance: str | None) -> None:
         """Connect to the services. Raises UsageError with the exact messages that pcs parses."""
         with ExitStack() as stack:
-            with _needing("Cannot initialize CMAP service"):
+            with _fail_with("Cannot initialize CMAP service"):
                 self._keys = stack.enter_context(KeyMap(instance))
-            with _needing("Cannot initialize QUORUM service"):
+            with _fail_with("Cannot initialize QUORUM service"):
                 self._quorum = stack.enter_context(Service("quorum", instance))
-            with _needing("Cannot initialise CFG service"):
+            with _fail_with("Cannot initialise CFG service"):
                 self.cfg = stack.enter_context(Service("cfg", instance))
             self._provider = self._keys.text("quorum.provider")
             self.votes: Service | None = None
             if self._provider == VOTES_PROVIDER:
-                with _needing("Cannot initialise VOTEQUORUM service"):
+                with _fail_with("Cannot initialise VOTEQUORUM service"):
                     self.votes = stack.enter_context(Service("votequorum", instance))
             self.local = self.cfg.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
             self._stack = stack.pop_all()
@@ -75,20 +75,23 @@ class QuorumServices:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def views(self, *, follow: bool = False, addresses: "Addresses") -> Iterator[QuorumView]:
+    def views(self, *, follow: bool = False, addresses: "AddressFormat") -> Iterator[QuorumView]:
         """Yield the current view and, if `follow` is set, a new one after every change."""
         self._quorum.ask(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
         flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
         self._quorum.order(quorum.encode_trackstart(flags))
         while True:
-            said = self._quorum.await_event(inf if follow else CALL_SECONDS_MAX)
-            if qb.message_id(said) != quorum.Response.V1_QUORUM:
+            message = self._quorum.await_event(inf if follow else CALL_SECONDS_MAX)
+            if qb.message_id(message) != quorum.Response.V1_QUORUM:
                 continue
-            verdict = quorum.decode_v1_quorum(said)
+            notification = quorum.decode_v1_quorum(message)
             nodes = [
-                Node(node, self._name(node, addresses), self.info(node)) for node in verdict.nodes
+                Node(node, self._name(node, addresses), self.info(node))
+                for node in notification.nodes
             ]
-            yield QuorumView(self._provider, self.local, verdict.quorate, verdict.ring, nodes)
+            yield QuorumView(
+                self._provider, self.local, notification.quorate, notification.ring, nodes
+            )
             if not follow:
                 return
 
@@ -99,7 +102,7 @@ class QuorumServices:
         with naming(f"Unable to get node {node} info: "):
             return self.votes.ask(votequorum.encode_getinfo(node), votequorum.decode_getinfo_reply)
 
-    def _name(self, node: int, addresses: "Addresses") -> str:
+    def _name(self, node: int, addresses: "AddressFormat") -> str:
         """Return the display name of a node.
 
         Its nodelist name takes the place of the first address.
@@ -108,17 +111,17 @@ class QuorumServices:
             found = node_addresses(self.cfg, node)
         known = None if addresses.numeric else node_name(self._keys, node)
         shown = [known or addresses.show(found[0])] if found or known else []
-        if addresses.every:
+        if addresses.show_all:
             shown += map(addresses.show, found[1:])
         return ", ".join(shown)
 
 
-class Addresses:
+class AddressFormat:
     """Address display options: numeric or resolved, and the first address or all of them."""
 
-    def __init__(self, *, numeric: bool = False, every: bool = False) -> None:
+    def __init__(self, *, numeric: bool = False, show_all: bool = False) -> None:
         self.numeric = numeric
-        self.every = every
+        self.show_all = show_all
 
     def show(self, address: str) -> str:
         """Format an address, falling back to the numeric form if it cannot be resolved."""
@@ -129,7 +132,7 @@ class Addresses:
 
 
 @contextmanager
-def _needing(text: str) -> Iterator[None]:
+def _fail_with(text: str) -> Iterator[None]:
     """Convert a ClusterError raised inside the block to a UsageError with the given text."""
     try:
         yield

@@ -15,16 +15,16 @@ from unisono._base.version import VERSION
 from unisono._base.wire.ipc import votequorum
 from unisono._base.wire.ipc.votequorum import InfoFlag
 from unisono._cli.corosync.options import (
-    Choose,
-    add_shared,
+    SelectAction,
+    add_common_options,
     fail,
-    number,
+    integer_type,
     print_json,
     tool_parser,
 )
 from unisono._cli.corosync.quorum_view import (
     VOTES_PROVIDER,
-    Addresses,
+    AddressFormat,
     Node,
     QuorumServices,
     QuorumView,
@@ -34,11 +34,13 @@ from unisono._runtime.cli_arguments import CommandParser
 
 EXIT_NOT_QUORATE: Final = 2
 VOTES_MAX: Final = 0x7FFF_FFFF
-_EXPECTED: Final = number(
+_EXPECTED: Final = integer_type(
     1, VOTES_MAX, "New expected votes value was not valid, try a positive number"
 )
-_VOTES: Final = number(0, VOTES_MAX, "New votes value was not valid, try a positive number or zero")
-_NODE: Final = number(1, U32_MAX, "The nodeid was not valid, try a positive number")
+_VOTES: Final = integer_type(
+    0, VOTES_MAX, "New votes value was not valid, try a positive number or zero"
+)
+_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
 _FLAGS: Final = {
     InfoFlag.TWO_NODE: "2Node",
     InfoFlag.QUORATE: "Quorate",
@@ -48,7 +50,7 @@ _FLAGS: Final = {
     InfoFlag.ALLOW_DOWNSCALE: "AllowDownscale",
     InfoFlag.QDEVICE_REGISTERED: "Qdevice",
 }
-_ORDERS: Final[dict[str, Callable[[Node], Any] | None]] = {
+_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
     "a": None,
     "i": lambda node: node.node_id,
     "n": lambda node: node.name,
@@ -78,9 +80,9 @@ def parser() -> CommandParser:
         ("-V", "version", "print the version"),
     ):
         add(flag, dest="action", action="store_const", const=action, help=text)
-    add("-e", dest="expected", action=Choose, const="expect", type=_EXPECTED, metavar="VOTES",
+    add("-e", dest="expected", action=SelectAction, const="expect", type=_EXPECTED, metavar="VOTES",
         help="change the expected votes of the cluster")  # fmt: skip
-    add("-v", dest="votes", action=Choose, const="vote", type=_VOTES, metavar="VOTES",
+    add("-v", dest="votes", action=SelectAction, const="vote", type=_VOTES, metavar="VOTES",
         help="change the votes of a node")  # fmt: skip
     add(
         "-n",
@@ -89,64 +91,68 @@ def parser() -> CommandParser:
         metavar="NODEID",
         help="with -v: node to change (default: the local node)",
     )
-    add("-a", dest="every", action="store_true", help="show all addresses of each node")
+    add("-a", dest="show_all", action="store_true", help="show all addresses of each node")
     add("-i", dest="numeric", action="store_true", help="show addresses instead of names")
     add("-p", dest="parsable", action="store_true", help="always show the Qdevice column")
     add("-H", dest="hexadecimal", action="store_true", help="show node IDs in hexadecimal")
     add("-o", dest="order", metavar="ORDER", default="a",
         help="sort nodes by address (a, the default), node ID (i) or name (n)")  # fmt: skip
-    add_shared(parser)
+    add_common_options(parser)
     return parser
 
 
 # -- text --------------------------------------------------------------------------------------
 
 
-def describe(view: QuorumView, given: argparse.Namespace) -> Iterator[str]:
+def describe(view: QuorumView, options: argparse.Namespace) -> Iterator[str]:
     """Yield the lines of the `-s` output."""
-    own = view.own
+    local_info = view.local_info
     yield from _heading("Quorum information")
     yield _row("Date", time.ctime())
     yield _row("Quorum provider", view.provider or "Not configured")
     yield _row("Nodes", len(view.nodes))
-    yield _row("Node ID", _node_id(view.local, given).strip())
+    yield _row("Node ID", _node_id(view.local, options).strip())
     rep, seq = view.ring
-    yield _row("Ring ID", f"{rep}.{seq:x}" if own else f"{seq:x}")
+    yield _row("Ring ID", f"{rep}.{seq:x}" if local_info else f"{seq:x}")
     yield _row("Quorate", "Yes" if view.quorate else "No")
-    if own is not None:
+    if local_info is not None:
         yield ""
         yield from _heading("Votequorum information")
-        yield _row("Expected votes", own.expected_votes)
-        yield _row("Highest expected", own.highest_expected)
-        yield _row("Total votes", own.total_votes)
-        blocked = " " if own.flags & InfoFlag.QUORATE else "Activity blocked"
-        yield _row("Quorum", f"{own.quorum} {blocked}")
-        yield _row("Flags", "".join(f"{name} " for name in flag_names(own)))
-    yield from describe_nodes(view, given)
+        yield _row("Expected votes", local_info.expected_votes)
+        yield _row("Highest expected", local_info.highest_expected)
+        yield _row("Total votes", local_info.total_votes)
+        blocked = " " if local_info.flags & InfoFlag.QUORATE else "Activity blocked"
+        yield _row("Quorum", f"{local_info.quorum} {blocked}")
+        yield _row("Flags", "".join(f"{name} " for name in flag_names(local_info)))
+    yield from describe_nodes(view, options)
 
 
-def describe_nodes(view: QuorumView, given: argparse.Namespace) -> Iterator[str]:
+def describe_nodes(view: QuorumView, options: argparse.Namespace) -> Iterator[str]:
     """Yield the lines of the membership table."""
-    has_votes = view.own is not None
+    has_votes = view.local_info is not None
     devices = [node.info for node in view.nodes if node.info and _has_device(node.info)]
-    has_column = has_votes and (bool(devices) or given.parsable)
+    has_column = has_votes and (bool(devices) or options.parsable)
     names = ["Nodeid", *["Votes"] * has_votes, *["Qdevice"] * has_column]
     yield ""
     yield from _heading("Membership information")
     yield "".join(f"{name:>10} " for name in names) + "Name"
-    for node in in_order(view.nodes, given.order):
-        cells = [_node_id(node.node_id, given)]
+    for node in sort_nodes(view.nodes, options.order):
+        cells = [_node_id(node.node_id, options)]
         if node.info:
             cells += [str(node.info.votes), *[_device_state(node.info)] * has_column]
-        mark = " (local)" if node.node_id == view.local else ""
-        yield "".join(f"{cell:>10} " for cell in cells) + node.name + mark
-    if devices and view.own:
-        yield _device_row(view.own if _has_device(view.own) else devices[0], view.own, given)
+        local_marker = " (local)" if node.node_id == view.local else ""
+        yield "".join(f"{cell:>10} " for cell in cells) + node.name + local_marker
+    if devices and view.local_info:
+        yield _device_row(
+            view.local_info if _has_device(view.local_info) else devices[0],
+            view.local_info,
+            options,
+        )
 
 
-def in_order(nodes: Sequence[Node], order: str) -> list[Node]:
+def sort_nodes(nodes: Sequence[Node], order: str) -> list[Node]:
     """Sort nodes for the `-o` option. The daemon already lists them by address."""
-    key = _ORDERS[order]
+    key = _SORT_KEYS[order]
     return list(nodes) if key is None else sorted(nodes, key=key)
 
 
@@ -164,8 +170,8 @@ def _row(label: str, value: object) -> str:
     return f"{label + ':':<18}{value}"
 
 
-def _node_id(node: int, given: argparse.Namespace) -> str:
-    return f"0x{node:08x}" if given.hexadecimal else str(node)
+def _node_id(node: int, options: argparse.Namespace) -> str:
+    return f"0x{node:08x}" if options.hexadecimal else str(node)
 
 
 def _has_device(info: votequorum.Info) -> bool:
@@ -185,26 +191,30 @@ def _device_state(info: votequorum.Info) -> str:
     )
 
 
-def _device_row(info: votequorum.Info, own: votequorum.Info, given: argparse.Namespace) -> str:
+def _device_row(
+    info: votequorum.Info, local_info: votequorum.Info, options: argparse.Namespace
+) -> str:
     """Format the quorum device's row, with the votes that it casts for the local node."""
-    casts = bool(own.flags & InfoFlag.QDEVICE_CAST_VOTE)
-    votes = info.device_votes if casts else 0
+    casts_vote = bool(local_info.flags & InfoFlag.QDEVICE_CAST_VOTE)
+    votes = info.device_votes if casts_vote else 0
     name = info.device_name.decode(errors="replace")
-    left = "" if casts else f" (votes {info.device_votes})"
-    return f"{_node_id(0, given):>10} {votes:>10} {'':10} {name}{left}"
+    withheld_note = "" if casts_vote else f" (votes {info.device_votes})"
+    return f"{_node_id(0, options):>10} {votes:>10} {'':10} {name}{withheld_note}"
 
 
-def plain(view: QuorumView, order: str) -> dict[str, Any]:
+def to_json(view: QuorumView, order: str) -> dict[str, Any]:
     """Convert a view for JSON output."""
-    own = view.own
+    local_info = view.local_info
     names = ("expected_votes", "highest_expected", "total_votes", "quorum")
-    votes = own and {name: getattr(own, name) for name in names} | {"flags": flag_names(own)}
+    votes = local_info and {name: getattr(local_info, name) for name in names} | {
+        "flags": flag_names(local_info)
+    }
     nodes = []
-    for node in in_order(view.nodes, order):
-        facts: dict[str, Any] = {"node_id": node.node_id, "name": node.name}
+    for node in sort_nodes(view.nodes, order):
+        fields: dict[str, Any] = {"node_id": node.node_id, "name": node.name}
         if node.info:
-            facts |= {"votes": node.info.votes, "device": _device_state(node.info)}
-        nodes.append(facts)
+            fields |= {"votes": node.info.votes, "device": _device_state(node.info)}
+        nodes.append(fields)
     return {
         "provider": view.provider,
         "node_id": view.local,
@@ -218,31 +228,31 @@ def plain(view: QuorumView, order: str) -> dict[str, Any]:
 # -- actions -----------------------------------------------------------------------------------
 
 
-def _show(given: argparse.Namespace, services: QuorumServices) -> int:
+def _show(options: argparse.Namespace, services: QuorumServices) -> int:
     """Run the `-s`, `-l` or `-m` action and return the exit status."""
-    addresses = Addresses(numeric=given.numeric, every=given.every)
-    follow = given.action == "monitor"
+    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
+    follow = options.action == "monitor"
     status = 0
     for view in services.views(follow=follow, addresses=addresses):
-        if given.json:
-            print_json(plain(view, given.order), indent=None if follow else 2)
-        elif given.action == "nodes":
-            print("\n".join(describe_nodes(view, given)))
+        if options.json:
+            print_json(to_json(view, options.order), indent=None if follow else 2)
+        elif options.action == "nodes":
+            print("\n".join(describe_nodes(view, options)))
         else:
-            print("\n".join(describe(view, given)) + "\n" * follow, flush=True)
-        status = 0 if view.quorate or given.action == "nodes" else EXIT_NOT_QUORATE
+            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
+        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
     return status
 
 
-def _expect(given: argparse.Namespace, votes: Service, _: int) -> None:
+def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
     with naming("Unable to set expected votes: "):
-        votes.order(votequorum.encode_setexpected(given.expected))
+        votes.order(votequorum.encode_setexpected(options.expected))
 
 
-def _vote(given: argparse.Namespace, votes: Service, local: int) -> None:
-    node = given.node or local
-    with naming(f"Unable to set votes {given.votes} for nodeid: {node}: "):
-        votes.order(votequorum.encode_setvotes(given.votes, node))
+def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
+    node = options.node or local
+    with naming(f"Unable to set votes {options.votes} for nodeid: {node}: "):
+        votes.order(votequorum.encode_setvotes(options.votes, node))
 
 
 def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
@@ -254,25 +264,25 @@ def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
             votes.order(votequorum.encode_device_name(kind, info.device_name))
 
 
-_CHANGES: Final = {"expect": _expect, "vote": _vote, "unregister": _unregister}
+_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run the selected action and return the exit status."""
-    given = parser().parse_args(arguments)
-    if given.action == "version":
+    options = parser().parse_args(arguments)
+    if options.action == "version":
         print(f"corosync-quorumtool version: {VERSION} (Unisono)")
         return 0
-    if given.order not in _ORDERS:
+    if options.order not in _SORT_KEYS:
         return fail("Invalid ordering option. valid orders are a(address), i(node ID) or n(name)")
     try:
-        with QuorumServices(given.instance) as services:
-            change = _CHANGES.get(given.action)
+        with QuorumServices(options.instance) as services:
+            change = _CHANGES.get(options.action)
             if change is None:
-                return _show(given, services)
+                return _show(options, services)
             if services.votes is None:
                 return fail(f"Cannot change votes: quorum.provider is not {VOTES_PROVIDER}")
-            change(given, services.votes, services.local)
+            change(options, services.votes, services.local)
     except UnisonoError as error:
-        return fail(str(error), as_json=given.json)
+        return fail(str(error), as_json=options.json)
     return 0

@@ -11,14 +11,14 @@ from typing import Final
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.blackbox import describe, read, read_file
-from unisono._cli.configured import state_directory
-from unisono._cli.corosync.options import add_shared, fail, print_json, tool_parser
+from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
+from unisono._cli.local_config import state_directory
 from unisono._client.discovery import find_instance
 from unisono._client.key_map import KeyMap, Value
 from unisono._client.service import error_name
 from unisono._runtime.cli_arguments import CommandParser
 
-ORDERS: Final = ("runtime.blackbox.dump_state", "runtime.blackbox.dump_flight_data")
+DUMP_KEYS: Final = ("runtime.blackbox.dump_state", "runtime.blackbox.dump_flight_data")
 
 
 def parser() -> CommandParser:
@@ -32,16 +32,16 @@ def parser() -> CommandParser:
             1: "no new dump was written; the previous one was printed if it exists",
         },
     )
-    add_shared(parser)
+    add_common_options(parser)
     return parser
 
 
-def _order_dump(instance: str | None) -> int:
+def _trigger_dump(instance: str | None) -> int:
     """Trigger a dump through CMAP and return the exit status."""
     now = str(int(time.time())).encode()
     try:
         with KeyMap(instance) as keys:
-            for key in ORDERS:
+            for key in DUMP_KEYS:
                 keys.set(key, Value(ValueType.STRING, now))
     except ClusterError as error:
         return fail(f"Failed to initialize the cmap API. Error {error_name(error)}")
@@ -50,18 +50,18 @@ def _order_dump(instance: str | None) -> int:
 
 def run(arguments: Sequence[str]) -> int:
     """Request a dump, print it and return the exit status."""
-    given = parser().parse_args(arguments)
-    status = _order_dump(given.instance)
-    path = (find_instance(given.instance) or state_directory()) / "fdata"
+    options = parser().parse_args(arguments)
+    status = _trigger_dump(options.instance)
+    path = (find_instance(options.instance) or state_directory()) / "fdata"
     try:
-        reading = read(read_file(path))
+        decoded = read(read_file(path))
     except UnisonoError as error:
         return fail(f"corosync-blackbox: {error}")
-    lines = [describe(entry) for entry in reading.entries]
-    if given.json:
+    lines = [describe(entry) for entry in decoded.entries]
+    if options.json:
         print_json({"file": str(path), "is_new": not status, "lines": lines})
     else:
         print(f"Dumping the contents of {path}", *lines, sep="\n")
-    for fault in reading.faults:
+    for fault in decoded.defects:
         status = fail(f"damaged: {fault}")
     return status

@@ -41,6 +41,9 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Replace this process with the simulator."""
-    given = parser().parse_args(arguments)
-    form = "json" if given.json else "text"
-    os.execv(sys.executable, [sys.executable, "-m", MODULE, given.config, given.output, form])
+    options = parser().parse_args(arguments)
+    output_format = "json" if options.json else "text"
+    os.execv(
+        sys.executable,
+        [sys.executable, "-m", MODULE, options.config, options.output, output_format],
+    )

@@ -26,8 +26,8 @@ def read_items(source: Path | None) -> list[Item]:
     """
     try:
         items = list(_iter_items(source or Path(sysconfig.get_paths()["stdlib"])))
-    except OSError as reason:
-        raise UsageError(f"cannot read {reason.filename}: {reason.strerror}") from reason
+    except OSError as error:
+        raise UsageError(f"cannot read {error.filename}: {error.strerror}") from error
     if not items:
         raise UsageError(f"{source} is empty: specify a non-empty file or directory")
     if len(items) > ITEMS_MAX:

@@ -13,8 +13,8 @@ from unisono._linux.listen_socket import Listener
 from unisono._linux.notify import Notifier
 from unisono._runtime.cli_arguments import CommandParser, add_instance
 
-STATUS_FAILED: Final = 1
-_MISSING: Final = (
+EXIT_NO_METRICS: Final = 1
+_MISSING_DEPENDENCY: Final = (
     f"the prometheus-client package is required: {sys.executable} -m pip install prometheus-client"
 )
 
@@ -27,7 +27,7 @@ def parser() -> CommandParser:
         "until SIGTERM or Ctrl-C.",
         {
             0: "the metrics were printed, or the server was stopped",
-            STATUS_FAILED: "the daemon did not respond (with --listen, unisono_up is 0 instead)",
+            EXIT_NO_METRICS: "the daemon did not respond (with --listen, unisono_up is 0 instead)",
         },
     )
     add_instance(parser)
@@ -44,27 +44,27 @@ def parser() -> CommandParser:
     return parser
 
 
-def _tell(text: str) -> None:
+def _log(text: str) -> None:
     print(f"unisono metrics: {text}", file=sys.stderr, flush=True)
 
 
 def run(arguments: Sequence[str]) -> int:
     """Print or serve the metrics and return the exit status."""
-    given = parser().parse_args(arguments)
+    options = parser().parse_args(arguments)
     try:
         import prometheus_client  # noqa: F401  this is the question: is it there?
     except ImportError:
-        _tell(_MISSING)
-        return STATUS_FAILED
-    if given.listen is None:
-        return asyncio.run(_print_once(given.instance, is_fenced=given.fenced))
+        _log(_MISSING_DEPENDENCY)
+        return EXIT_NO_METRICS
+    if options.listen is None:
+        return asyncio.run(_print_once(options.instance, is_fenced=options.fenced))
     try:
-        listener = Listener(given.listen)
-    except UnisonoError as reason:
-        _tell(str(reason))
-        return STATUS_FAILED
+        listener = Listener(options.listen)
+    except UnisonoError as error:
+        _log(str(error))
+        return EXIT_NO_METRICS
     try:
-        asyncio.run(_serve(given.instance, listener, is_fenced=given.fenced))
+        asyncio.run(_serve(options.instance, listener, is_fenced=options.fenced))
     finally:
         listener.close()
     return 0
@@ -73,14 +73,14 @@ def run(arguments: Sequence[str]) -> int:
 async def _print_once(instance: Path | None, *, is_fenced: bool) -> int:
     from unisono._cli.metrics.status_cache import measure_daemon, measure_fenced
     from unisono._client.metrics.exposition import expose
-    from unisono._client.metrics.metric_table import measure_silence
+    from unisono._client.metrics.metric_table import measure_down
 
     status = 0
     try:
         measured = await (measure_fenced if is_fenced else measure_daemon)(instance)
-    except UnisonoError as reason:
-        _tell(str(reason))
-        status, measured = STATUS_FAILED, measure_silence()
+    except UnisonoError as error:
+        _log(str(error))
+        status, measured = EXIT_NO_METRICS, measure_down()
     sys.stdout.write(expose(measured)[0].decode())
     return status
 
@@ -96,17 +96,17 @@ async def _serve(instance: Path | None, listener: Listener, *, is_fenced: bool) 
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    manager = Notifier(os.environ)
+    notifier = Notifier(os.environ)
     async with asyncio.TaskGroup() as tasks:
-        asking = StatusCache(instance, tasks, _tell, measure_fenced if is_fenced else None)
+        cache = StatusCache(instance, tasks, _log, measure_fenced if is_fenced else None)
 
         async def page(accept: str) -> tuple[bytes, str]:
-            return expose(await asking.answer(), accept)
+            return expose(await cache.get(), accept)
 
         server = Server(listener.socket, serve_scrapes(page), tasks)
-        _tell(f"serving {listener.where}{PATH}")
-        manager.ready(f"Serving {listener.where}{PATH}")
+        _log(f"serving {listener.where}{PATH}")
+        notifier.ready(f"Serving {listener.where}{PATH}")
         await stop.wait()
-        manager.stopping()
+        notifier.stopping()
         server.close()
-        asking.close()
+        cache.close()

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
-from unisono._cli.http_server import Handler, Refused, Request, Response
+from unisono._cli.http_server import Handler, HttpError, Request, Response
 
 Page: TypeAlias = Callable[[str], Awaitable[tuple[bytes, str]]]
 """A function that takes an Accept header and returns the response body and its content type."""
@@ -13,9 +13,9 @@ PATH: Final = "/metrics"
 def serve_scrapes(page: Page) -> Handler:
     """Return a handler that serves `page` at /metrics and responds with 404 elsewhere."""
 
-    async def answer(request: Request) -> Response:
+    async def handle_request(request: Request) -> Response:
         if request.path != PATH:
-            raise Refused(404, f"not found: metrics are served at {PATH}")
+            raise HttpError(404, f"not found: metrics are served at {PATH}")
         return Response(*await page(request.accept))
 
-    return answer
+    return handle_request

@@ -12,10 +12,10 @@ from typing import TypeAlias
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._cli.limits import METRICS_ANSWER_SECONDS_MAX, METRICS_ASK_SECONDS_MIN
+from unisono._cli.limits import METRICS_QUERY_INTERVAL_SECONDS, METRICS_TIMEOUT_SECONDS
 from unisono._client import aio
 from unisono._client.discovery import connect_stream, fenced_endpoint
-from unisono._client.metrics.metric_table import measure_silence, measure_status
+from unisono._client.metrics.metric_table import measure_down, measure_status
 from unisono._client.metrics.metrics import Measured
 
 Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
@@ -24,7 +24,7 @@ Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
 
 async def measure_daemon(instance: Path | None) -> list[Measured]:
     """Fetch the metrics of unisonod. Raises UnisonoError if it is unreachable or times out."""
-    seconds = METRICS_ANSWER_SECONDS_MAX
+    seconds = METRICS_TIMEOUT_SECONDS
     try:
         async with (
             asyncio.timeout(seconds),
@@ -47,7 +47,7 @@ async def measure_fenced(instance: Path | None) -> list[Measured]:
         raise ConnectionLost(text) from None
     with stream:
         try:
-            async with asyncio.timeout(METRICS_ANSWER_SECONDS_MAX):
+            async with asyncio.timeout(METRICS_TIMEOUT_SECONDS):
                 while len(data) < STREAM_FRAME_BYTES_MAX:
                     if not (chunk := await loop.sock_recv(stream, STREAM_FRAME_BYTES_MAX)):
                         break
@@ -64,15 +64,15 @@ class StatusCache:
     """The most recent metrics of one daemon. Queries run in the caller's task group."""
 
     __slots__ = (
-        "_answered_at", "_instance", "_is_silent", "_loop", "_measure", "_question", "_tasks",
-        "_tell",
+        "_updated_at", "_instance", "_is_down", "_loop", "_measure", "_query", "_tasks",
+        "_log",
     )  # fmt: skip
 
     def __init__(
         self,
         instance: Path | None,
         tasks: asyncio.TaskGroup,
-        tell: Callable[[str], None],
+        log: Callable[[str], None],
         measure: Measure | None = None,
     ) -> None:
         """Create an empty cache.
@@ -86,40 +86,40 @@ class StatusCache:
         self._measure = measure
         self._instance = instance
         self._tasks = tasks
-        self._tell = tell
+        self._log = log
         self._loop = asyncio.get_running_loop()
-        self._question: asyncio.Task[list[Measured]] | None = None
-        self._answered_at = 0.0
-        self._is_silent = False
+        self._query: asyncio.Task[list[Measured]] | None = None
+        self._updated_at = 0.0
+        self._is_down = False
 
-    async def answer(self) -> list[Measured]:
+    async def get(self) -> list[Measured]:
         """Return recent metrics, or only `unisono_up 0` if the daemon does not respond."""
-        question = self._question
-        if question is None or (question.done() and self._may_ask()):
-            question = self._question = self._tasks.create_task(self._ask())
+        query = self._query
+        if query is None or (query.done() and self._is_expired()):
+            query = self._query = self._tasks.create_task(self._refresh())
         # Cancelling one caller must not cancel the query that other callers are waiting for.
-        return await asyncio.shield(question)
+        return await asyncio.shield(query)
 
     def close(self) -> None:
         """Cancel the query in flight, if there is one."""
-        if self._question is not None:
-            self._question.cancel()
+        if self._query is not None:
+            self._query.cancel()
 
-    def _may_ask(self) -> bool:
-        return self._loop.time() - self._answered_at >= METRICS_ASK_SECONDS_MIN
+    def _is_expired(self) -> bool:
+        return self._loop.time() - self._updated_at >= METRICS_QUERY_INTERVAL_SECONDS
 
-    async def _ask(self) -> list[Measured]:
+    async def _refresh(self) -> list[Measured]:
         try:
             measured = await (self._measure or measure_daemon)(self._instance)
-        except (UnisonoError, OSError) as reason:  # OSError: out of file descriptors
-            if not self._is_silent:
-                self._tell(f"cannot query the daemon: {reason}")
-            self._is_silent = True
-            return measure_silence()
+        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+            if not self._is_down:
+                self._log(f"cannot query the daemon: {error}")
+            self._is_down = True
+            return measure_down()
         else:
-            if self._is_silent:
-                self._tell("the daemon is responding again")
-            self._is_silent = False
+            if self._is_down:
+                self._log("the daemon is responding again")
+            self._is_down = False
             return measured
         finally:
-            self._answered_at = self._loop.time()
+            self._updated_at = self._loop.time()

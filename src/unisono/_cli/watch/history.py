@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._cli.limits import WATCH_EVENTS_MAX
 from unisono._cli.rates import rates
-from unisono._cli.watch.picture import Daemon, Event, Picture
-from unisono._cli.watch.read_status import read_daemon
+from unisono._cli.watch.snapshot import Daemon, Event, Snapshot
+from unisono._cli.watch.summary import summarize_status
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
 
-NOT_ASKED: Final = "waiting for the first response"
-RATE_REPLIES: Final = 5
+NOT_POLLED_YET: Final = "waiting for the first response"
+RATE_WINDOW_SAMPLES: Final = 5
 """Number of responses over which rates are averaged, to smooth them."""
 ALWAYS_SHOWN: Final = {
     "messages cpg": "CPG messages delivered",
@@ -38,17 +38,17 @@ NEVER_SHOWN: Final = frozenset(
 """Packet I/O counters that are hidden because the byte rates convey the same information."""
 
 
-class Moment(NamedTuple):
+class Timestamp(NamedTuple):
     """A point in time on both the wall clock and the monotonic clock."""
 
     wall: float
     """Seconds since the Unix epoch, for display."""
-    steady: float
+    monotonic: float
     """Seconds on the monotonic clock, for rates."""
 
 
-class _Reply(NamedTuple):
-    steady: float
+class _Sample(NamedTuple):
+    monotonic: float
     status: Status
     daemon: Daemon
 
@@ -56,77 +56,77 @@ class _Reply(NamedTuple):
 class History:
     """The recent status responses and events of one daemon."""
 
-    __slots__ = ("_events", "_last", "_now", "_replies", "_since", "_trouble")
+    __slots__ = ("_events", "_last", "_now", "_samples", "_since", "_error")
 
-    def __init__(self, now: Moment) -> None:
+    def __init__(self, now: Timestamp) -> None:
         self._since = now.wall
         self._now = now
-        self._trouble = NOT_ASKED
-        self._last: _Reply | None = None
+        self._error = NOT_POLLED_YET
+        self._last: _Sample | None = None
         """The latest response. It is kept during an outage to detect what changed in the meantime.
         """
-        self._replies: deque[_Reply] = deque(maxlen=RATE_REPLIES)
+        self._samples: deque[_Sample] = deque(maxlen=RATE_WINDOW_SAMPLES)
         """Consecutive responses from one incarnation of the daemon."""
         self._events: deque[Event] = deque(maxlen=WATCH_EVENTS_MAX)
 
-    def take(self, status: Status, now: Moment) -> None:
+    def record_status(self, status: Status, now: Timestamp) -> None:
         """Record a status response and add an event for each change."""
         self._now = now
-        reply = _Reply(now.steady, status, read_daemon(status))
+        sample = _Sample(now.monotonic, status, summarize_status(status))
         if self._last is None:
-            self._add("daemon", None, _beginning(reply.daemon))
+            self._add("daemon", None, _describe_start(sample.daemon))
         else:
-            self._compare(self._last, reply)
-        self._trouble = ""
-        self._last = reply
-        self._replies.append(reply)
+            self._compare(self._last, sample)
+        self._error = ""
+        self._last = sample
+        self._samples.append(sample)
 
-    def lose(self, reason: str, now: Moment) -> None:
+    def record_error(self, reason: str, now: Timestamp) -> None:
         """Record a failed attempt to query the daemon."""
         self._now = now
-        if self._trouble in {"", NOT_ASKED}:
+        if self._error in {"", NOT_POLLED_YET}:
             self._add("daemon", False, f"no response from the daemon: {reason}")
-        self._trouble = reason
-        self._replies.clear()
+        self._error = reason
+        self._samples.clear()
 
     @property
-    def picture(self) -> Picture:
+    def snapshot(self) -> Snapshot:
         """The current state of the cluster, as far as it is known."""
-        known = self._last if not self._trouble else None
-        return Picture(
+        latest = self._last if not self._error else None
+        return Snapshot(
             time=self._now.wall,
             since=self._since,
-            trouble=self._trouble,
-            daemon=known and known.daemon,
+            error=self._error,
+            daemon=latest and latest.daemon,
             rates=self._rates(),
             events=tuple(reversed(self._events)),
         )
 
     def _rates(self) -> dict[str, float] | None:
-        if len(self._replies) < 2:
+        if len(self._samples) < 2:
             return None
-        first, last = self._replies[0], self._replies[-1]
-        grown = rates(first.status, last.status, last.steady - first.steady)
-        always = {text: grown.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
-        return always | {name: rate for name, rate in grown.items() if name not in NEVER_SHOWN}
+        first, last = self._samples[0], self._samples[-1]
+        measured = rates(first.status, last.status, last.monotonic - first.monotonic)
+        always = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
+        return always | {name: rate for name, rate in measured.items() if name not in NEVER_SHOWN}
 
     # -- change detection --------------------------------------------------------------------------
 
     def _add(self, kind: str, is_good: bool | None, text: str) -> None:
         self._events.append(Event(self._now.wall, kind, is_good, text))
 
-    def _compare(self, before: _Reply, after: _Reply) -> None:
+    def _compare(self, before: _Sample, after: _Sample) -> None:
         is_restarted = _pid(before.status) != _pid(after.status)
         if is_restarted:
-            self._replies.clear()
+            self._samples.clear()
             self._add("daemon", None, "the daemon was restarted")
-        elif self._trouble:
+        elif self._error:
             self._add("daemon", True, "the daemon is responding again")
         for is_good, text in _member_changes(before.daemon, after.daemon):
             self._add("members", is_good, text)
         if before.daemon.quorate != after.daemon.quorate:
-            found = "quorum reached" if after.daemon.quorate else "quorum LOST"
-            self._add("quorum", after.daemon.quorate, f"{found}: {after.daemon.quorum_reason}")
+            change = "quorum reached" if after.daemon.quorate else "quorum LOST"
+            self._add("quorum", after.daemon.quorate, f"{change}: {after.daemon.quorum_reason}")
         for is_good, text in _link_changes(before.status, after.status):
             self._add("link", is_good, text)
 
@@ -135,7 +135,7 @@ def _pid(status: Status) -> object:
     return status.get("daemon", {}).get("pid")
 
 
-def _beginning(daemon: Daemon) -> str:
+def _describe_start(daemon: Daemon) -> str:
     quorum = "quorate" if daemon.quorate else "NOT quorate"
     return f"started watching: members {_member_names(daemon)}, {quorum}"
 
@@ -153,14 +153,14 @@ def _member_changes(before: Daemon, after: Daemon) -> Iterator[tuple[bool | None
     left, joined = sorted(old - new), sorted(new - old)
     now = f"members now: {_member_names(after)}"
     if left:
-        yield False, f"{_named(left)} left; {now}"
+        yield False, f"{_format_nodes(left)} left; {now}"
     if joined:
-        yield True, f"{_named(joined)} joined; {now}"
+        yield True, f"{_format_nodes(joined)} joined; {now}"
     if not (left or joined) and before.ring != after.ring:
         yield None, f"new ring {after.ring} with the same members"
 
 
-def _named(nodes: list[int]) -> str:
+def _format_nodes(nodes: list[int]) -> str:
     return f"node{'s' * (len(nodes) > 1)} {' '.join(map(str, nodes))}"
 
 

@@ -13,8 +13,8 @@ from hmac import compare_digest
 from importlib.resources import files
 from typing import Final
 
-from unisono._cli.http_server import Handler, Refused, Request, Response
-from unisono._cli.watch.picture import Picture
+from unisono._cli.http_server import Handler, HttpError, Request, Response
+from unisono._cli.watch.snapshot import Snapshot
 
 _FILES: Final = {
     "": ("_cli/watch/page/page.html", "text/html; charset=utf-8"),
@@ -23,13 +23,13 @@ _FILES: Final = {
     "watch.js": ("_cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
 }
 """The resource path and content type of each static file, by URL path below the token."""
-PICTURE: Final = "picture.json"
-_POLICY: Final = (
+SNAPSHOT_FILE: Final = "snapshot.json"
+_CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
 _HEADERS: Final = (
-    ("Content-Security-Policy", _POLICY),
+    ("Content-Security-Policy", _CONTENT_SECURITY_POLICY),
     ("Cross-Origin-Resource-Policy", "same-origin"),
     ("Referrer-Policy", "no-referrer"),
     ("X-Content-Type-Options", "nosniff"),
@@ -37,28 +37,30 @@ _HEADERS: Final = (
 )
 
 
-def serve_page(token: str, look: Callable[[], Picture]) -> Handler:
+def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
     """Return a handler that serves the page at `/<token>/`, with data from `get_snapshot`."""
-    folder = files("unisono")
+    package = files("unisono")
     contents = {
-        f"/{token}/{name}": Response(folder.joinpath(place).read_bytes(), kind, _HEADERS)
-        for name, (place, kind) in _FILES.items()
+        f"/{token}/{name}": Response(
+            package.joinpath(resource).read_bytes(), content_type, _HEADERS
+        )
+        for name, (resource, content_type) in _FILES.items()
     }
 
-    async def answer(request: Request) -> Response:
+    async def handle_request(request: Request) -> Response:
         if not is_loopback(request.host):
-            raise Refused(403, "host not allowed: use the URL that `unisono view` printed")
+            raise HttpError(403, "host not allowed: use the URL that `unisono view` printed")
         start = f"/{token}/"
-        given = request.path[: len(start)]
-        if not compare_digest(given.encode("latin-1"), start.encode()):
-            raise Refused(404, "invalid token: use the URL that `unisono view` printed")
-        if request.path == start + PICTURE:
-            return _picture(look())
+        prefix = request.path[: len(start)]
+        if not compare_digest(prefix.encode("latin-1"), start.encode()):
+            raise HttpError(404, "invalid token: use the URL that `unisono view` printed")
+        if request.path == start + SNAPSHOT_FILE:
+            return _snapshot_response(get_snapshot())
         if request.path not in contents:
-            raise Refused(404, "file not found")
+            raise HttpError(404, "file not found")
         return contents[request.path]
 
-    return answer
+    return handle_request
 
 
 def is_loopback(host: str) -> bool:
@@ -74,6 +76,6 @@ def is_loopback(host: str) -> bool:
         return False
 
 
-def _picture(picture: Picture) -> Response:
-    body = json.dumps({**asdict(picture), "now": time.time()})
+def _snapshot_response(snapshot: Snapshot) -> Response:
+    body = json.dumps({**asdict(snapshot), "now": time.time()})
     return Response(body.encode(), "application/json", _HEADERS)

@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono._cli.limits import WATCH_ANSWER_SECONDS_MAX
-from unisono._cli.watch.history import History, Moment
+from unisono._cli.limits import WATCH_TIMEOUT_SECONDS
+from unisono._cli.watch.history import History, Timestamp
 from unisono._client import aio
 
 if TYPE_CHECKING:
     from unisono._base.status import Status
 
 
-def now() -> Moment:
+def now() -> Timestamp:
     """Return the current wall-clock and monotonic time."""
-    return Moment(time.time(), time.monotonic())
+    return Timestamp(time.time(), time.monotonic())
 
 
 async def poll(instance: Path | None, history: History, seconds: float) -> AsyncIterator[None]:
@@ -27,22 +27,22 @@ async def poll(instance: Path | None, history: History, seconds: float) -> Async
     while True:
         try:
             async with aio.connect(
-                instance, protocol="stream", timeout=WATCH_ANSWER_SECONDS_MAX
+                instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS
             ) as node:
                 while True:
-                    history.take(await _ask(node), now())
+                    history.record_status(await _query_status(node), now())
                     yield
                     await asyncio.sleep(seconds)
-        except (UnisonoError, OSError) as reason:  # OSError: out of file descriptors
-            history.lose(str(reason), now())
+        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+            history.record_error(str(error), now())
             yield
         await asyncio.sleep(seconds)
 
 
-async def _ask(node: aio.Node) -> Status:
+async def _query_status(node: aio.Node) -> Status:
     try:
-        async with asyncio.timeout(WATCH_ANSWER_SECONDS_MAX):
+        async with asyncio.timeout(WATCH_TIMEOUT_SECONDS):
             return cast("Status", await node.status())
     except TimeoutError:
-        text = f"status request timed out after {WATCH_ANSWER_SECONDS_MAX} s"
+        text = f"status request timed out after {WATCH_TIMEOUT_SECONDS} s"
         raise ClusterError(CsError.TIMEOUT, text) from None

@@ -18,15 +18,15 @@ from rich.table import Table
 from rich.text import Text
 
 from unisono._cli.watch.history import History
-from unisono._cli.watch.picture import Daemon, Event, Node, Picture
 from unisono._cli.watch.poll import now, poll
+from unisono._cli.watch.snapshot import Daemon, Event, Node, Snapshot
 from unisono._linux.command import EXIT_INTERRUPTED
 from unisono._runtime.printable import printable
 
 GOOD: Final = "green"
 BAD: Final = "bold red"
-SOFT: Final = "dim"
-NOT_KNOWN: Final = "unknown"
+DIM: Final = "dim"
+UNKNOWN: Final = "unknown"
 GROUPS_SHOWN_MAX: Final = 8
 """Maximum number of groups to list, so that the events below them stay on screen."""
 EVENTS_SHOWN_MAX: Final = 10
@@ -43,7 +43,7 @@ async def _watch(instance: Path | None, seconds: float, console: Console) -> Non
     history = History(now())
     if not console.is_terminal or console.is_dumb_terminal:
         async for _ in poll(instance, history, seconds):
-            print(plain(history.picture, console), flush=True)
+            print(render_plain(history.snapshot, console), flush=True)
         return
     task = asyncio.current_task()
     assert task is not None
@@ -51,42 +51,42 @@ async def _watch(instance: Path | None, seconds: float, console: Console) -> Non
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     with Live(console=console, screen=True, auto_refresh=False) as live:
         async for _ in poll(instance, history, seconds):
-            live.update(render(history.picture), refresh=True)
+            live.update(render(history.snapshot), refresh=True)
 
 
-def plain(picture: Picture, console: Console) -> str:
+def render_plain(snapshot: Snapshot, console: Console) -> str:
     """Render a snapshot as plain text."""
     with console.capture() as capture:
-        console.print(render(picture))
+        console.print(render(snapshot))
     return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n"
 
 
-def render(picture: Picture) -> RenderableType:
+def render(snapshot: Snapshot) -> RenderableType:
     """Render a snapshot. The most important parts come first, since the screen crops the rest."""
-    return Group(*_parts(picture))
+    return Group(*_parts(snapshot))
 
 
-def _parts(picture: Picture) -> Iterator[RenderableType]:
-    daemon = picture.daemon
-    yield _headline(picture)
-    if picture.trouble:
-        yield Text(printable(picture.trouble), BAD)
+def _parts(snapshot: Snapshot) -> Iterator[RenderableType]:
+    daemon = snapshot.daemon
+    yield _headline(snapshot)
+    if snapshot.error:
+        yield Text(printable(snapshot.error), BAD)
     if daemon is not None:
-        yield Text(_facts(daemon), SOFT)
+        yield Text(_format_summary(daemon), DIM)
         yield from (Text(printable(warning), BAD) for warning in daemon.warnings)
     yield Text("\nnodes", "bold")
-    yield _nodes(daemon.nodes) if daemon else Text(f"  {NOT_KNOWN}", SOFT)
+    yield _nodes(daemon.nodes) if daemon else Text(f"  {UNKNOWN}", DIM)
     yield Text("\nper second", "bold")
-    yield _rates(picture.rates) if picture.rates is not None else Text(f"  {NOT_KNOWN}", SOFT)
+    yield _rates(snapshot.rates) if snapshot.rates is not None else Text(f"  {UNKNOWN}", DIM)
     yield Text("\ngroups", "bold")
-    yield _groups(daemon) if daemon else Text(f"  {NOT_KNOWN}", SOFT)
+    yield _groups(daemon) if daemon else Text(f"  {UNKNOWN}", DIM)
     yield Text("\nrecent events", "bold")
-    yield _events(picture.events)
+    yield _events(snapshot.events)
 
 
-def _headline(picture: Picture) -> Text:
-    daemon = picture.daemon
-    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(picture.time)), SOFT)
+def _headline(snapshot: Snapshot) -> Text:
+    daemon = snapshot.daemon
+    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), DIM)
     if daemon is None:
         return line.append("cluster state unknown", BAD)
     line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
@@ -95,7 +95,7 @@ def _headline(picture: Picture) -> Text:
     return line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
 
 
-def _facts(daemon: Daemon) -> str:
+def _format_summary(daemon: Daemon) -> str:
     return (
         f"seen from node {daemon.node_id}, ring {daemon.ring} {daemon.state}, "
         f"transport {daemon.transport}, daemon up {daemon.uptime_seconds:.0f} s"
@@ -111,7 +111,7 @@ def _table(*styles: str) -> Table:
 
 
 def _nodes(nodes: tuple[Node, ...]) -> Table:
-    table = _table("", "", "", SOFT)
+    table = _table("", "", "", DIM)
     for node in nodes:
         state = Text("member", GOOD) if node.is_member else Text("not a member", BAD)
         table.add_row(f"node {node.node_id}", state, _links(node), Text(" ".join(node.addresses)))
@@ -121,9 +121,9 @@ def _nodes(nodes: tuple[Node, ...]) -> Table:
 def _links(node: Node) -> Text:
     """Format one line per link, or the reason why there are no links."""
     if node.is_local:
-        return Text("local node", SOFT)
+        return Text("local node", DIM)
     if not node.links:
-        return Text(node.note or f"links {NOT_KNOWN}", SOFT)
+        return Text(node.note or f"links {UNKNOWN}", DIM)
     lines = []
     for link in node.links:
         latency = "" if link.latency_ms is None else f"{link.latency_ms:8.2f} ms"
@@ -146,8 +146,8 @@ def _rates(rates: dict[str, float]) -> Table:
 
 def _groups(daemon: Daemon) -> RenderableType:
     if not daemon.groups:
-        return Text("  none", SOFT)
-    table = _table("", SOFT)
+        return Text("  none", DIM)
+    table = _table("", DIM)
     shown = daemon.groups[:GROUPS_SHOWN_MAX]
     for group in shown:
         size = f"{group.size} process{'es' * (group.size != 1)}"
@@ -158,9 +158,9 @@ def _groups(daemon: Daemon) -> RenderableType:
 
 
 def _events(events: tuple[Event, ...]) -> RenderableType:
-    table = _table(SOFT, "")
+    table = _table(DIM, "")
     for event in events[:EVENTS_SHOWN_MAX]:
         style = "" if event.is_good is None else GOOD if event.is_good else BAD
-        at = time.strftime("%H:%M:%S", time.localtime(event.time))
-        table.add_row(at, Text(printable(event.text), style))
-    return table if events else Text(f"  {NOT_KNOWN}", SOFT)
+        time_text = time.strftime("%H:%M:%S", time.localtime(event.time))
+        table.add_row(time_text, Text(printable(event.text), style))
+    return table if events else Text(f"  {UNKNOWN}", DIM)

@@ -39,15 +39,15 @@ def parser() -> CommandParser:
 
 def run(arguments: Sequence[str]) -> int:
     """Serve the page until a signal arrives, and return the exit status."""
-    given = parser().parse_args(arguments)
+    options = parser().parse_args(arguments)
     try:
-        find_instance(given.instance)
-        listener = Listener(given.listen)
-    except UnisonoError as reason:
-        print(f"unisono view: {reason}", file=sys.stderr)
+        find_instance(options.instance)
+        listener = Listener(options.listen)
+    except UnisonoError as error:
+        print(f"unisono view: {error}", file=sys.stderr)
         return EXIT_FAILED
     try:
-        asyncio.run(_serve(given.instance, listener))
+        asyncio.run(_serve(options.instance, listener))
     finally:
         listener.close()
     return 0
@@ -71,15 +71,15 @@ async def _serve(instance: Path | None, listener: Listener) -> None:
             pass
 
     async with asyncio.TaskGroup() as tasks:
-        server = Server(listener.socket, serve_page(token, lambda: history.picture), tasks)
-        watching = tasks.create_task(watch())
-        print(_introduce(listener.where, token), flush=True)
+        server = Server(listener.socket, serve_page(token, lambda: history.snapshot), tasks)
+        watcher = tasks.create_task(watch())
+        print(_format_address(listener.where, token), flush=True)
         await stop.wait()
         server.close()
-        watching.cancel()
+        watcher.cancel()
 
 
-def _introduce(where: str, token: str) -> str:
+def _format_address(where: str, token: str) -> str:
     if where.startswith(UNIX):
         path = where.removeprefix(UNIX)
         return (

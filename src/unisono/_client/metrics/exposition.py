@@ -26,19 +26,19 @@ class _Collected(Collector):
 
     def collect(self) -> Iterable[Metric]:
         for family, samples in self._measured:
-            made: CounterMetricFamily | GaugeMetricFamily
+            metric: CounterMetricFamily | GaugeMetricFamily
             if family.kind is Kind.COUNTER:
-                made = CounterMetricFamily(family.name, family.help, labels=family.labels)
+                metric = CounterMetricFamily(family.name, family.help, labels=family.labels)
             else:
-                made = GaugeMetricFamily(family.name, family.help, labels=family.labels)
+                metric = GaugeMetricFamily(family.name, family.help, labels=family.labels)
             for labels, value in samples:
-                made.add_metric(labels, value)
-            yield made
+                metric.add_metric(labels, value)
+            yield metric
 
 
 def expose(measured: Sequence[Measured], accept: str = "") -> tuple[bytes, str]:
     """Encode metrics in the format that `accept` requests; return the body and its content type."""
     # prometheus_client compares version parameters without checking that they are numeric.
-    is_sound = all(_NUMBER.fullmatch(number.strip()) for number in _VERSIONS.findall(accept))
-    encode, content_type = choose_encoder(accept if is_sound else "")
+    is_well_formed = all(_NUMBER.fullmatch(number.strip()) for number in _VERSIONS.findall(accept))
+    encode, content_type = choose_encoder(accept if is_well_formed else "")
     return encode(_Collected(measured)), content_type

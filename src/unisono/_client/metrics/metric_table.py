@@ -9,20 +9,20 @@ from typing import Final
 
 from unisono._base.log_events import LogEvent
 from unisono._client.metrics.metrics import (
+    Converter,
     Family,
     Kind,
     Labels,
     Measured,
-    Reading,
     Sample,
-    amount,
     flag,
+    length,
     measure,
     microseconds,
     number,
     one_of,
     presence,
-    word,
+    text_label,
 )
 
 RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery", "left")
@@ -31,12 +31,14 @@ SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 """The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
 
 
-def _counter(name: str, source: str, meaning: str, *labels: str, zeros: Labels = ()) -> Family:
-    return Family(f"unisono_{name}_total", Kind.COUNTER, meaning, source, labels, number, zeros)
+def _counter(name: str, source: str, help_text: str, *labels: str, zeros: Labels = ()) -> Family:
+    return Family(f"unisono_{name}_total", Kind.COUNTER, help_text, source, labels, number, zeros)
 
 
-def _gauge(name: str, source: str, meaning: str, *labels: str, reading: Reading = number) -> Family:
-    return Family(f"unisono_{name}", Kind.GAUGE, meaning, source, labels, reading)
+def _gauge(
+    name: str, source: str, help_text: str, *labels: str, converter: Converter = number
+) -> Family:
+    return Family(f"unisono_{name}", Kind.GAUGE, help_text, source, labels, converter)
 
 
 UP: Final = Family(
@@ -47,14 +49,18 @@ UP: Final = Family(
 
 _DAEMON: Final = (
     _gauge("uptime_seconds", "daemon.uptime_seconds", "Time since the daemon started."),
-    _gauge("build_info", "daemon.version", "Always 1; the label holds the daemon's version.", "version", reading=word),
+    _gauge(
+        "build_info", "daemon.version", "Always 1; the label holds the daemon's version.",
+        "version", converter=text_label,
+    ),
     _gauge("node_id", "node_id", "ID of the local node."),
     _gauge("clients", "daemon.clients.*", "Connected local clients.", "service"),
     _gauge(
         "clients_paused", "daemon.clients_paused",
-        "1 while reading from clients is paused by a full send queue or a membership change.", reading=flag,
+        "1 while reading from clients is paused by a full send queue or a membership change.",
+        converter=flag,
     ),
-    _gauge("groups", "groups", "Process groups with at least one member.", reading=amount),
+    _gauge("groups", "groups", "Process groups with at least one member.", converter=length),
     _counter(
         "deliveries", "messages.{cpg,batches}",
         "Delivered CPG messages and stream client batches.", "kind",
@@ -66,36 +72,45 @@ _RING_EVENTS: Final = (
     *(f"{state}_entered" for state in RING_STATES),
     *(f"{state}_token_lost" for state in RING_STATES),
     *(
-        f"{message}_{way}"
+        f"{message}_{direction}"
         for message in ("joins", "commit_tokens", "merge_detects", "hold_cancels")
-        for way in ("sent", "received")
+        for direction in ("sent", "received")
     ),
 )  # fmt: skip
 
 _RING: Final = (
     _gauge(
         "ring_state", "daemon.state", "1 for the current ring state, 0 for the others.", "state",
-        reading=one_of(*RING_STATES),
+        converter=one_of(*RING_STATES),
     ),
-    _gauge("ring_sequence", "ring.seq", "Ring sequence number, which increases with every membership change."),
+    _gauge(
+        "ring_sequence", "ring.seq",
+        "Ring sequence number, which increases with every membership change.",
+    ),
     _gauge(
         "ring_representative", "ring.rep",
         "ID of the ring's representative, which differs between partitions.",
     ),
-    _gauge("ring_all_unisono", "all_unisono", "1 if every member runs Unisono.", reading=flag),
-    _gauge("members", "members", "Nodes in the ring, including the local node.", reading=amount),
-    _gauge("quorate", "quorate", "1 if this partition has quorum.", reading=flag),
+    _gauge("ring_all_unisono", "all_unisono", "1 if every member runs Unisono.", converter=flag),
+    _gauge("members", "members", "Nodes in the ring, including the local node.", converter=length),
+    _gauge("quorate", "quorate", "1 if this partition has quorum.", converter=flag),
     _gauge(
         "votes", "votes.{expected,total,quorum}",
         "Votes expected in the cluster, present in this partition, and required for quorum.",
         "kind",
     ),
     _gauge(
-        "sync_state", "sync.state", "1 for the current state of service synchronisation, 0 for the others.", "state",
-        reading=one_of(*SYNC_STATES),
+        "sync_state", "sync.state",
+        "1 for the current state of service synchronisation, 0 for the others.", "state",
+        converter=one_of(*SYNC_STATES),
     ),
-    _counter("sync_aborted", "sync.aborted", "Synchronisations interrupted by another membership change."),
-    _counter("ring_token_visits", "daemon.ring_counters.token_visits", "Times the token was received."),
+    _counter(
+        "sync_aborted", "sync.aborted",
+        "Synchronisations interrupted by another membership change.",
+    ),
+    _counter(
+        "ring_token_visits", "daemon.ring_counters.token_visits", "Times the token was received.",
+    ),
     _counter(
         "ring_messages_sent", "daemon.ring_counters.messages_sent", "Ring messages sent."
     ),
@@ -125,19 +140,20 @@ _RING: Final = (
     ),
     _gauge(
         "ring_slowed", "daemon.ring_slowed",
-        "1 while the ring is throttled because a local client is not reading.", reading=flag,
+        "1 while the ring is throttled because a local client is not reading.", converter=flag,
     ),
 )  # fmt: skip
 
 
-def _transport(name: str, key: str, meaning: str) -> Family:
-    return _counter(f"transport_{name}", f"daemon.transport.{key}", meaning)
+def _transport(name: str, key: str, help_text: str) -> Family:
+    return _counter(f"transport_{name}", f"daemon.transport.{key}", help_text)
 
 
 _TRANSPORT: Final = (
     _gauge(
-        "transport_info", "daemon.transport.kind", "Always 1; the label holds the transport in use.", "transport",
-        reading=word,
+        "transport_info", "daemon.transport.kind",
+        "Always 1; the label holds the transport in use.", "transport",
+        converter=text_label,
     ),
     _transport("reads", "reads", "Socket reads that returned data."),
     _transport("received", "received", "Datagrams received."),
@@ -152,17 +168,19 @@ _TRANSPORT: Final = (
     _transport("send_errors", "send_errors", "Datagrams that could not be sent."),
     _transport("too_large", "too_large", "Datagrams too large for the network device."),
     _transport(
-        "port_probes", "port_probes", "Keepalive probes (empty datagrams) of peers that have no TCP connection."
+        "port_probes", "port_probes",
+        "Keepalive probes (empty datagrams) of peers that have no TCP connection.",
     ),
     _transport("port_closed", "port_closed", "Reports that a peer's daemon has exited."),
     _counter(
         "transport_dropped", "daemon.transport.dropped.*",
-        "Dropped incoming packets, and outgoing frames that had no connected peer (no_peer).", "reason",
+        "Dropped incoming packets, and outgoing frames that had no connected peer (no_peer).",
+        "reason",
     ),
     _gauge(
         "transport_complaints", "daemon.transport.complaints",
         "Sources that sent unreadable packets during the last minute (Invalid digest).",
-        reading=amount,
+        converter=length,
     ),
 )  # fmt: skip
 
@@ -171,11 +189,12 @@ _LINK: Final = f"{_PEER}.links[link]"
 
 _PEERS: Final = (
     _gauge(
-        "peer_session", f"{_PEER}.session", "1 if a session with the peer is established.", "node", reading=presence
+        "peer_session", f"{_PEER}.session", "1 if a session with the peer is established.", "node",
+        converter=presence,
     ),
     _gauge(
         "peer_gone", f"{_PEER}.gone", "1 if the peer's daemon is known to have exited.", "node",
-        reading=flag,
+        converter=flag,
     ),
     _counter(
         "peer_frames", f"{_PEER}.frames.{{delivered,spoiled,lost}}",
@@ -187,15 +206,15 @@ _PEERS: Final = (
         f"{_PEER}.frames.{{pieces,malformed,foreign,unknown,forged,replayed}}",
         "Dropped packets that claimed to come from the peer.", "node", "reason",
     ),
-    _gauge("link_up", f"{_LINK}.up", "1 if the link is up.", "node", "link", reading=flag),
+    _gauge("link_up", f"{_LINK}.up", "1 if the link is up.", "node", "link", converter=flag),
     _gauge(
         "link_one_way", f"{_LINK}.one_way",
         "1 if the link works in only one direction.", "node", "link",
-        reading=flag,
+        converter=flag,
     ),
     _gauge(
         "link_latency_seconds", f"{_LINK}.latency_us", "Smoothed round-trip time of the link.",
-        "node", "link", reading=microseconds,
+        "node", "link", converter=microseconds,
     ),
     _gauge("link_mtu_bytes", f"{_LINK}.mtu", "Path MTU of the link.", "node", "link"),
     _counter(
@@ -206,22 +225,23 @@ _PEERS: Final = (
     ),
 )  # fmt: skip
 
-_RECORDS: Final = (
-    _gauge("recorder_on", "daemon.recorder.on", "1 if the blackbox is recording.", reading=flag),
+_LOGGING: Final = (
+    _gauge("recorder_on", "daemon.recorder.on", "1 if the blackbox is recording.", converter=flag),
     _gauge("recorder_bytes", "daemon.recorder.bytes", "Memory used by the blackbox."),
     _counter(
         "recorder_missed", "daemon.recorder.missed", "Events that could not be recorded."
     ),
     _gauge(
         "recorder_dumper_alive", "daemon.recorder.dumper",
-        "1 if the crash dump helper process is running.", reading=presence,
+        "1 if the crash dump helper process is running.", converter=presence,
     ),
     _counter(
         "log_lines_lost", "daemon.log_lines_lost.*",
         "Log lines dropped because of overload or write errors.", "target",
     ),
     _counter(
-        "log_events", "daemon.log_events.*", "Logged events, by the name used in JSON log lines.", "event",
+        "log_events", "daemon.log_events.*", "Logged events, by the name used in JSON log lines.",
+        "event",
         zeros=tuple(event.name.lower() for event in sorted(LogEvent)),
     ),
 )  # fmt: skip
@@ -231,7 +251,9 @@ _FENCING: Final = (
         "fencing_requests", "fencing.requests.*.*", "Answered fencing requests.", "action",
         "outcome",
     ),
-    _counter("fencing_seconds", "fencing.seconds.*", "Total time spent on answered requests.", "action"),
+    _counter(
+        "fencing_seconds", "fencing.seconds.*", "Total time spent on answered requests.", "action",
+    ),
     _counter(
         "fencing_dropped", "fencing.dropped.*",
         "Unanswered requests; the reason `repeated` is normal.", "reason",
@@ -240,11 +262,11 @@ _FENCING: Final = (
     _gauge("fencing_listeners", "fencing.listeners", "Configured listeners."),
     _gauge(
         "fencing_hypervisor_up", "fencing.hypervisors.*", "1 if the hypervisor is responding.",
-        "hypervisor", reading=flag,
+        "hypervisor", converter=flag,
     ),
     _gauge(
         "fencing_cluster_answers", "fencing.cluster.answers",
-        "1 if this host is answering requests in cluster mode.", reading=flag,
+        "1 if this host is answering requests in cluster mode.", converter=flag,
     ),
     _gauge("fencing_cluster_hosts", "fencing.cluster.hosts", "Hosts present in cluster mode."),
     _gauge(
@@ -258,7 +280,7 @@ SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
     "Ring": _RING,
     "Transport": _TRANSPORT,
     "Peers and links (`transport: ust` and `knet`)": _PEERS,
-    "Records": _RECORDS,
+    "Records": _LOGGING,
     "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
 }
 """All metric families, grouped and ordered as on the reference page."""
@@ -272,6 +294,6 @@ def measure_status(status: Mapping[str, object]) -> list[Measured]:
     return [Measured(UP, [Sample((), 1.0)]), *measure(FAMILIES, status)]
 
 
-def measure_silence() -> list[Measured]:
+def measure_down() -> list[Measured]:
     """Return the metrics for a daemon that did not respond, which is only `unisono_up 0`."""
     return [Measured(UP, [Sample((), 0.0)])]

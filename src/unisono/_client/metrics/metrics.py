@@ -32,7 +32,7 @@ class Sample(NamedTuple):
     value: float
 
 
-Reading: TypeAlias = Callable[[object, str], Iterable[Sample]]
+Converter: TypeAlias = Callable[[object, str], Iterable[Sample]]
 """A function that converts a status value and its path to samples, or raises WireError."""
 
 
@@ -50,7 +50,7 @@ class Family(NamedTuple):
     help: str
     source: str
     labels: Labels
-    reading: Reading
+    converter: Converter
     zeros: Labels = ()
     """Label values that are exported as 0, instead of being omitted, when they are absent."""
 
@@ -69,65 +69,65 @@ def measure(families: Iterable[Family], status: Mapping[str, object]) -> list[Me
         WireError: If the status is malformed.
     """
     measured = [Measured(family, _samples(family, status)) for family in families]
-    return [each for each in measured if each.samples]
+    return [metric for metric in measured if metric.samples]
 
 
 def find(source: str, status: Mapping[str, object]) -> Iterator[tuple[Labels, object]]:
     """Yield the labels and value of every match of the path `source` in a status."""
-    for labels, value, _place in _walk(status, source.split("."), (), "status"):
+    for labels, value, _path in _walk(status, source.split("."), (), "status"):
         yield labels, value
 
 
 # -- converters ------------------------------------------------------------------------------------
 
 
-def number(value: object, place: str) -> Iterable[Sample]:
+def number(value: object, path: str) -> Iterable[Sample]:
     """Export a number unchanged."""
-    return (Sample((), _number(value, place)),)
+    return (Sample((), _number(value, path)),)
 
 
-def flag(value: object, place: str) -> Iterable[Sample]:
+def flag(value: object, path: str) -> Iterable[Sample]:
     """Export a boolean as 1 or 0."""
     if not isinstance(value, bool):
-        raise _wrong(place, "true or false", value)
+        raise _type_error(path, "true or false", value)
     return (Sample((), float(value)),)
 
 
-def presence(value: object, place: str) -> Iterable[Sample]:
+def presence(value: object, path: str) -> Iterable[Sample]:
     """Export 1 for a non-empty string or a non-zero integer, and 0 otherwise."""
     if isinstance(value, bool) or not isinstance(value, str | int):
-        raise _wrong(place, "a string or an integer", value)
+        raise _type_error(path, "a string or an integer", value)
     return (Sample((), float(bool(value))),)
 
 
-def amount(value: object, place: str) -> Iterable[Sample]:
+def length(value: object, path: str) -> Iterable[Sample]:
     """Export the length of a list or an object."""
     if not isinstance(value, list | Mapping):
-        raise _wrong(place, "a list or an object", value)
+        raise _type_error(path, "a list or an object", value)
     return (Sample((), float(len(value))),)
 
 
-def word(value: object, place: str) -> Iterable[Sample]:
+def text_label(value: object, path: str) -> Iterable[Sample]:
     """Export a string as the label of a sample with the value 1."""
-    return (Sample((_text(value, place),), 1.0),)
+    return (Sample((_text(value, path),), 1.0),)
 
 
-def microseconds(value: object, place: str) -> Iterable[Sample]:
+def microseconds(value: object, path: str) -> Iterable[Sample]:
     """Convert microseconds to seconds. Zero means "not measured yet" and produces no sample."""
-    measured = _number(value, place)
+    measured = _number(value, path)
     return (Sample((), measured / 1_000_000),) if measured else ()
 
 
-def one_of(*words: str) -> Reading:
+def one_of(*states: str) -> Converter:
     """Return a converter that exports one sample per state: 1 for the current one, 0 otherwise."""
 
-    def reading(value: object, place: str) -> Iterable[Sample]:
-        said = _text(value, place)
-        yield from (Sample((each,), float(each == said)) for each in words)
-        if said not in words:  # a state added by a newer daemon
-            yield Sample((said,), 1.0)
+    def converter(value: object, path: str) -> Iterable[Sample]:
+        current = _text(value, path)
+        yield from (Sample((state,), float(state == current)) for state in states)
+        if current not in states:  # a state added by a newer daemon
+            yield Sample((current,), 1.0)
 
-    return reading
+    return converter
 
 
 # -- path traversal --------------------------------------------------------------------------------
@@ -135,87 +135,87 @@ def one_of(*words: str) -> Reading:
 
 def _samples(family: Family, status: Mapping[str, object]) -> list[Sample]:
     samples: dict[Labels, float] = {}
-    for labels, value, place in _walk(status, family.source.split("."), (), "status"):
-        for own, size in family.reading(value, place):
-            key = (*labels, *own)
-            if family.kind is Kind.COUNTER and size < 0:
-                raise _wrong(place, "a count", value)
+    for labels, value, path in _walk(status, family.source.split("."), (), "status"):
+        for extra_labels, sample_value in family.converter(value, path):
+            key = (*labels, *extra_labels)
+            if family.kind is Kind.COUNTER and sample_value < 0:
+                raise _type_error(path, "a non-negative count", value)
             if key in samples:
                 # Prometheus would reject the whole scrape if it contained a duplicate sample.
-                raise WireError(f"{place}: duplicate sample for labels {' '.join(key)}")
+                raise WireError(f"{path}: duplicate sample for labels {' '.join(key)}")
             if len(samples) >= METRIC_SAMPLES_MAX:
-                raise WireError(f"{place}: too many samples (maximum {METRIC_SAMPLES_MAX})")
-            samples[key] = size
-    if family.zeros and _holds(status, family.source):
+                raise WireError(f"{path}: too many samples (maximum {METRIC_SAMPLES_MAX})")
+            samples[key] = sample_value
+    if family.zeros and _has_parent(status, family.source):
         for name in family.zeros:
             samples.setdefault((name,), 0.0)
-    return [Sample(labels, size) for labels, size in samples.items()]
+    return [Sample(labels, sample_value) for labels, sample_value in samples.items()]
 
 
-def _holds(status: Mapping[str, object], source: str) -> bool:
+def _has_parent(status: Mapping[str, object], source: str) -> bool:
     """Return True if the status contains the parent object of the path `source`."""
     return any(True for _ in find(source.rpartition(".")[0], status))
 
 
 def _walk(
-    value: object, steps: Sequence[str], labels: Labels, place: str
+    value: object, steps: Sequence[str], labels: Labels, path: str
 ) -> Iterator[tuple[Labels, object, str]]:
     if value is None:  # null means that the daemon does not know the value
         return
     if not steps:
-        yield labels, value, place
+        yield labels, value, path
         return
     step, rest = steps[0], steps[1:]
     if not isinstance(value, Mapping):
-        raise _wrong(place, "an object", value)
+        raise _type_error(path, "an object", value)
     if step == "*" or step.startswith("{"):
         names = value if step == "*" else step[1:-1].split(",")
         for name in names:
             if name in value:
-                label = _text(name, place)
-                yield from _walk(value[name], rest, (*labels, label), f"{place}.{label}")
+                label = _text(name, path)
+                yield from _walk(value[name], rest, (*labels, label), f"{path}.{label}")
         return
     name, _, key = step.rstrip("]").partition("[")
     if name not in value:
         return
-    below = f"{place}.{name}"
+    child_path = f"{path}.{name}"
     if not key:
-        yield from _walk(value[name], rest, labels, below)
+        yield from _walk(value[name], rest, labels, child_path)
         return
-    for label, entry in _entries(value[name], key, below):
-        yield from _walk(entry, rest, (*labels, label), f"{below}[{label}]")
+    for label, entry in _entries(value[name], key, child_path):
+        yield from _walk(entry, rest, (*labels, label), f"{child_path}[{label}]")
 
 
-def _entries(value: object, key: str, place: str) -> Iterator[tuple[str, Mapping[str, object]]]:
+def _entries(value: object, key: str, path: str) -> Iterator[tuple[str, Mapping[str, object]]]:
     """Yield each object of a list together with the value of its `key` as a label."""
     if not isinstance(value, list):
-        raise _wrong(place, "a list", value)
+        raise _type_error(path, "a list", value)
     for entry in value:
         if not isinstance(entry, Mapping):
-            raise _wrong(place, "a list of objects", value)
+            raise _type_error(path, "a list of objects", value)
         if key in entry:
             name = entry[key]
-            yield (str(name) if isinstance(name, int) else _text(name, place)), entry
+            yield (str(name) if isinstance(name, int) else _text(name, path)), entry
 
 
-def _number(value: object, place: str) -> float:
+def _number(value: object, path: str) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise _wrong(place, "a number", value)
+        raise _type_error(path, "a number", value)
     try:
-        size = float(value)
+        sample_value = float(value)
     except OverflowError:
-        size = math.inf
-    if not math.isfinite(size):
-        raise WireError(f"{place}: expected a finite number, found {size}")
-    return size
+        sample_value = math.inf
+    if not math.isfinite(sample_value):
+        raise WireError(f"{path}: expected a finite number, found {sample_value}")
+    return sample_value
 
 
-def _text(value: object, place: str) -> str:
+def _text(value: object, path: str) -> str:
     """Validate a string, replacing control characters and lone surrogates with `?`."""
     if not isinstance(value, str):
-        raise _wrong(place, "a text", value)
+        raise _type_error(path, "a string", value)
     return value.encode("utf-8", "replace").decode().translate(_UNPRINTABLE)
 
 
-def _wrong(place: str, wanted: str, found: object) -> WireError:
-    return WireError(f"{place}: expected {wanted}, found {type(found).__name__}")
+def _type_error(path: str, expected: str, found: object) -> WireError:
+    return WireError(f"{path}: expected {expected}, found {type(found).__name__}")

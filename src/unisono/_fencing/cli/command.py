@@ -16,7 +16,7 @@ from unisono._fencing.cli.check import Leg, check
 from unisono._fencing.cli.confirm import confirm
 from unisono._fencing.cli.machines import HostError, Hosts, Report
 from unisono._fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
-from unisono._runtime.cli_arguments import CommandParser, refuse
+from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable
 
 EXIT_FAILED: Final = 1
@@ -120,7 +120,7 @@ def run(arguments: Sequence[str]) -> int:
         key = read_key(options) if transport in KEYED else b""
         return _ACTIONS[given.action](Hosts(options, transport, key), given)
     except (UnisonoError, OptionError) as error:
-        return refuse("fence", error, as_json=given.json)
+        return report_error("fence", error, as_json=given.json)
 
 
 def _list(hosts: Hosts, given: argparse.Namespace) -> int:

@@ -18,17 +18,17 @@ UNIT: Final = "_SYSTEMD_UNIT=unisono-aisd.service"
 _LINE: Final = re.compile(r"ais-audit (ver=1 .*)")
 _ESCAPE: Final = re.compile(r"\\x([0-9a-f]{2})")
 _NUMBER: Final = re.compile(r"-?\d+")
-_NAMES: Final = ("obj", "user", "why", "op")
+_TEXT_FIELDS: Final = ("obj", "user", "why", "op")
 """Fields that are kept as strings even if they look like numbers."""
 
 
 def read_audit(
-    file: Path | None, lines: int, *, is_followed: bool = False, only_denied: bool = False
+    file: Path | None, lines: int, *, follow: bool = False, only_denied: bool = False
 ) -> Iterator[dict[str, Any]]:
     """Yield the last `lines` audit records, or all existing and future ones if `follow` is set."""
-    found = (each for each in map(parse_line, _read(file, is_followed)) if each)
-    wanted = (each for each in found if not only_denied or each.get("res") == "deny")
-    yield from wanted if is_followed else deque(wanted, maxlen=max(0, lines))
+    records = (record for record in map(parse_line, _read(file, follow)) if record)
+    selected = (record for record in records if not only_denied or record.get("res") == "deny")
+    yield from selected if follow else deque(selected, maxlen=max(0, lines))
 
 
 def parse_line(line: str) -> dict[str, Any] | None:
@@ -39,40 +39,40 @@ def parse_line(line: str) -> dict[str, Any] | None:
     fields: dict[str, Any] = {}
     for word in match[1].split(" "):
         key, _, value = word.partition("=")
-        is_number = key not in _NAMES and _NUMBER.fullmatch(value)
-        fields[key] = int(value) if is_number else _plain(value)
+        is_number = key not in _TEXT_FIELDS and _NUMBER.fullmatch(value)
+        fields[key] = int(value) if is_number else _unescape(value)
     time = datetime.fromtimestamp(fields.get("t", 0) // SECOND, UTC).astimezone()
     return {"time": time.isoformat(sep=" "), **fields}
 
 
-def _plain(value: str) -> str:
+def _unescape(value: str) -> str:
     data = _ESCAPE.sub(lambda match: chr(int(match[1], 16)), value)
     return data.encode("latin-1", errors="replace").decode(errors="backslashreplace")
 
 
-def _read(file: Path | None, is_followed: bool) -> Iterator[str]:
+def _read(file: Path | None, follow: bool) -> Iterator[str]:
     if file is None and LOG_FILE.exists():
         file = LOG_FILE
     if file is None:
         command = ["journalctl", UNIT, "-o", "cat", "--no-pager", "-n", "all"]
-        command += ["-f"] if is_followed else []
+        command += ["-f"] if follow else []
     else:
-        command = ["tail", "-n", "+1", *(["-F"] if is_followed else []), "--", str(file)]
+        command = ["tail", "-n", "+1", *(["-F"] if follow else []), "--", str(file)]
     try:
-        reading = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace")
-    except OSError as reason:
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace")
+    except OSError as failure:
         raise UsageError(
-            f"cannot run {command[0]}: {reason.strerror}; specify the log file as an argument"
+            f"cannot run {command[0]}: {failure.strerror}; specify the log file as an argument"
         ) from None
-    with reading:
-        assert reading.stdout is not None
+    with process:
+        assert process.stdout is not None
         try:
-            yield from reading.stdout
+            yield from process.stdout
         except BaseException:  # including GeneratorExit, when the caller stops reading
-            reading.terminate()
+            process.terminate()
             raise
-    if reading.returncode > 0:
+    if process.returncode > 0:
         raise UsageError(
             f"cannot read the audit log: {command[0]} exited with status "
-            f"{reading.returncode}; specify a readable log file"
+            f"{process.returncode}; specify a readable log file"
         )

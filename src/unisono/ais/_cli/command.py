@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, refuse
+from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
 from unisono.ais import blocking
 from unisono.ais._cli.audit import LOG_FILE, read_audit
@@ -19,7 +19,7 @@ AUDIT_LINES: Final = 20
 ACTIONS: Final = {
     "list": "[PREFIX]: list objects with their owners and permissions",
     "may": "USER OPERATION OBJECT: check whether a user may perform an operation, and explain why",
-    "audit": f"[FILE]: show the audit log (default: {LOG_FILE} if it exists, otherwise the journal)",
+    "audit": f"[FILE]: show the audit log (default: {LOG_FILE}, or else the journal)",
 }
 
 
@@ -35,10 +35,10 @@ def parser() -> CommandParser:
             EXIT_DENIED: "for `may`, the operation is denied",
         },
     )
-    meanings = "; ".join(f"{action} {about}" for action, about in ACTIONS.items())
-    parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=meanings)
+    action_help = "; ".join(f"{action} {description}" for action, description in ACTIONS.items())
+    parser.add_argument("action", metavar="ACTION", choices=ACTIONS, help=action_help)
     parser.add_argument(
-        "what",
+        "operands",
         metavar="ARGUMENT",
         nargs="*",
         help=f"arguments of the action; OPERATION is one of {', '.join(OPERATIONS)}",
@@ -62,24 +62,26 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run the selected action and return the exit status."""
     arguments_parser = parser()
-    given = arguments_parser.parse_intermixed_args(arguments)
-    wanted = {"list": (0, 1), "may": (3, 3), "audit": (0, 1)}[given.action]
-    if not wanted[0] <= len(given.what) <= wanted[1]:
-        arguments_parser.error(ACTIONS[given.action])
-    if given.action == "may" and given.what[1] not in OPERATIONS:
+    options = arguments_parser.parse_intermixed_args(arguments)
+    argument_counts = {"list": (0, 1), "may": (3, 3), "audit": (0, 1)}[options.action]
+    if not argument_counts[0] <= len(options.operands) <= argument_counts[1]:
         arguments_parser.error(
-            f"unknown operation {given.what[1]!r}: expected one of {', '.join(OPERATIONS)}"
+            f"wrong number of arguments: {options.action} {ACTIONS[options.action]}"
+        )
+    if options.action == "may" and options.operands[1] not in OPERATIONS:
+        arguments_parser.error(
+            f"unknown operation {options.operands[1]!r}: expected one of {', '.join(OPERATIONS)}"
         )
     try:
-        return _ACTIONS[given.action](given)
+        return _ACTIONS[options.action](options)
     except UnisonoError as error:
-        return refuse("ais", error, as_json=given.json)
+        return report_error("ais", error, as_json=options.json)
 
 
-def _list(given: argparse.Namespace) -> int:
-    with blocking.connect(given.instance) as session:
-        found = list_objects(session, "".join(given.what), as_admin=given.admin)
-    if given.json:
+def _list(options: argparse.Namespace) -> int:
+    with blocking.connect(options.instance) as session:
+        found = list_objects(session, "".join(options.operands), as_admin=options.admin)
+    if options.json:
         print(json.dumps(found, indent=2))
         return 0
     if not found:
@@ -105,33 +107,33 @@ def _print_table(objects: Sequence[Mapping[str, Any]]) -> None:
     print("\n".join(line.rstrip() for line in capture.get().splitlines()))
 
 
-def _may(given: argparse.Namespace) -> int:
-    user, operation, name = given.what
-    with blocking.connect(given.instance) as session:
-        verdicts = may(session, user, operation, name, as_admin=given.admin)
-    if given.json:
+def _may(options: argparse.Namespace) -> int:
+    user, operation, name = options.operands
+    with blocking.connect(options.instance) as session:
+        verdicts = may(session, user, operation, name, as_admin=options.admin)
+    if options.json:
         print(json.dumps(verdicts, indent=2))
     else:
-        for each in verdicts:
-            answer = "yes" if each["is_allowed"] else "no"
-            print(printable(f"{answer}: {each['kind']} {name}: {each['reason']}"))
-    return 0 if all(each["is_allowed"] for each in verdicts) else EXIT_DENIED
+        for verdict in verdicts:
+            answer = "yes" if verdict["is_allowed"] else "no"
+            print(printable(f"{answer}: {verdict['kind']} {name}: {verdict['reason']}"))
+    return 0 if all(verdict["is_allowed"] for verdict in verdicts) else EXIT_DENIED
 
 
-def _audit(given: argparse.Namespace) -> int:
-    file = Path(given.what[0]) if given.what else None
-    for line in read_audit(file, given.lines, is_followed=given.follow, only_denied=given.denied):
-        print(json.dumps(line) if given.json else _sentence(line), flush=given.follow)
+def _audit(options: argparse.Namespace) -> int:
+    file = Path(options.operands[0]) if options.operands else None
+    for line in read_audit(file, options.lines, follow=options.follow, only_denied=options.denied):
+        print(json.dumps(line) if options.json else _format_record(line), flush=options.follow)
     return 0
 
 
-def _sentence(line: Mapping[str, Any]) -> str:
+def _format_record(record: Mapping[str, Any]) -> str:
     """Format an audit record as one line of text."""
-    who = f"uid {line.get('uid')} on node {line.get('onode')}"
-    verdict = "denied" if line.get("res") == "deny" else "allowed"
-    what = " ".join(str(line[key]) for key in ("op", "kind", "obj") if key in line)
-    why = f": {line['why']}" if line.get("why") else ""
-    return printable(f"{line['time']}  {verdict:7}  {who}: {what}{why}")
+    client = f"uid {record.get('uid')} on node {record.get('onode')}"
+    verdict = "denied" if record.get("res") == "deny" else "allowed"
+    operation = " ".join(str(record[key]) for key in ("op", "kind", "obj") if key in record)
+    reason = f": {record['why']}" if record.get("why") else ""
+    return printable(f"{record['time']}  {verdict:7}  {client}: {operation}{reason}")
 
 
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace], int]]] = {

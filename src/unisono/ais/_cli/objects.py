@@ -32,17 +32,17 @@ def list_objects(
     return [
         {
             "kind": kind.name.lower(),
-            "name": _text(each.name),
-            "owner": _user(each.owner),
-            "uid": each.owner.uid,
-            "realm": each.owner.realm,
-            "node": each.owner.node,
-            "open": each.handles,
-            "policy": [write_entry(entry) for entry in each.policy],
+            "name": _text(info.name),
+            "owner": _user(info.owner),
+            "uid": info.owner.uid,
+            "realm": info.owner.realm,
+            "node": info.owner.node,
+            "open": info.handles,
+            "policy": [write_entry(entry) for entry in info.policy],
         }
         for kind in Kind
-        for each in sorted(_objects(session, kind, as_admin))
-        if each.name.startswith(os.fsencode(prefix))
+        for info in sorted(_objects(session, kind, as_admin))
+        if info.name.startswith(os.fsencode(prefix))
     ]
 
 
@@ -66,23 +66,23 @@ def may(
         UsageError: If the user does not exist on this node.
     """
     kinds, rights = OPERATIONS[operation]
-    who = _principal(user, session.node_id)
+    principal = _principal(user, session.node_id)
     verdicts = []
     for kind in kinds:
         try:
-            verdict = session.ask(CheckAccess(kind, os.fsencode(name), who, rights, as_admin))
+            verdict = session.ask(CheckAccess(kind, os.fsencode(name), principal, rights, as_admin))
         except Refusal as reason:
             if reason.code is not CsError.NOT_EXIST:
                 raise
             continue
         reason_text = _text(verdict.reason)
-        facts = {"kind": kind.name.lower(), "is_allowed": verdict.is_allowed}
-        verdicts.append({**facts, "reason": reason_text})
+        decision = {"kind": kind.name.lower(), "is_allowed": verdict.is_allowed}
+        verdicts.append({**decision, "reason": reason_text})
     if not verdicts:
-        what = " or ".join(kind.name.lower() for kind in kinds)
+        kind_names = " or ".join(kind.name.lower() for kind in kinds)
         raise ClusterError(
             CsError.NOT_EXIST,
-            f"no {what} named {name!r}; run `unisono ais list` to see the existing objects",
+            f"no {kind_names} named {name!r}; run `unisono ais list` to see the existing objects",
         )
     return verdicts
 
@@ -90,21 +90,25 @@ def may(
 def _principal(user: str, node: int) -> Principal:
     """Look up a user by name or UID, and return the credentials that the local daemon would see."""
     try:
-        known = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+        account = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
         raise UsageError(f"unknown user {user!r} on this node") from None
-    groups = tuple(sorted(os.getgrouplist(known.pw_name, known.pw_gid)))
-    return Principal(node, known.pw_uid, known.pw_gid, realm=ANY, groups=groups)
+    groups = tuple(sorted(os.getgrouplist(account.pw_name, account.pw_gid)))
+    return Principal(node, account.pw_uid, account.pw_gid, realm=ANY, groups=groups)
 
 
-def _user(who: Principal) -> str:
+def _user(principal: Principal) -> str:
     """Return the user name of a principal, or its UID if the name cannot be resolved locally."""
-    if who.user:
-        return _text(who.user)
+    if principal.user:
+        return _text(principal.user)
     try:
-        return pwd.getpwuid(who.uid).pw_name if not who.realm else f"{who.uid}@{who.realm}"
+        return (
+            pwd.getpwuid(principal.uid).pw_name
+            if not principal.realm
+            else f"{principal.uid}@{principal.realm}"
+        )
     except (KeyError, OverflowError):
-        return str(who.uid)
+        return str(principal.uid)
 
 
 def _text(name: bytes) -> str:

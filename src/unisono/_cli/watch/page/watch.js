@@ -1,26 +1,26 @@
-/* The page of `unisono view`: asks for the picture once a second and draws what has changed.
-   Everything that comes from the cluster is set as text, never as markup. */
+/* The `unisono view` page: fetches a snapshot every second and redraws the parts that changed.
+   Data from the cluster is always inserted as text, never as markup. */
 "use strict";
 
-const PAUSE_MS = 1000;
-const ANSWER_MS = 5000;
+const POLL_INTERVAL_MS = 1000;
+const TIMEOUT_MS = 5000;
 const $ = (id) => document.getElementById(id);
 const drawn = new Map();
-let last = { daemon: null, rates: null, events: [], trouble: "", time: 0, now: 0 };
+let last = { daemon: null, rates: null, events: [], error: "", time: 0, now: 0 };
 
-function element(name, text, kind = "") {
-  const made = document.createElement(name);
-  made.textContent = text;
-  if (kind) made.className = kind;
-  return made;
+function element(name, text, className = "") {
+  const created = document.createElement(name);
+  created.textContent = text;
+  if (className) created.className = className;
+  return created;
 }
 
-function put(id, known, make) {
-  /* Draw a part again only when it says something else: selections and scrolling stay. */
-  const said = JSON.stringify(known);
-  if (drawn.get(id) === said) return;
-  drawn.set(id, said);
-  $(id).replaceChildren(...make(known));
+function update(id, data, render) {
+  /* Redraw only when the data has changed, to preserve the selection and scroll position. */
+  const serialized = JSON.stringify(data);
+  if (drawn.get(id) === serialized) return;
+  drawn.set(id, serialized);
+  $(id).replaceChildren(...render(data));
 }
 
 function duration(seconds) {
@@ -36,25 +36,25 @@ function clock(time) {
   return day + at.toLocaleTimeString("en-GB");
 }
 
-const unknown = (tag = "li") => [element(tag, "not known", "unknown")];
+const unknown = (tag = "li") => [element(tag, "unknown", "unknown")];
 
-/* -- parts ----------------------------------------------------------------------------------- */
+/* -- components ------------------------------------------------------------------------------ */
 
 function link({ number, state, latency_ms }) {
   const row = element("div", "", state === "up" ? "link" : "link failed");
-  const latency = latency_ms === null ? "latency not known" : `${latency_ms.toFixed(2)} ms`;
+  const latency = latency_ms === null ? "latency unknown" : `${latency_ms.toFixed(2)} ms`;
   row.append(element("span", `link ${number} ${state}`), element("span", state === "up" ? latency : ""));
   return row;
 }
 
-function node(known) {
-  const item = element("li", "", known.is_member ? "member" : "missing");
-  const heading = element("h2", `Node ${known.node_id}`);
-  heading.append(element("span", known.is_member ? "member" : "not a member", "state"));
-  item.append(heading, element("p", known.addresses.join(" ")));
-  if (known.is_local) item.append(element("p", "seen from here"));
-  else if (known.links && known.links.length) item.append(...known.links.map(link));
-  else item.append(element("p", known.note || "links not known", "unknown"));
+function node(data) {
+  const item = element("li", "", data.is_member ? "member" : "missing");
+  const heading = element("h2", `Node ${data.node_id}`);
+  heading.append(element("span", data.is_member ? "member" : "not a member", "state"));
+  item.append(heading, element("p", data.addresses.join(" ")));
+  if (data.is_local) item.append(element("p", "local node"));
+  else if (data.links && data.links.length) item.append(...data.links.map(link));
+  else item.append(element("p", data.note || "links unknown", "unknown"));
   return item;
 }
 
@@ -79,10 +79,10 @@ function rate([name, perSecond]) {
   return row;
 }
 
-/* -- the whole --------------------------------------------------------------------------------- */
+/* -- page -------------------------------------------------------------------------------------- */
 
-function head({ daemon, trouble, time, now }) {
-  const verdict = daemon ? (daemon.quorate ? "quorate" : "no quorum") : "not known";
+function head({ daemon, error, time, now }) {
+  const verdict = daemon ? (daemon.quorate ? "quorate" : "no quorum") : "unknown";
   const name = daemon ? daemon.cluster || "(unnamed cluster)" : drawn.get("name") || "Cluster";
   drawn.set("name", name);
   $("cluster").textContent = name;
@@ -90,28 +90,28 @@ function head({ daemon, trouble, time, now }) {
   $("verdict").className = `verdict ${!daemon ? "" : daemon.quorate ? "ok" : "failed"}`;
   document.title = `${name}: ${verdict}`;
   const lost = daemon && !daemon.quorate ? `No quorum: ${daemon.quorum_reason}` : "";
-  $("trouble").textContent = trouble ? `The state of the cluster is not known: ${trouble}` : lost;
-  $("trouble").hidden = !$("trouble").textContent;
+  $("error").textContent = error ? `Cluster state unknown: ${error}` : lost;
+  $("error").hidden = !$("error").textContent;
   const facts = !daemon ? [] : [daemon.quorate && daemon.quorum_reason,
     daemon.votes_needed && `quorum is ${daemon.votes_needed}`, `seen from node ${daemon.node_id}`,
     `ring ${daemon.ring} ${daemon.state}`, `transport ${daemon.transport}`,
     `daemon ${daemon.version} up ${duration(daemon.uptime_seconds)}`];
-  if (now - time > 2) facts.push(`last reply ${duration(now - time)} ago`);
-  put("facts", facts.filter(Boolean), (all) => all.map((fact) => element("span", fact)));
+  if (now - time > 2) facts.push(`last response ${duration(now - time)} ago`);
+  update("facts", facts.filter(Boolean), (all) => all.map((fact) => element("span", fact)));
 }
 
-function draw(picture) {
-  last = picture;
-  const { daemon, rates, events } = picture;
-  head(picture);
-  put("warnings", daemon ? daemon.warnings : [], (all) => all.map((text) => element("li", text)));
+function draw(snapshot) {
+  last = snapshot;
+  const { daemon, rates, events } = snapshot;
+  head(snapshot);
+  update("warnings", daemon ? daemon.warnings : [], (all) => all.map((text) => element("li", text)));
   $("warnings").hidden = !(daemon && daemon.warnings.length);
-  put("nodes", daemon && daemon.nodes, (all) => all ? all.map(node) : unknown());
-  put("events", events, (all) => all.length ? all.map(event) : unknown());
-  put("groups", daemon && daemon.groups, (all) =>
+  update("nodes", daemon && daemon.nodes, (all) => all ? all.map(node) : unknown());
+  update("events", events, (all) => all.length ? all.map(event) : unknown());
+  update("groups", daemon && daemon.groups, (all) =>
     !all ? unknown() : all.length ? all.map(group) : [element("li", "none", "unknown")]);
   $("groups-total").textContent = daemon ? `${daemon.groups_total},` : "";
-  put("rates", rates && Object.entries(rates), (all) => {
+  update("rates", rates && Object.entries(rates), (all) => {
     if (all) return all.map(rate);
     const row = element("tr", "");
     row.append(...unknown("td"));
@@ -119,15 +119,15 @@ function draw(picture) {
   });
 }
 
-async function ask() {
+async function poll() {
   try {
-    const answer = await fetch("picture.json", { signal: AbortSignal.timeout(ANSWER_MS) });
-    if (!answer.ok) throw new Error(`status ${answer.status}`);
-    draw(await answer.json());
+    const response = await fetch("snapshot.json", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!response.ok) throw new Error(`status ${response.status}`);
+    draw(await response.json());
   } catch {
-    draw({ ...last, daemon: null, rates: null, trouble: "`unisono view` has ended or does not reply" });
+    draw({ ...last, daemon: null, rates: null, error: "`unisono view` has exited or is not responding" });
   }
-  setTimeout(ask, PAUSE_MS);
+  setTimeout(ask, POLL_INTERVAL_MS);
 }
 
-ask();
+poll();

@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from unisono._cli.limits import WATCH_GROUPS_MAX
-from unisono._cli.peers import KNET, SECURE, complaint_text
-from unisono._cli.watch.picture import Daemon, Group, Link, Node
+from unisono._cli.peers import KNET, SECURE, format_rejection
+from unisono._cli.watch.snapshot import Daemon, Group, Link, Node
 
 if TYPE_CHECKING:
     from unisono._base.status import DaemonStatus, GroupMember, LinkStatus, PeerStatus, Status
 
 
-def read_daemon(status: Status) -> Daemon:
+def summarize_status(status: Status) -> Daemon:
     """Extract the displayed fields from a status response."""
     daemon = status.get("daemon", {})
     groups = status.get("groups", {})
@@ -48,7 +48,9 @@ def _quorum_reason(status: Status) -> str:
 
 def _group(name: str, processes: list[GroupMember]) -> Group:
     first = processes[:WATCH_GROUPS_MAX]
-    return Group(name, len(processes), tuple(f"{who['node']}:{who['pid']}" for who in first))
+    return Group(
+        name, len(processes), tuple(f"{member['node']}:{member['pid']}" for member in first)
+    )
 
 
 def _nodes(status: Status) -> Iterator[Node]:
@@ -66,8 +68,8 @@ def _nodes(status: Status) -> Iterator[Node]:
         elif not is_local:
             kind = transport.get("kind", "this transport")
             note = "" if kind in (SECURE, KNET) else f"{kind} does not measure links"
-        where = tuple(addresses.get(str(node), ()))
-        yield Node(node, is_local, node in members, where, links, note)
+        node_addresses = tuple(addresses.get(str(node), ()))
+        yield Node(node, is_local, node in members, node_addresses, links, note)
 
 
 def _links(peer: PeerStatus) -> tuple[tuple[Link, ...], str]:
@@ -92,6 +94,6 @@ def _warnings(daemon: DaemonStatus) -> Iterator[str]:
         yield f"node {nodes} excluded from the ring: partial connectivity"
     if daemon.get("ring_slowed"):
         yield "the cluster is throttled: a local client is not keeping up with incoming messages"
-    if trouble := daemon.get("ring_seq_trouble"):
-        yield trouble
-    yield from map(complaint_text, transport.get("complaints", ()))
+    if error := daemon.get("ring_seq_trouble"):
+        yield error
+    yield from map(format_rejection, transport.get("complaints", ()))

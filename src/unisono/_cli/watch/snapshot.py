@@ -73,14 +73,14 @@ class Daemon:
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class Snapshot:
     """Everything that a live view displays at one point in time."""
 
     time: float
     """The time of the last update, in seconds since the Unix epoch."""
     since: float
     """The time at which watching started. Earlier events are unknown."""
-    trouble: str
+    error: str
     """The reason why `daemon` is None, or an empty string if the daemon is responding."""
     daemon: Daemon | None
     rates: dict[str, float] | None

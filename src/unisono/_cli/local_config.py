@@ -15,8 +15,8 @@ from unisono._base.limits import CONFIG_BYTES_MAX
 
 def configuration_file(argument: Path | None = None) -> Path:
     """Return the path of the configuration file that `unisonod` would use."""
-    given = None if argument is None else str(argument)
-    return Path(choose(PathSetting.MAIN_FILE, os.environ, argument=given).path)
+    override = None if argument is None else str(argument)
+    return Path(choose(PathSetting.MAIN_FILE, os.environ, argument=override).path)
 
 
 def read_keys(file: Path) -> KeyMap | None:
@@ -32,5 +32,5 @@ def read_keys(file: Path) -> KeyMap | None:
 def state_directory() -> Path:
     """Return the state directory of the local daemon."""
     keys = read_keys(configuration_file())
-    given = keys.section("system").text_given("state_dir") if keys else None
-    return Path(choose(PathSetting.STATE_DIR, os.environ, configured=given).path)
+    override = keys.section("system").text_given("state_dir") if keys else None
+    return Path(choose(PathSetting.STATE_DIR, os.environ, configured=override).path)
