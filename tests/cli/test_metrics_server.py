@@ -179,12 +179,12 @@ async def test_server_resumes_accepting_after_emfile(
     backed_off = asyncio.Event()
     back_off = acceptor.Acceptor._back_off
 
-    def noted(self: acceptor.Acceptor, error: OSError) -> None:
+    def record_back_off(self: acceptor.Acceptor, error: OSError) -> None:
         back_off(self, error)
         backed_off.set()
 
-    monkeypatch.setattr(acceptor.Acceptor, "_back_off", noted)
-    monkeypatch.setattr(acceptor, "BACKOFF_SECONDS", 0.05)
+    monkeypatch.setattr(acceptor.Acceptor, "_back_off", record_back_off)
+    monkeypatch.setattr(acceptor, "BACKOFF_SECONDS", 0.001)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     async with _serving(tmp_path) as path:
         reader, writer = await asyncio.open_unix_connection(path)

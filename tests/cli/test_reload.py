@@ -3,8 +3,8 @@
 import os
 import socket
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,9 +17,12 @@ from unisono._client import request
 @pytest.fixture
 def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
     """A fake daemon socket, with the client's timeouts shortened."""
-    monkeypatch.setattr(request, "_PATIENCE_SECONDS", 0.01)
-    monkeypatch.setattr(request, "_GRACE_SECONDS", 0.1)
-    monkeypatch.setattr(reload, "SECONDS_MAX", 0.1)
+    # With a frozen clock, the progress message always comes before the timeout.
+    monkeypatch.setattr(request, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(request, "_RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(request, "_PATIENCE_SECONDS", 0.001)
+    monkeypatch.setattr(request, "_GRACE_SECONDS", 0.002)
+    monkeypatch.setattr(reload, "SECONDS_MAX", 0.002)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "unisono.sock"))
         listener.listen()
@@ -31,25 +34,21 @@ def test_hung_daemon_is_reported_with_remedy(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REFUSED
-    waiting, end = capsys.readouterr().err.splitlines()
+    waiting, error = capsys.readouterr().err.splitlines()
     assert waiting == f"unisono reload: waiting for the daemon (process {os.getpid()}) ..."
-    assert "runs and does not answer" in end
-    assert "restart it" in end
+    assert "runs and does not answer" in error
+    assert "restart it" in error
 
 
+@pytest.mark.usefixtures("listener")
 def test_hung_peers_are_reported(
-    tmp_path: Path, listener: socket.socket, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def greet() -> None:
-        with listener.accept()[0] as stream:
-            stream.sendall(stream_protocol.encode_welcome(1, 1, RingId(NodeId(1), RingSeq(4))))
-            while stream.recv(1024):
-                pass
-
-    with ThreadPoolExecutor(1) as threads:
-        greeting = threads.submit(greet)
+    client, daemon = socket.socketpair()
+    with client, daemon:
+        daemon.sendall(stream_protocol.encode_welcome(1, 1, RingId(NodeId(1), RingSeq(4))))
+        monkeypatch.setattr(request, "connect_stream", lambda _endpoint: client)
         assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REFUSED
-        greeting.result()
-    waiting, end = capsys.readouterr().err.splitlines()
+    waiting, error = capsys.readouterr().err.splitlines()
     assert waiting == "unisono reload: waiting for the other nodes ..."
-    assert "`unisono status`" in end
+    assert "`unisono status`" in error
