@@ -1,10 +1,8 @@
-"""What a program has through its connections, by its own numbers: it outlives each of them.
+"""The handles, subscriptions and locks of a session, tracked across reconnections.
 
-Interface:   `Holdings`: `heard` gets the answers to `LASTING` requests; `to_daemon` and
-             `to_program` translate numbers; `lose` when a connection has ended, `move` when there
-             is another one, then `renew` for what was opened again.
-Invariants:  a number means one thing as long as the program has it. Locks do not come back: until
-             the program has let go of those that it has lost, `check` refuses all else.
+The application's handles stay stable: after a reconnection, objects are reopened and their handles
+are translated to the new daemon's. Locks are not reacquired. Until the application has released its
+lost locks, `check` fails all other requests.
 """
 
 from itertools import count
@@ -21,53 +19,53 @@ LASTING: Final = _OPENING | {
     ckpt.TrackSections, clm.TrackCluster, clm.StopTracking, evt.Subscribe, evt.Unsubscribe,
     lck.Lock, lck.Unlock, objects.Close,
 }  # fmt: skip
-"""Requests that begin or end something that the connection has."""
+"""Requests that create or release per-connection state."""
 REPEATABLE: Final = LASTING | {
     ckpt.GetCheckpointStatus, ckpt.Iterate, ckpt.NextSection, ckpt.Read, ckpt.Synchronize, clm.GetNode,
     msg.GetQueueStatus, objects.GetLimits, objects.ListObjects, objects.GetOutcome, objects.CheckAccess,
 }  # fmt: skip
-"""Requests that do nothing more if they come again on another connection."""
+"""Requests that can safely be repeated on a new connection."""
 _NUMBERS: Final = ("handle", "lock")
-"""Fields of requests and notices with a number that the daemon gives."""
+"""The fields of requests and notifications that hold daemon-assigned IDs."""
 _CHANGES: Final = clm.Track.CHANGES | clm.Track.CHANGES_ONLY
-_LOST: Final = "a lock of this program has ended with it: leave its `with`, and take it again"
+_LOST: Final = "a lock was lost as a result: release it, then acquire it again"
 
 
 class Holdings:
-    """Of one program."""
+    """The state that a session needs in order to restore itself on a new connection."""
 
     def __init__(self) -> None:
         self.openings: dict[int, Any] = {}
-        """What it has open, with the requests that opened it."""
+        """The request that opened each object, by handle."""
         self.notices: dict[Key, Any] = {}
-        """Requests after which it is told something."""
+        """The request that started each notification stream, by inbox key."""
         self.locks: dict[int, int] = {}
-        """Each with the opening that it ends with."""
+        """The resource handle of each held lock."""
         self.lost: set[int] = set()
-        """Locks that have ended, and it has not let go of them."""
+        """Locks that have been lost but not yet released by the application."""
         self._reason = ""
         self._has_moved = False
-        """Whether this is not the first connection: then the daemon has other numbers."""
+        """Whether the session has reconnected, so that IDs need translating."""
         self._theirs: dict[int, int] = {}
-        """The daemon's number for the program's."""
+        """The daemon's ID for each of the application's IDs."""
         self._ours: dict[int, int] = {}
         self._numbers = count(-1, -1)
         self._ended: dict[int, str] = {}
-        """Why the program does not have something any more."""
+        """The reason that each invalidated handle was closed."""
 
     def check(self) -> None:
-        """ConnectionLost while the program relies on a lock that it has lost."""
+        """Raise ConnectionLost if the application has not yet released a lost lock."""
         if self.lost:
             raise ConnectionLost(f"{self._reason}; {_LOST}")
 
-    # -- as long as a connection stands ------------------------------------------------------------
+    # -- while connected ---------------------------------------------------------------------------
 
     def heard(self, request: Any, result: Any) -> Any:
-        """The result as the program gets it."""
+        """Record the effect of a successful request, and return its result with translated IDs."""
         match result:
             case objects.Opened(handle):
                 number = self._name(handle)
-                if isinstance(request, msg.OpenQueue):  # what comes from now on is not thrown away
+                if isinstance(request, msg.OpenQueue):  # reopening must not discard messages
                     request = request._replace(flags=request.flags & ~msg.QueueFlag.EMPTY)
                 self.openings[number] = request
                 return objects.Opened(number)
@@ -91,7 +89,7 @@ class Holdings:
                 self._track(CLUSTER, wanted if flags & _CHANGES else None)
             case clm.StopTracking():
                 self._track(CLUSTER, None)
-            case objects.Close(number) | lck.Unlock(number):  # forgotten when it was sent
+            case objects.Close(number) | lck.Unlock(number):  # discarded when sent
                 self._ours.pop(self._theirs.pop(number, 0), None)
         return result
 
@@ -101,7 +99,7 @@ class Holdings:
             self.notices[key] = request
 
     def forget(self, number: int) -> None:
-        """The program does not want it any more."""
+        """Stop tracking a handle or lock, along with its notification streams."""
         self.openings.pop(number, None)
         self.locks.pop(number, None)
         self._ended.pop(number, None)
@@ -109,7 +107,7 @@ class Holdings:
             del self.notices[key]
 
     def end(self, number: int, reason: ClusterError) -> None:
-        """It has ended, or cannot be had again; with it all that was locked through it."""
+        """Invalidate a handle, and mark the locks acquired through it as lost."""
         if ended := [lock for lock, opening in self.locks.items() if opening == number]:
             self._lose(ended, str(reason))
         self.forget(number)

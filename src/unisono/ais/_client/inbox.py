@@ -1,8 +1,6 @@
-"""Notices that wait for one reader of the program.
+"""Bounded queues of notifications that the application has not read yet.
 
-Interface:   `Inbox`: `put`, `take`; `Key` says whose notices they are.
-Invariants:  an inbox has a bound. Events that are kept come once, also when the connection is lost
-             and another one brings them again.
+Retained events are deduplicated, because the daemon delivers them again after a reconnection.
 """
 
 from collections import deque
@@ -15,15 +13,16 @@ from unisono.ais._wire.evt import EventDelivered
 from unisono.ais._wire.msg import MessageArrived
 
 CLUSTER: Final = 0
-"""Key of the inbox for views of the cluster."""
+"""The inbox key for cluster membership changes."""
 Key: TypeAlias = int | tuple[int, int]
-"""A handle, a lock, or a handle and its subscription."""
+"""An inbox key: an object handle, a lock ID, or a handle and a subscription ID."""
 
 
 class Inbox:
-    """If its reader does not read, it ends, and says so.
+    """The unread notifications of one stream.
 
-    `events_max`: of events only the less important are lost, and one event says so.
+    Beyond `events_max` events, those with the lowest priority are dropped and a lost-event marker
+    is queued. If other notifications overflow, the stream fails with NO_SPACE.
     """
 
     __slots__ = ("_events", "_kept", "_values", "ended", "readers")
@@ -32,25 +31,28 @@ class Inbox:
         self._values: deque[Any] = deque()
         self._events = DeliveryQueue(events_max)
         self._kept: dict[tuple[int, int], None] = {}
-        """Openings and numbers of the last events that the cluster keeps."""
+        """The handles and IDs of recently delivered retained events."""
         self.ended: ClusterError | None = None
         self.readers = 0
-        """Tasks that get messages of a queue at the same time: one notice may be for several."""
+        """The number of concurrent `Queue.get` calls, which may share one arrival notification."""
 
     def __bool__(self) -> bool:
         return bool(self._values or self._events)
 
     def put(self, value: Any) -> None:
-        """The newest."""
+        """Append a notification."""
         if isinstance(value, EventDelivered):
             if not (value.event.retention and self._has_had(value)):
                 self._events.put(value)
         elif isinstance(value, MessageArrived) and value in self._values:
-            pass  # once is enough
+            pass  # already queued
         elif len(self._values) < AIS_NOTIFICATIONS_UNREAD_MAX:
             self._values.append(value)
         else:
-            text = f"{AIS_NOTIFICATIONS_UNREAD_MAX} notices were not read: begin again, and read sooner"
+            text = (
+                f"more than {AIS_NOTIFICATIONS_UNREAD_MAX} notifications are unread: restart "
+                "the stream and read it faster"
+            )
             self.ended = ClusterError(CsError.NO_SPACE, text)
 
     def _has_had(self, new: EventDelivered) -> bool:
@@ -63,7 +65,10 @@ class Inbox:
         return False
 
     def take(self) -> Any:
-        """The next, or None; when there will be none, the error that says why."""
+        """Return the next notification or None.
+
+        Once it is drained, a failed inbox raises its error.
+        """
         value = self._values.popleft() if self._values else self._events.take()
         if value is None and self.ended is not None:
             raise self.ended

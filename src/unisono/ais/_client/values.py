@@ -1,4 +1,4 @@
-"""What programs write instead of the numbers on the wire: text, seconds, and ready attributes."""
+"""Default attributes, and conversions from Python values to their wire representation."""
 
 from typing import Final, TypeAlias
 
@@ -11,11 +11,11 @@ from unisono.ais._wire.msg import PRIORITIES, QueueAttributes
 from unisono.ais._wire.objects import END
 
 Name: TypeAlias = str | bytes
-"""Text is UTF-8."""
+"""An object name or key. Strings are encoded as UTF-8."""
 EVERYBODY: Final = (Entry(0, everybody=True),)
-"""As `senders` or `expect`: whoever it is."""
+"""A value for `senders` or `expect` that matches any client."""
 QUEUE: Final = QueueAttributes((256 * KIB,) * PRIORITIES)
-"""Space for 256 KiB of messages in each priority; gone when its reader has closed it."""
+"""The default queue attributes: 256 KiB per priority, deleted when its reader closes it."""
 
 
 def table(
@@ -26,9 +26,18 @@ def table(
     key_bytes: int = 64,
     keep: float | None = None,
 ) -> CheckpointAttributes:
-    """Attributes of a checkpoint: how large it, its sections and their keys can become.
+    """Build the attributes for a new checkpoint.
 
-    `keep`: seconds that it stays when nobody has it open; None: for ever.
+    Args:
+        size: Maximum total size of all sections, in bytes.
+        sections: Maximum number of sections.
+        section_bytes: Maximum size of one section, in bytes.
+        key_bytes: Maximum length of a key, in bytes.
+        keep: How long to retain the checkpoint after its last user closes it, in seconds. None
+            retains it indefinitely.
+
+    Returns:
+        A value for the `create` argument of `Session.checkpoint`.
     """
     size = min(size, sections * section_bytes)
     retention = nanoseconds(keep)
@@ -38,15 +47,15 @@ def table(
 
 
 def encoded(name: Name) -> bytes:
-    """A name or key as bytes."""
+    """Return a name or key as bytes."""
     return name.encode() if isinstance(name, str) else bytes(name)
 
 
 def nanoseconds(seconds: float | None) -> int:
-    """A duration; None: no end."""
-    return END if seconds is None else int(min(END, seconds * SECOND))  # it may be infinite
+    """Convert a duration to nanoseconds. None and infinity become END."""
+    return END if seconds is None else int(min(END, seconds * SECOND))  # min() handles infinity
 
 
 def time_after(seconds: float | None) -> int:
-    """The time of the wall clock after this duration; None: never."""
+    """Return the wall clock time `seconds` from now, in nanoseconds, or END for None."""
     return END if seconds is None else min(END, wall_time() + nanoseconds(seconds))

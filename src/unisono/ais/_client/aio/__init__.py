@@ -1,1 +1,1 @@
-"""The AIS services under asyncio; the source of `unisono.ais.blocking`."""
+"""The asyncio AIS client, from which the blocking client is generated."""

@@ -1,4 +1,4 @@
-"""Event channels: publish, and subscribe to what passes one's filters."""
+"""The client side of the event service (EVT)."""
 
 from __future__ import annotations
 
@@ -30,16 +30,38 @@ _ALL = (Filter(FilterKind.PASS_ALL),)
 
 
 class Subscription(Notices[Event]):
-    """Events, each with its verified `sender`; of one with `is_lost` others did not fit."""
+    """A stream of `Event` objects, created by `Channel.subscribe`.
+
+    Enter it with `async with`, then call `next` or iterate with `async for`. An event with
+    `is_lost` set means that other events may have been dropped.
+
+    Example:
+        >>> async with session.channel("alarms") as alarms, alarms.subscribe("disk") as events:
+        ...     event_id = await alarms.publish(b"full", "disk")
+        ...     event = await events.next()
+        >>> event.data
+        b'full'
+    """
 
     def read(self, notice: Any) -> Event:
-        """The event itself."""
         event: Event = notice.event
         return event
 
 
 class Channel(Opening):
-    """A channel. It stays until it is unlinked and nobody has it open."""
+    """A named publish/subscribe channel, created by `Session.channel`.
+
+    Open it with `async with`. The channel exists until it has been unlinked and its last user has
+    closed it. All methods can raise the errors described in `Session`.
+
+    Example:
+        >>> async with session.channel("deployments") as channel:
+        ...     event_id = await channel.publish(b"version 2", "web", keep=60)
+        ...     async with channel.subscribe("web") as events:
+        ...         event = await events.next()
+        >>> event.data
+        b'version 2'
+    """
 
     def __init__(
         self,
@@ -61,12 +83,21 @@ class Channel(Opening):
         claim: Name = b"",
         audience: Sequence[Entry] = (),
     ) -> int:
-        """Tell everybody whose filters pass the patterns; the event's number.
+        """Publish an event to all subscribers whose filters match it.
 
-        * `priority`: 0 is the first.
-        * `keep`: seconds for which those who subscribe later get it, too.
-        * `claim`: what the program calls itself; receivers get it beside the verified sender.
-        * `audience`: who may get it; by default all whom the channel admits.
+        Args:
+            data: The event's payload.
+            *patterns: The values that subscribers' filters are matched against.
+            priority: From 0 (highest) to 3 (lowest).
+            keep: How long to retain the event for later subscribers, in seconds.
+            claim: An unverified publisher name, delivered along with the verified sender.
+            audience: Who may receive the event. By default, everyone that the channel admits.
+
+        Returns:
+            The event's ID.
+
+        Raises:
+            Refusal: If the channel is not open for publishing, or a limit would be exceeded.
         """
         words = tuple(map(encoded, patterns)) or (b"",)
         request = Publish(
@@ -81,10 +112,17 @@ class Channel(Opening):
         senders: Sequence[Entry] = SAME_SENDER,
         events_max: int = AIS_DELIVERY_QUEUE_EVENTS_MAX,
     ) -> Subscription:
-        """Events whose patterns pass the filters at the same positions; text: they are equal.
+        """Create a subscription, which becomes active when it is entered with `async with`.
 
-        * `senders`: whose events are wanted; by default those of the same user and group.
-        * `events_max`: how many may wait here; then the least important ones are lost.
+        Args:
+            *filters: Matched against the event's patterns by position. A string or bytes must match
+                exactly. With no filters, all events match.
+            senders: Whose events to accept. By default, those of the same user and group.
+            events_max: Maximum number of unread events. Beyond it, those with the lowest priority
+                are dropped.
+
+        Returns:
+            The stream of matching events.
         """
         wanted = tuple(
             each if isinstance(each, Filter) else Filter(FilterKind.EXACT, encoded(each))
@@ -99,5 +137,12 @@ class Channel(Opening):
         )
 
     async def clear(self, event: int) -> None:
-        """Keep an event no longer."""
+        """Stop retaining an event.
+
+        Args:
+            event: The ID returned by `publish`.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if the event is not retained.
+        """
         await self._session.ask(ClearRetention(self.handle, event))

@@ -1,4 +1,4 @@
-"""What a program is told unasked: `async with` begins and ends it, `async for` waits for it."""
+"""Streams of notifications from the daemon."""
 
 from __future__ import annotations
 
@@ -17,7 +17,19 @@ T = TypeVar("T")
 
 
 class Notices(Generic[T]):
-    """Notices of one kind, in the order in which they came."""
+    """A stream of notifications, such as membership changes.
+
+    Entering it with `async with` starts the notifications, and leaving the block stops them. Inside
+    the block, call `next` or iterate with `async for`.
+
+    Example:
+        >>> async with session.views() as views:
+        ...     try:
+        ...         await views.next(timeout=0.01)
+        ...     except TimeoutError:
+        ...         print("no membership change")
+        no membership change
+    """
 
     def __init__(
         self, session: Session, key: Key, begin: Any, end: Any, *, events_max: int = 0
@@ -40,7 +52,7 @@ class Notices(Generic[T]):
         trace: TracebackType | None,
     ) -> None:
         self._forget()
-        with suppress(ClusterError):  # it has ended with its object, or with the connection
+        with suppress(ClusterError):  # already stopped with its object or connection
             await self._session.end(self._end)
 
     def __aiter__(self) -> Self:
@@ -50,21 +62,35 @@ class Notices(Generic[T]):
         return await self.next()
 
     async def next(self, timeout: float | None = None) -> T:
-        """The next one. ClusterError TIMEOUT, or why there will be none."""
+        """Wait for the next notification and return it.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If no notification arrives in time.
+            ConnectionLost: If the connection to the daemon is lost and not restored.
+            ClusterError: If the daemon has closed the object, or too many notifications are unread.
+            UsageError: If the stream has not been entered.
+        """
         if self._inbox is None:
-            raise UsageError("not begun: use `async with`")
+            raise UsageError(
+                "notifications have not been started: enter the stream with `async with`"
+            )
         deadline = None if timeout is None else now() + timeout
         return self.read(await self._session.next(self._inbox, deadline))
 
     def read(self, notice: Any) -> T:
-        """What the program gets of a notice."""
+        """Convert a wire notification to the value that the caller receives."""
         value: T = notice
         return value
 
     async def _start(self) -> None:
         connection = self._session.connection
         if self._key in connection.core.inboxes:
-            raise UsageError("this connection is told of it already: use one reader for all")
+            raise UsageError(
+                "this session already receives these notifications: share the existing stream"
+            )
         self._inbox = connection.order(
             lambda: connection.core.register(self._key, self._events_max)
         )

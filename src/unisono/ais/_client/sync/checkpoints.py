@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/checkpoints.py by tools/generate_blocking.py: edit that file.
-"""Checkpoints: tables that outlive the program and the node that wrote them."""
+"""The client side of the checkpoint service (CKPT)."""
 
 from __future__ import annotations
 
@@ -38,9 +38,17 @@ D = TypeVar("D")
 
 
 class Checkpoint(Opening):
-    """A table of sections: keys and data are bytes; a key may be given as text.
+    """A replicated table that outlives the process and the node that wrote it.
 
-    All nodes have it. Whoever reads sees everything that was written before, wherever.
+    Create one with `Session.checkpoint` and open it with `with`. It maps keys to sections of
+    bytes; a key given as a string is encoded as UTF-8. Reads see every write that completed earlier
+    on any node. All methods can raise the errors described in `Session`.
+
+    Example:
+        >>> async with session.checkpoint("sessions") as sessions:
+        ...     await sessions.set("anna", b"logged in")
+        ...     await sessions["anna"]
+        b'logged in'
     """
 
     def __init__(
@@ -56,14 +64,18 @@ class Checkpoint(Opening):
         flags |= CheckpointFlag.CREATE if create else 0
         super().__init__(session, name, OpenCheckpoint(name, flags, create, policy, expect))
 
-    # -- as a mapping ------------------------------------------------------------------------------
+    # -- mapping interface -------------------------------------------------------------------------
 
     def __getitem__(self, key: Name) -> bytes:
-        """The data of a section. ClusterError NOT_EXIST."""
+        """Return the data of section `key`.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if there is no such section.
+        """
         return (self.read(Range(encoded(key))))[0]
 
-    def get(self, key: Name, default: D = None) -> bytes | D:  # type: ignore[assignment]  # as dict.get
-        """The same; `default` if there is no such section."""
+    def get(self, key: Name, default: D = None) -> bytes | D:  # type: ignore[assignment]  # same as dict.get
+        """Return the data of section `key`, or `default` if there is no such section."""
         try:
             return self[key]
         except Refusal as reason:
@@ -72,9 +84,16 @@ class Checkpoint(Opening):
             return default
 
     def set(self, key: Name, data: bytes, *, expires: float | None = None) -> None:
-        """Write a section, whether it is there or not.
+        """Create or overwrite a section.
 
-        `expires`: seconds until it goes; None: as before, and a new one stays.
+        Args:
+            key: The section's key.
+            data: Its new contents.
+            expires: Time until the section is deleted, in seconds. If None, an existing section
+                keeps its expiration time and a new one never expires.
+
+        Raises:
+            Refusal: If the checkpoint is read-only or one of its size limits would be exceeded.
         """
         section, ends = encoded(key), time_after(expires)
         while True:
@@ -90,15 +109,19 @@ class Checkpoint(Opening):
                 self._session.ask(CreateSection(self.handle, section, ends, data))
                 return
             except Refusal as clash:
-                if clash.code is not CsError.EXIST:  # else somebody was faster
+                if clash.code is not CsError.EXIST:  # EXIST: another client created it first
                     raise
 
     def delete(self, key: Name) -> None:
-        """Remove a section. ClusterError NOT_EXIST."""
+        """Delete section `key`.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if there is no such section.
+        """
         self._session.ask(DeleteSection(self.handle, encoded(key)))
 
     def keys(self) -> Sequence[bytes]:
-        """Of all sections, in the order of their creation."""
+        """Return the keys of all sections, in order of creation."""
         names: Sequence[bytes] = (self._session.ask(Iterate(self.handle))).sections
         return names
 
@@ -106,35 +129,67 @@ class Checkpoint(Opening):
         yield from self.keys()
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Keys and data; what is removed meanwhile is left out."""
+        """Yield `(key, data)` for each section, skipping those deleted during the iteration."""
         for key in self.keys():
             data = self.get(key)
             if data is not None:
                 yield key, data
 
-    # -- more than a mapping -----------------------------------------------------------------------
+    # -- section operations ------------------------------------------------------------------------
 
     def create(self, data: bytes, key: Name = b"", *, expires: float | None = None) -> bytes:
-        """A new section; without a key it gets one. Its key. ClusterError EXIST."""
+        """Create a section.
+
+        Args:
+            data: Its contents.
+            key: Its key. If empty, a key is generated.
+            expires: Time until the section is deleted, in seconds. None keeps it indefinitely.
+
+        Returns:
+            The section's key.
+
+        Raises:
+            Refusal: With code EXIST, if the key is already in use.
+        """
         request = CreateSection(self.handle, encoded(key), time_after(expires), data)
         section: bytes = (self._session.ask(request)).section
         return section
 
     def write(self, *parts: Part) -> None:
-        """Change parts of sections that are there: all or, after an error, none."""
+        """Atomically write to parts of existing sections.
+
+        Args:
+            *parts: The section, offset and data of each write.
+
+        Raises:
+            Refusal: If any write is invalid, in which case none is applied.
+        """
         self._session.ask(Write(self.handle, parts))
 
     def read(self, *ranges: Range) -> Sequence[bytes]:
-        """Parts of several sections, as they are at one moment."""
+        """Atomically read parts of one or more sections.
+
+        Args:
+            *ranges: The section, offset and size of each read.
+
+        Returns:
+            The data for each range, in the same order.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if a section is missing.
+        """
         data: Sequence[bytes] = (self._session.ask(Read(self.handle, ranges))).data
         return data
 
     def status(self) -> CheckpointStatus:
-        """Attributes, number of sections, memory."""
+        """Return the checkpoint's attributes, number of sections and memory use."""
         status: CheckpointStatus = self._session.ask(GetCheckpointStatus(self.handle))
         return status
 
     def changes(self) -> Notices[SectionsChanged]:
-        """Which sections others write or remove, to be used by `with` and `for`."""
+        """Return a stream that reports the sections that other clients write or delete.
+
+        Enter it with `with`, then iterate with `for`.
+        """
         begin, end = (TrackSections(self.handle, wanted) for wanted in (True, False))
         return Notices(self._session, self.handle, begin, end)

@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/opening.py by tools/generate_blocking.py: edit that file.
-"""What all objects that a program opens have in common."""
+"""The base class of the AIS objects that a session can open."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Opening:
-    """A named object, open within `with`."""
+    """A named AIS object that is open inside an `with` block."""
 
     def __init__(self, session: Session, name: bytes, request: Any) -> None:
         self._session = session
@@ -33,29 +33,39 @@ class Opening:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with suppress(ClusterError):  # it has ended already, or will with the connection
+        with suppress(ClusterError):  # already closed, or will be with the connection
             self.close()
 
     @property
     def name(self) -> bytes:
-        """As it was given."""
+        """The object's name."""
         return self._name
 
     @property
     def handle(self) -> int:
-        """Its number on this connection."""
+        """The object's handle. Raises UsageError if the object is not open."""
         if not self._handle:
-            raise UsageError(f"{self._name!r} is not open: use `with`")
+            raise UsageError(f"object {self._name!r} is not open: use `with`")
         return self._handle
 
     def open(self) -> None:
-        """Open it. ClusterError ACCESS, NOT_EXIST, EXIST (with other attributes), BUSY."""
+        """Open the object, creating it if requested.
+
+        Raises:
+            Refusal: With code ACCESS if permission is denied, NOT_EXIST if the object is missing,
+                or EXIST if it exists with different attributes.
+            UsageError: If it is already open.
+        """
         if self._handle:
-            raise UsageError(f"{self._name!r} is open already")
+            raise UsageError(f"object {self._name!r} is already open")
         self._handle = (self._session.ask(self._request)).handle
 
     def close(self) -> None:
-        """Close it; nothing that belongs to it goes on."""
+        """Close the object, ending the subscriptions and locks obtained through it.
+
+        Raises:
+            UsageError: If it is not open.
+        """
         handle, self._handle = self.handle, 0
         connection = self._session.connection
         connection.order(lambda: connection.core.end_opening(handle))

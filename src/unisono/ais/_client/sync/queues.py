@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/queues.py by tools/generate_blocking.py: edit that file.
-"""Message queues, which one program reads, and groups of them."""
+"""The client side of the message service (MSG): queues and queue groups."""
 
 from __future__ import annotations
 
@@ -37,7 +37,15 @@ if TYPE_CHECKING:
 
 
 class Message:
-    """A message; it is in the queue no more."""
+    """A message that has been taken from a `Queue`.
+
+    Example:
+        >>> async with session.queue("inbox") as inbox:
+        ...     await session.send("inbox", b"hello")
+        ...     message = await inbox.get()
+        >>> message.data, message.sender.node, message.expects_reply
+        (b'hello', 1, False)
+    """
 
     def __init__(self, session: Session, received: Received) -> None:
         self._session = session
@@ -45,31 +53,52 @@ class Message:
 
     @property
     def sender(self) -> Principal:
-        """Who sent it, as his node's kernel says."""
+        """The sender's credentials, as reported by the kernel on the sending node."""
         return self._received.sender
 
     @property
     def data(self) -> bytes:
-        """What he sent."""
+        """The message body."""
         return self._received.data
 
     @property
     def details(self) -> Received:
-        """Priority, type, agreed time, and what the sender calls itself."""
+        """The full message record, including its priority, type and send time."""
         return self._received
 
     @property
     def expects_reply(self) -> bool:
-        """Whether the sender waits."""
+        """Whether the sender used `Session.call` and expects a reply."""
         return self._received.expects_reply
 
     def reply(self, data: bytes, *, type: int = 0) -> None:  # noqa: A002  the field's name
-        """Answer the sender, once. ClusterError NOT_EXIST when he does not wait any more."""
+        """Send a reply to the sender. Each message can be answered only once.
+
+        Args:
+            data: The body of the reply.
+            type: An application-defined message type.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if the sender is no longer waiting.
+        """
         self._session.ask(Reply(self._received.ident, data, type))
 
 
 class Queue(Opening):
-    """A queue, read by this program alone: important messages first, else the oldest."""
+    """The receiving end of a message queue, created by `Session.queue`.
+
+    Open it with `with`, then call `get` or iterate with `for`. Only one session can
+    have a queue open at a time. Messages are delivered by priority, and in FIFO order within a
+    priority. All methods can raise the errors described in `Session`.
+
+    Example:
+        >>> async with session.queue("jobs") as jobs:
+        ...     await session.send("jobs", b"routine")
+        ...     await session.send("jobs", b"urgent", priority=0)
+        ...     message = await jobs.get()
+        >>> message.data
+        b'urgent'
+    """
 
     def __init__(
         self,
@@ -83,13 +112,29 @@ class Queue(Opening):
         super().__init__(session, name, OpenQueue(name, flags, create, policy, expect))
 
     def open(self) -> None:
-        """Open it. ClusterError BUSY while another program reads it."""
+        """Open the queue for receiving, creating it if requested.
+
+        Raises:
+            Refusal: With code BUSY, if another session has the queue open, or with ACCESS,
+                NOT_EXIST or EXIST as for other objects.
+            UsageError: If it is already open.
+        """
         super().open()
         connection = self._session.connection
         self._arrivals = connection.order(lambda: connection.core.register(self.handle))
 
     def get(self, timeout: float | None = None) -> Message:
-        """The next message. ClusterError TIMEOUT."""
+        """Wait for the next message, remove it from the queue and return it.
+
+        If the call is interrupted after a message has been taken, the next call returns that
+        message.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If no message arrives in time.
+        """
         deadline = None if timeout is None else now() + timeout
         self._count_readers(1)
         try:
@@ -98,7 +143,8 @@ class Queue(Opening):
                 message = message or self._get_now()
                 if message is not None:
                     return Message(self._session, message)
-                # A request that waits in the daemon would keep all later answers there.
+                # Wait here: a request that waits in the daemon would stop later responses from
+                # being confirmed.
                 self._session.next(self._arrivals, deadline)
         finally:
             self._count_readers(-1)
@@ -122,7 +168,7 @@ class Queue(Opening):
         return received
 
     def status(self) -> QueueStatus:
-        """How full it is."""
+        """Return the queue's status, including the capacity used at each priority."""
         status: QueueStatus = self._session.ask(GetQueueStatus(self.name))
         return status
 
@@ -134,20 +180,34 @@ class Queue(Opening):
 
 
 class GroupChanges(Notices[GroupMembers]):
-    """Queues of a group at each change, to be used by `with` and `for`."""
+    """A stream of a queue group's membership changes."""
 
     def __init__(self, session: Session, name: bytes) -> None:
         super().__init__(session, -1, TrackGroup(name, GroupTrack.CHANGES), None)
 
     def _start(self) -> None:
-        """The answer says under which number the notices will come."""
+        """Start tracking. The response contains the handle that notifications will refer to."""
         self._key = handle = (self._session.ask(self._begin)).handle
         self._end = Close(handle)
         self._inbox = self._session.connection.core.inboxes[handle]
 
 
 class Group:
-    """One name for several queues, and a rule which of them gets a message."""
+    """A queue group: one name that distributes messages among several queues.
+
+    Create the object with `Session.group`; it does not need to be opened. All methods can raise the
+    errors described in `Session`.
+
+    Example:
+        >>> workers = session.group("workers")
+        >>> await workers.create()
+        >>> async with session.queue("worker-1") as queue:
+        ...     await workers.insert("worker-1")
+        ...     await session.send("workers", b"job")
+        ...     message = await queue.get()
+        >>> message.data
+        b'job'
+    """
 
     def __init__(self, session: Session, name: bytes) -> None:
         self._session = session
@@ -156,26 +216,51 @@ class Group:
     def create(
         self, selection: GroupPolicy = GroupPolicy.ROUND_ROBIN, *, policy: Sequence[Entry] = ()
     ) -> None:
-        """A new group without queues. ClusterError EXIST."""
+        """Create the group, initially without queues.
+
+        Args:
+            selection: How to choose the queue that receives each message.
+            policy: Who may use the group. By default, the same user and group.
+
+        Raises:
+            Refusal: With code EXIST, if the name is already in use.
+        """
         self._session.ask(CreateGroup(self._name, selection, tuple(policy)))
 
     def insert(self, queue: Name) -> None:
-        """Add a queue, which one may read or manage."""
+        """Add a queue to the group.
+
+        Args:
+            queue: The name of a queue that the caller may receive from or manage.
+
+        Raises:
+            Refusal: If the group or queue does not exist, or access is denied.
+        """
         self._session.ask(InsertQueue(self._name, encoded(queue)))
 
     def remove(self, queue: Name) -> None:
-        """Take a queue out; it stays itself."""
+        """Remove a queue from the group without deleting it.
+
+        Args:
+            queue: The queue's name.
+
+        Raises:
+            Refusal: If the queue is not in the group, or access is denied.
+        """
         self._session.ask(RemoveQueue(self._name, encoded(queue)))
 
     def delete(self) -> None:
-        """There is no such group any more; its queues stay."""
+        """Delete the group. Its queues are not affected."""
         self._session.ask(Unlink(Kind.GROUP, self._name))
 
     def members(self) -> Sequence[bytes]:
-        """Its queues now."""
+        """Return the names of the queues in the group."""
         found = self._session.ask(TrackGroup(self._name, GroupTrack.CURRENT))
         return [each.queue for each in found.members]
 
     def changes(self) -> GroupChanges:
-        """Its queues whenever one comes or goes."""
+        """Return a stream that reports the group's queues whenever one is added or removed.
+
+        Enter it with `with`, then iterate with `for`.
+        """
         return GroupChanges(self._session, self._name)

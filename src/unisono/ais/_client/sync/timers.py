@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/timers.py by tools/generate_blocking.py: edit that file.
-"""Timers of this program: nobody else knows them, and no daemon is needed."""
+"""Process-local timers (TMR), which need no daemon."""
 
 from __future__ import annotations
 
@@ -13,9 +13,22 @@ from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 
 
 class Timer:
-    """Expires after some seconds, perhaps again and again: `for expired in Timer(1.0)`.
+    """A one-shot or periodic timer. Iterate over it to wait for its expirations.
 
-    Who comes late is told how many expirations he missed; none is made up for.
+    Expirations do not queue up. If the caller falls behind, the next value's `missed` attribute
+    says how many it has missed.
+
+    Args:
+        after: Time until the first expiration, in seconds.
+        period: Time between expirations, in seconds, or 0 for a one-shot timer.
+
+    Raises:
+        ClusterError: With code INVALID_PARAM, if a time is negative.
+
+    Example:
+        >>> async for expiration in ais.Timer(0.001):
+        ...     print(expiration.missed)
+        0
     """
 
     def __init__(self, after: float, period: float = 0.0) -> None:
@@ -38,20 +51,41 @@ class Timer:
 
     @property
     def remaining(self) -> float:
-        """Seconds until the next expiration. ClusterError NOT_EXIST after the last one."""
+        """The time until the next expiration, in seconds.
+
+        Raises:
+            ClusterError: With code NOT_EXIST, if the timer has finished or been cancelled.
+        """
         return self._timers.remaining(self._number, _clocks()) / SECOND
 
     def reschedule(self, after: float, period: float = 0.0) -> None:
-        """Other times from now on; who waits already notices it when he wakes."""
+        """Change the timer's schedule. A wait in progress notices this only when it next wakes.
+
+        Args:
+            after: Time from now until the next expiration, in seconds.
+            period: Time between expirations, in seconds, or 0 for a one-shot timer.
+
+        Raises:
+            ClusterError: With code INVALID_PARAM on an attempt to switch between one-shot and
+                periodic, or NOT_EXIST if the timer has finished.
+        """
         timing = Timing(nanoseconds(after), nanoseconds(period))
         self._timers.reschedule(self._number, timing, _clocks())
 
     def skip(self) -> None:
-        """Leave out the next expiration of a periodic timer."""
+        """Skip the next expiration.
+
+        Raises:
+            ClusterError: With code NOT_EXIST, if the timer is not periodic or has been cancelled.
+        """
         self._timers.skip(self._number)
 
     def cancel(self) -> None:
-        """It does not expire any more."""
+        """Stop the timer, which ends the iteration.
+
+        Raises:
+            ClusterError: With code NOT_EXIST, if the timer has already finished.
+        """
         self._timers.cancel(self._number)
 
 
