@@ -17,7 +17,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FILES = {
-    "src/unisono/_client": ("session.py", "rounds.py", "group.py", "node.py"),
+    "src/unisono/_client": ("retry.py", "session.py", "group.py", "node.py"),
     "src/unisono/ais/_client": (
         "session.py",
         "link.py",
@@ -130,6 +130,7 @@ def generate(package: str, name: str) -> str:
     """The blocking twin of a file of the package's `aio`."""
     path = f"{package}/aio/{name}"
     source = renamed(without_keywords(without_sections((ROOT / path).read_text())))
+    source = re.sub(r"\bAwaitable\[(\w+)\]", r"\1", source)
     for asynchronous, blocking in WORDS.items():
         source = source.replace(asynchronous, blocking)
     return formatted(HEADER.format(source=path) + source, ROOT / package / "sync" / name)

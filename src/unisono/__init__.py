@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from unisono import ais, blocking, replicated, sam
     from unisono._base.errors import (
         ClusterError,
+        ClusterTimeout,
         CommitUnknown,
         ConnectionLost,
         CsError,
@@ -39,6 +40,7 @@ else:
             "unisono.ais": (),
             "unisono._base.errors": (
                 "ClusterError",
+                "ClusterTimeout",
                 "CommitUnknown",
                 "ConnectionLost",
                 "CsError",
@@ -66,6 +68,7 @@ else:
 __all__ = [
     "Batch",
     "ClusterError",
+    "ClusterTimeout",
     "CommitUnknown",
     "ConnectionLost",
     "CsError",

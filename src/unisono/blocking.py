@@ -14,6 +14,7 @@ from unisono._base.lazy import lazy_exports
 if TYPE_CHECKING:
     from unisono._base.errors import (
         ClusterError,
+        ClusterTimeout,
         CommitUnknown,
         ConnectionLost,
         UnisonoError,
@@ -30,6 +31,7 @@ else:
         {
             "unisono._base.errors": (
                 "ClusterError",
+                "ClusterTimeout",
                 "CommitUnknown",
                 "ConnectionLost",
                 "UnisonoError",
@@ -54,6 +56,7 @@ else:
 __all__ = [
     "Batch",
     "ClusterError",
+    "ClusterTimeout",
     "CommitUnknown",
     "ConnectionLost",
     "Gap",

@@ -184,7 +184,7 @@ def test_cmapctl_retries_while_daemon_is_starting(
         assert seconds == service.PAUSE_SECONDS
         daemon.refusal = None
 
-    monkeypatch.setattr(service.time, "sleep", start)
+    monkeypatch.setattr("unisono._client.sync.retry.sleep", start)
     expected = ("totem.version (u32) = 2\n", "", 0)
     assert run(daemon, ["corosync-cmapctl", "-g", "totem.version"]) == expected
 

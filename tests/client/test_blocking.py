@@ -197,7 +197,7 @@ def test_leave_when_the_daemon_hangs_and_another_thread_waits_for_it_then_it_end
         assert connection is not None
         while not (connection._reading.is_taken or connection._writing.is_taken):
             time.sleep(0.001)
-        node.timeout = 0.1
+        node._timeout = 0.1
         with pytest.raises(ClusterError) as caught:
             group.leave()
         assert caught.value.code is CsError.TIMEOUT

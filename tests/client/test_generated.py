@@ -46,7 +46,7 @@ def test_blocking_client_when_edited_or_its_source_is_then_check_fails(
     assert "EXTRA" not in edited.read_text()
 
 
-INSIDE = {"close_objects", "hang_seconds_max", "objects", "on_lost"}
+INSIDE: set[str] = set()
 """What asyncio's nodes and groups have for replicated objects."""
 WITH_LOOP = {"barrier", "leader", "lock", "replicated"}
 """What Node has for replicated objects, which need an event loop."""

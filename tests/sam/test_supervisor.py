@@ -19,8 +19,8 @@ from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.local_cluster import free_network
 from unisono._client.key_map import KeyMap, Value
+from unisono._client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
-from unisono.sam.cluster import QuorumWatch
 
 TIMEOUT_SECONDS = 60.0
 CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"

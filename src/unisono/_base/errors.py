@@ -164,3 +164,32 @@ class ConnectionLost(ClusterError):
 
     def __init__(self, text: str = "") -> None:
         super().__init__(CsError.LIBRARY, text)
+
+
+class ClusterTimeout(ClusterError, TimeoutError):
+    """An operation did not complete in time.
+
+    Groups, AIS services and replicated objects all report timeouts with this exception. It is both
+    a `ClusterError` with code `CsError.TIMEOUT` and a built-in `TimeoutError` (and therefore an
+    `OSError`). A request that timed out may still take effect.
+
+    Args:
+        text: The error message. Defaults to a generic description.
+
+    Example:
+        >>> async with node.group("orders") as group:
+        ...     view = await group.next()
+        ...     try:
+        ...         await group.next(timeout=0.01)
+        ...     except TimeoutError as error:
+        ...         print(error.code.name)
+        TIMEOUT
+    """
+
+    def __init__(self, text: str = "") -> None:
+        super().__init__(CsError.TIMEOUT, text)
+
+
+def error_from_code(code: CsError, text: str = "") -> ClusterError:
+    """Return the exception for an error code that the daemon has reported."""
+    return ClusterTimeout(text) if code is CsError.TIMEOUT else ClusterError(code, text)

@@ -19,10 +19,12 @@ from typing import ClassVar, Final, NamedTuple
 
 from unisono._base.errors import (
     ClusterError,
+    ClusterTimeout,
     ConnectionLost,
     CsError,
     UsageError,
     WireError,
+    error_from_code,
     find_doubt,
 )
 from unisono._base.event import event
@@ -221,6 +223,11 @@ class Core(ABC):
         self.inbox.clear()
         self.fail("this connection belongs to the parent process; connect again after fork()")
 
+    def describe_leak(self) -> str:
+        """Return the warning to issue if the connection is garbage-collected while open."""
+        name = self.name.decode(errors="replace")
+        return f"group {name!r} was never left" if name else "a node was never closed"
+
     def check(self) -> None:
         """ConnectionLost if the connection has ended: a fresh exception for each who waits.
 
@@ -302,7 +309,7 @@ class Core(ABC):
         full = self.inbox_bytes > CLIENT_INBOX_BYTES_MAX
         if full and taken == self._gave and waited >= CLIENT_UNREAD_SECONDS_MAX:
             what = "Nobody reads the events of this group, so it takes no more: read while you send"
-            raise ClusterError(CsError.TIMEOUT, what)
+            raise ClusterTimeout(what)
 
     # -- for the protocol backends -----------------------------------------------------------------
 
@@ -448,7 +455,7 @@ def too_big(length: int) -> ClusterError:
 def refusal(error: CsError, name: bytes) -> ClusterError:
     """The daemon's no to a greeting, or to joining or leaving the group `name`."""
     if error is not CsError.EXIST:
-        return ClusterError(error)
+        return error_from_code(error)
     text = f"This process is in group {name.decode(errors='replace')!r} already: leave it first"
     return ClusterError(error, text)
 

@@ -19,7 +19,14 @@ from errno import EACCES, EAGAIN, ENOSYS
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._base.errors import (
+    ClusterError,
+    ClusterTimeout,
+    ConnectionLost,
+    CsError,
+    UsageError,
+    WireError,
+)
 from unisono._base.ipc_interface import Credentials
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._base.ring_interface import Buffer
@@ -223,7 +230,7 @@ class QbClient(ABC):
         reply = self.read_reply(timeout_seconds)
         if reply is None:
             self.close()
-            raise ClusterError(CsError.TIMEOUT)
+            raise ClusterTimeout
         return reply
 
     def hang_up(self) -> None:

@@ -1,112 +1,164 @@
-"""Quorum watch: what Corosync says about quorum, for its groups do not tell.
+"""Tracking of the local daemon's quorum state through the libqb quorum service.
 
-Interface:   `run` beside the group; `is_quorate` of a ring; `changed` is called with each verdict,
-             and at once when the daemon is lost: groups tell that when they have found it again.
-Corosync:    the quorum service over libqb; lib/quorum.c.
-Invariants:  a verdict counts for the ring that it names, and for no other: it comes in no certain
-             order with the changes of a group.
+CPG over libqb does not report quorum, so its clients subscribe to the quorum service separately
+(compare Corosync's lib/quorum.c). Its notifications are not ordered with respect to group events.
+Each one therefore applies only to the ring that it names.
 """
 
-import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from unisono._base.errors import ClusterError, UsageError, WireError
+from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono._base.wire.ipc import qb, quorum
 from unisono._client.service import Service
 
 RETRY_SECONDS: Final = 1.0
-_FLAGS: Final = quorum.TRACK_CURRENT | quorum.TRACK_CHANGES
 
 
 class QuorumWatch:
-    """The last verdict of the local daemon."""
+    """A subscription to the local daemon's quorum notifications.
 
-    def __init__(self, instance: str | None, changed: Callable[[], None]) -> None:
+    Asyncio programs start `run` as a task. Blocking programs call `open`, poll `descriptors` and
+    call `read` instead.
+
+    Args:
+        instance: The daemon's instance directory, or None for the default.
+        on_change: Called by `run` after each notification, and as soon as the daemon is lost. A
+            group reports that loss only after it has reconnected.
+    """
+
+    def __init__(self, instance: str | None, on_change: Callable[[], None] = lambda: None) -> None:
         self._instance = instance
-        self._changed = changed
-        self._verdict: quorum.Notification | None = None
+        self._on_change = on_change
+        self._latest: quorum.Notification | None = None
         self.has_provider = True
-        """Whether the daemon counts votes; else every ring is quorate."""
-        self._lost = asyncio.Event()
+        """Whether the daemon has a quorum provider. Without one, every ring is quorate."""
         self._lock = threading.Lock()
-        """For what follows: it is opened in a thread, which goes on when `run` is cancelled."""
+        """Guards the next two attributes: the thread that connects outlives a cancelled `run`."""
         self._service: Service | None = None
-        self._is_over = False
+        self._is_stopped = False
 
     @property
-    def is_there(self) -> bool:
-        """Whether the daemon is connected, and has said anything."""
-        return self._verdict is not None
+    def is_open(self) -> bool:
+        """Whether the watch is connected to the daemon."""
+        return self._service is not None
+
+    @property
+    def has_notification(self) -> bool:
+        """Whether a notification has arrived on the current connection."""
+        return self._latest is not None
 
     def is_known(self, ring: int) -> bool:
-        """Whether there is a verdict on this ring."""
-        return self._verdict is not None and self._verdict.ring_seq == ring
+        """Return True if the latest notification refers to the ring with this sequence number."""
+        return self._latest is not None and self._latest.ring_seq == ring
 
     def is_quorate(self, ring: int) -> bool:
-        """Whether the ring has quorum, by what the daemon has said."""
-        return self._verdict is not None and self.is_known(ring) and self._verdict.quorate
+        """Return True if the ring with this sequence number is known to be quorate."""
+        return self._latest is not None and self.is_known(ring) and self._latest.quorate
 
-    async def run(self) -> None:
-        """Until cancelled, once."""
+    def open(self) -> bool:
+        """Connect to the daemon and return whether it has quorum.
+
+        If the daemon is still starting, return False and stay closed.
+
+        Raises:
+            ClusterError: If the daemon is not running or refuses the connection.
+        """
         try:
-            while True:
-                try:
-                    await asyncio.to_thread(self._open)
-                except (ClusterError, UsageError):
-                    await asyncio.sleep(RETRY_SECONDS)
-                    continue
-                if self._service is not None:
-                    await self._follow(self._service)
-                self._close()
-                self._changed()
-        finally:
-            with self._lock:
-                self._is_over = True
-            self._close()
+            service = self._connect(quorum.TRACK_CHANGES)
+            is_quorate = service.ask(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
+            return [is_quorate, *self.read()][-1]
+        except ClusterError as error:
+            self.close()
+            if error.code is CsError.TRY_AGAIN:
+                return False
+            raise
 
-    def _close(self) -> None:
-        self._verdict = None
+    def read(self) -> list[bool]:
+        """Return every quorum state reported since the last call, oldest first, without blocking.
+
+        Losing the daemon closes the watch and is reported as a loss of quorum.
+        """
+        states: list[bool] = []
+        try:
+            states.extend(self._receive())
+        except ClusterError:
+            self.close()
+            states.append(False)
+        return states
+
+    def descriptors(self) -> list[int]:
+        """Return the file descriptors to poll before calling `read`."""
+        return [] if self._service is None else self._service.descriptors()
+
+    def close(self) -> None:
+        """Disconnect from the daemon. The watch can be opened again."""
+        self._latest = None
         service, self._service = self._service, None
         if service is not None:
             service.close()
 
-    def _open(self) -> None:
-        """In a thread: libqb's handshake blocks."""
+    async def run(self) -> None:
+        """Track quorum until cancelled, reconnecting as necessary. Call this only once."""
+        import asyncio  # blocking programs should not pay for this import
+
+        flags = quorum.TRACK_CURRENT | quorum.TRACK_CHANGES
+        try:
+            while True:
+                try:
+                    await asyncio.to_thread(self._connect, flags)  # the libqb handshake blocks
+                except (ClusterError, UsageError):
+                    await asyncio.sleep(RETRY_SECONDS)
+                    continue
+                await self._track_until_lost()
+                self.close()
+                self._on_change()
+        finally:
+            with self._lock:
+                self._is_stopped = True
+            self.close()
+
+    def _connect(self, flags: int) -> Service:
         service = Service("quorum", self._instance)
         try:
-            kind = service.ask(quorum.encode_gettype(), quorum.decode_gettype_reply)
-            self.has_provider = kind != quorum.TYPE_FREE
-            service.order(quorum.encode_trackstart(_FLAGS))
+            quorum_type = service.ask(quorum.encode_gettype(), quorum.decode_gettype_reply)
+            self.has_provider = quorum_type != quorum.TYPE_FREE
+            service.order(quorum.encode_trackstart(flags))
         except BaseException:
             service.close()
             raise
         with self._lock:
-            if not self._is_over:
+            if self._is_stopped:
+                service.close()
+            else:
                 self._service = service
-                return
-        service.close()
+        return service
 
-    async def _follow(self, service: Service) -> None:
-        """Until the daemon is gone."""
-        loop = asyncio.get_running_loop()
-        self._lost.clear()
-        events, liveness = service.descriptors()
-        loop.add_reader(liveness, self._lost.set)
-        loop.add_reader(events, self._on_readable, service)  # may be the same one
+    def _receive(self) -> Iterator[bool]:
+        while self._service is not None and (event := self._service.read_event()) is not None:
+            if qb.message_id(event) == quorum.Response.NOTIFICATION:
+                self._latest = quorum.decode_notification(event)
+                yield self._latest.quorate
+
+    async def _track_until_lost(self) -> None:
+        import asyncio
+
+        loop, lost = asyncio.get_running_loop(), asyncio.Event()
+
+        def on_readable() -> None:
+            try:
+                for _ in self._receive():
+                    self._on_change()
+            except (ClusterError, WireError):
+                lost.set()
+
+        events, liveness = self.descriptors()
+        loop.add_reader(liveness, lost.set)
+        loop.add_reader(events, on_readable)  # replaces the previous reader if both are the same
         try:
-            self._on_readable(service)
-            await self._lost.wait()
+            on_readable()
+            await lost.wait()
         finally:
             loop.remove_reader(events)
             loop.remove_reader(liveness)
-
-    def _on_readable(self, service: Service) -> None:
-        try:
-            while (said := service.read_event()) is not None:
-                if qb.message_id(said) == quorum.Response.NOTIFICATION:
-                    self._verdict = quorum.decode_notification(said)
-                    self._changed()
-        except (ClusterError, WireError):
-            self._lost.set()

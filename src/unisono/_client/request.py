@@ -12,10 +12,19 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.errors import (
+    ClusterError,
+    ClusterTimeout,
+    ConnectionLost,
+    CsError,
+    WireError,
+    error_from_code,
+)
 from unisono._base.wire import stream_protocol
+from unisono._base.wire.framing import FrameDecoder
 from unisono._client.core import cs_error
 from unisono._client.discovery import connect_stream, stream_endpoint
+from unisono._client.sync.retry import is_try_again, retry
 from unisono._linux.credentials import peer_credentials
 
 REQUEST: Final = 1
@@ -61,17 +70,14 @@ def call(
 
 def _greeted(directory: Path | None, deadline: float, tell: Tell) -> socket.socket:
     """A connection that the daemon has accepted; waits while its ring forms."""
-    patience = time.monotonic() + _PATIENCE_SECONDS
-    while True:
-        try:
-            return _greet(directory, deadline, tell)
-        except ClusterError as reason:
-            if reason.code is not CsError.TRY_AGAIN or time.monotonic() > deadline:
-                raise
-        if time.monotonic() > patience:
-            tell("the daemons, which do not agree on their members yet")
-            patience = deadline
-        time.sleep(_RETRY_SECONDS)
+    attempt = partial(_greet, directory, deadline, tell)
+    try:
+        return retry(attempt, is_try_again, min(time.monotonic() + _PATIENCE_SECONDS, deadline))
+    except ClusterError as error:
+        if not is_try_again(error):
+            raise
+    tell("the daemons, which do not agree on their members yet")
+    return retry(attempt, is_try_again, deadline)
 
 
 def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket:
@@ -86,17 +92,15 @@ def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket
                 if version != stream_protocol.VERSION:
                     raise ClusterError(CsError.VERSION)
             case stream_protocol.Reply(_, error):
-                raise ClusterError(cs_error(error))
+                raise error_from_code(cs_error(error))
             case other:
                 raise WireError(f"the daemon greets with {other}")
+    except ClusterTimeout:
+        stream.close()
+        raise ClusterTimeout(_HANGS.format(pid)) from None
     except OSError as reason:
         stream.close()
         raise ConnectionLost from reason
-    except ClusterError as reason:
-        stream.close()
-        if reason.code is CsError.TIMEOUT:
-            raise ClusterError(CsError.TIMEOUT, _HANGS.format(pid)) from None
-        raise
     except BaseException:
         stream.close()
         raise
@@ -107,7 +111,7 @@ def _frames(
     stream: socket.socket, deadline: float, tell: Callable[[], object]
 ) -> Iterator[memoryview]:
     """Frames as they come; `tell` is called if none comes for long. ConnectionLost, TIMEOUT."""
-    unread = b""
+    decoder = FrameDecoder()
     patience = min(time.monotonic() + _PATIENCE_SECONDS, deadline)
     while True:
         stream.settimeout(max(patience - time.monotonic(), _RETRY_SECONDS))
@@ -115,7 +119,7 @@ def _frames(
             chunk = stream.recv(_RECEIVE_BYTES)
         except TimeoutError:
             if patience == deadline:
-                raise ClusterError(CsError.TIMEOUT) from None
+                raise ClusterTimeout from None
             tell()
             patience = deadline
             continue
@@ -123,7 +127,5 @@ def _frames(
             raise ConnectionLost from reason
         if not chunk:
             raise ConnectionLost
-        unread += chunk
-        frames, used = stream_protocol.split_frames(memoryview(unread))
-        yield from frames
-        unread = unread[used:]
+        decoder.feed(chunk)
+        yield from iter(decoder.next, None)

@@ -11,10 +11,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Self, TypeVar
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._base.errors import (
+    ClusterError,
+    ClusterTimeout,
+    ConnectionLost,
+    CsError,
+    UsageError,
+    WireError,
+)
 from unisono._base.wire.ipc import qb
 from unisono._client.discovery import find_instance
 from unisono._client.qb_client import connect
+from unisono._client.sync.retry import is_try_again, retry
 from unisono._linux.qb.endpoint import default_endpoint, instance_endpoint
 
 CALL_SECONDS_MAX: Final = 30.0
@@ -62,14 +70,13 @@ def naming(text: str) -> Iterator[None]:
 
 def insist(act: Callable[[], Answer], attempts: int) -> Answer:
     """What `act` returns; while the daemon says TRY_AGAIN, once a second, so many times."""
-    for _ in range(attempts - 1):
-        try:
-            return act()
-        except ClusterError as error:
-            if error.code is not CsError.TRY_AGAIN:
-                raise
-            time.sleep(PAUSE_SECONDS)
-    return act()
+    retries = iter(range(1, attempts))
+    return retry(
+        act,
+        lambda error: is_try_again(error) and next(retries, None) is not None,
+        None,
+        delay=PAUSE_SECONDS,
+    )
 
 
 class Service:
@@ -124,7 +131,7 @@ class Service:
         while (event := self.read_event()) is None:
             left = end - time.monotonic()
             if left <= 0:
-                raise ClusterError(CsError.TIMEOUT)
+                raise ClusterTimeout
             poll = select.poll()
             for descriptor in self.descriptors():
                 poll.register(descriptor, select.POLLIN)

@@ -12,9 +12,9 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import MS
-from unisono._base.wire.ipc import cmap, qb, quorum
+from unisono._base.wire.ipc import cmap
 from unisono._client.key_map import KeyMap, Value
-from unisono._client.service import Service, insist
+from unisono._client.service import insist
 from unisono.sam.machine import Policy, PublishedState, Restart
 
 WRITE_RETRY_SECONDS: Final = 10.0
@@ -22,64 +22,6 @@ WRITE_RETRY_SECONDS: Final = 10.0
 START_SECONDS_MAX: Final = 60
 """Maximum time to wait for a daemon that is still forming its ring."""
 WRITE_SECONDS_MAX: Final = 1.0
-
-
-class QuorumWatch:
-    """A subscription to the local daemon's quorum state."""
-
-    __slots__ = ("_instance", "_service")
-
-    def __init__(self, instance: str | None) -> None:
-        self._instance = instance
-        self._service: Service | None = None
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the daemon is connected."""
-        return self._service is not None
-
-    def open(self) -> bool:
-        """Connect and return True if the node is quorate.
-
-        A daemon that is still starting counts as not quorate. Other failures raise ClusterError.
-        """
-        try:
-            self._service = Service("quorum", self._instance)
-            self._service.order(quorum.encode_trackstart(quorum.TRACK_CHANGES))
-            quorate = self._service.ask(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
-            return [quorate, *self.read()][-1]
-        except ClusterError as error:
-            self.close()
-            if error.code is CsError.TRY_AGAIN:
-                return False
-            raise
-
-    def read(self) -> list[bool]:
-        """Return the quorum states reported since the last call, oldest first.
-
-        Intermediate states are included so that even a brief loss of quorum is noticed.
-        """
-        states: list[bool] = []
-        if self._service is None:
-            return states
-        try:
-            while (message := self._service.read_event()) is not None:
-                if qb.message_id(message) == quorum.Response.NOTIFICATION:
-                    states.append(quorum.decode_notification(message).quorate)
-        except ClusterError:
-            self.close()
-            states.append(False)
-        return states
-
-    def descriptors(self) -> list[int]:
-        """Return the file descriptors to poll for quorum changes."""
-        return [] if self._service is None else self._service.descriptors()
-
-    def close(self) -> None:
-        """Close the connection."""
-        service, self._service = self._service, None
-        if service is not None:
-            service.close()
 
 
 class StateKeys:

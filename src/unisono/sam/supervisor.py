@@ -28,7 +28,8 @@ from unisono.sam.machine import Machine, Outcome, Policy, Restart
 from unisono.sam.process import Process
 
 if TYPE_CHECKING:
-    from unisono.sam.cluster import QuorumWatch, StateKeys
+    from unisono._client.quorum_watch import QuorumWatch
+    from unisono.sam.cluster import StateKeys
     from unisono.sam.worker import Worker
 
 _RETRY_NS: Final = SECOND
@@ -118,7 +119,7 @@ class Supervisor:
             is_quorate = True
             # Imported lazily: supervisors that do not use the daemon need no client code.
             if self._policy.needs_quorum:
-                from unisono.sam.cluster import QuorumWatch
+                from unisono._client.quorum_watch import QuorumWatch
 
                 watch = QuorumWatch(self._instance)
                 stack.callback(watch.close)

@@ -43,6 +43,12 @@ class LocalSocket(Watched):
             self.peer.was_read(len(data))
         return data
 
+    def recv_into(self, buffer: memoryview, /) -> int:
+        """Like `recv`, but copy the data into `buffer` and return its length."""
+        data = self.recv(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
+
     def recvmsg(self, size: int, _ancillary: int, _flags: int = 0) -> tuple[Any, ...]:
         """Receive data as `recv` does, with the peer's credentials as ancillary data."""
         data = self.recv(size)

@@ -82,7 +82,7 @@ def test_connection_when_the_daemon_breaks_the_protocol_then_it_ends(tmp_path: P
 
         thread = threading.Thread(target=answer)
         thread.start()
-        with pytest.raises(ClusterError, match="broke the protocol"):
+        with pytest.raises(ClusterError, match="violated the protocol"):
             ais.blocking.connect(tmp_path).open()
         thread.join()
 

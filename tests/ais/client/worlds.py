@@ -23,6 +23,7 @@ from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import SECOND
+from unisono._client.sync import retry
 from unisono.ais._client.aio import backend
 from unisono.ais._client.sync import link, locks, notices, queues, session
 from unisono.ais._client.values import wall_time
@@ -194,7 +195,7 @@ class Simulated(World):
         try:
             self.sleep(0)
             with pytest.MonkeyPatch.context() as patch:
-                for module in (link, locks, notices, queues, session, service):
+                for module in (link, locks, notices, queues, retry, session, service):
                     patch.setattr(module, "now", lambda: self.cluster.now, raising=False)
                     patch.setattr(module, "sleep", self.sleep, raising=False)
                 patch.setattr(link, "open_connection", self._connect)

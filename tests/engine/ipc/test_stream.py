@@ -25,7 +25,8 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
 from unisono._base.wire import stream_protocol
-from unisono._engine.ipc.stream import FrameDecoder, StreamServer
+from unisono._base.wire.framing import FrameDecoder
+from unisono._engine.ipc.stream import StreamServer
 from unisono._engine.limits import CLIENT_OUTPUT_BYTES_MAX
 from unisono._linux.qb.endpoint import instance_endpoint
 

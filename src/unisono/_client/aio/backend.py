@@ -16,11 +16,12 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final, TypeAlias, TypeVar
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
+from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.stream import StreamConnection
-from unisono._client.aio.waiters import Waiters, now
+from unisono._client.aio.waiters import Waiters
 from unisono._client.aio.watch import call, end_forgotten
 from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.commits import Commit
@@ -38,7 +39,6 @@ from unisono._linux.qb.endpoint import Endpoint
 __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 
 Lock = asyncio.Lock
-sleep = asyncio.sleep
 _T = TypeVar("_T")
 
 _EVENTS_PER_TURN_MAX: Final = 256
@@ -85,7 +85,9 @@ class QbConnection:
 
     def __del__(self) -> None:
         if self._descriptors:
-            end_forgotten(self.core, self._waiters.loop, self._descriptors, self._client.close)
+            end_forgotten(
+                self.core.describe_leak(), self._waiters.loop, self._descriptors, self._client.close
+            )
 
     def disown(self) -> None:
         """This process was forked: the loop and what it watches are its parent's."""
@@ -116,7 +118,7 @@ class QbConnection:
                         pause = _PAUSE_SECONDS_MIN
                         continue
                     if deadline is not None and now() > deadline:
-                        raise ClusterError(CsError.TIMEOUT)
+                        raise ClusterTimeout
                     self.core.check_read(taken, now() - start)
                     self.resume()
                     await sleep(pause)

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
 from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
@@ -20,6 +20,7 @@ from unisono._client.core import Answer, Core, cs_error
 from unisono._client.discovery import find_instance, read_protocol
 
 if TYPE_CHECKING:
+    from unisono.replicated._aio.interfaces import OpenObject
     from unisono.replicated._aio.locks import Barrier, Leader, Lock
     from unisono.replicated._aio.objects import ReplicatedContextManager, S, Writes
     from unisono.replicated._aio.replica import Watch
@@ -60,11 +61,11 @@ class Node:
         "_directory",
         "_protocol",
         "_reopening",
-        "groups",
-        "hang_seconds_max",  # only with an event loop
-        "objects",  # only with an event loop
-        "reconnect",
-        "timeout",
+        "_groups",
+        "_hang_seconds_max",  # only with an event loop
+        "_objects",  # only with an event loop
+        "_reconnect",
+        "_timeout",
     )
 
     def __init__(
@@ -79,12 +80,12 @@ class Node:
         self._protocol = read_protocol(protocol)
         self._connection: Connection | None = None
         self._reopening = Turn()
-        self.reconnect = reconnect
-        self.timeout = timeout
-        self.groups: WeakSet[Group] = WeakSet()
+        self._reconnect = reconnect
+        self._timeout = timeout
+        self._groups: WeakSet[Group] = WeakSet()
         """Groups that are joined through this object, and not forgotten."""
-        self.objects: set[ReplicatedContextManager[Any]] = set()  # only with an event loop
-        self.hang_seconds_max: float | None = None  # only with an event loop
+        self._objects: set[OpenObject] = set()  # only with an event loop
+        self._hang_seconds_max: float | None = None  # only with an event loop
 
     async def __aenter__(self) -> Self:
         await self.open()
@@ -96,19 +97,19 @@ class Node:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self.close_objects()  # only with an event loop
+        await self._close_objects()  # only with an event loop
         self.close()
 
     async def open(self) -> None:
         """Connect; ConnectionLost when there is no daemon, ClusterError when it refuses."""
         if self._connection is not None:
             raise UsageError("open already")
-        self._connection = await self.open_connection(now() + self.timeout)
+        self._connection = await self._open_connection(now() + self._timeout)
 
     def close(self) -> None:
         """Close the connection, and each group that is still joined."""
         # By name: the daemon hears of equal courses of events in equal order.
-        for group in sorted(self.groups, key=lambda group: group.name):
+        for group in sorted(self._groups, key=lambda group: group.name):
             group.close()
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -170,9 +171,9 @@ class Node:
         start_coordination(self, name, nodes)
         return opening
 
-    async def close_objects(self) -> None:
+    async def _close_objects(self) -> None:
         """Close all replicated objects; those with a file can be read by later versions then."""
-        for each in sorted(self.objects, key=lambda each: each.name):
+        for each in sorted(self._objects, key=lambda each: each.name):
             await each.close()
 
     def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
@@ -225,7 +226,7 @@ class Node:
 
         return expose(measure_status(await self.status()))[0].decode()
 
-    async def open_connection(self, deadline: float) -> Connection:
+    async def _open_connection(self, deadline: float) -> Connection:
         """A further connection to the same daemon, greeted: one for each group."""
         connection, self._protocol = await open_session(self._directory, self._protocol, deadline)
         return connection
@@ -237,16 +238,16 @@ class Node:
         return self._connection
 
     async def _ask(self, question: Question) -> tuple[Connection, Answer]:
-        deadline = now() + self.timeout
+        deadline = now() + self._timeout
         connection = self._opened
         try:
             return connection, await _ask_once(connection, question, deadline)
         except ConnectionLost:
-            if not self.reconnect:
+            if not self._reconnect:
                 raise
         async with self._reopening:  # one does it for all
             if self._connection is connection:
-                found = await self.open_connection(deadline)
+                found = await self._open_connection(deadline)
                 connection.close()
                 if self._connection is connection:
                     self._connection = found
@@ -267,5 +268,5 @@ async def _ask_once(connection: Connection, question: Question, deadline: float)
         answer = core.forget(number)
     assert answer is not None
     if answer.error != CsError.OK:
-        raise ClusterError(cs_error(answer.error))
+        raise error_from_code(cs_error(answer.error))
     return answer

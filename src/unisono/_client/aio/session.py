@@ -5,13 +5,17 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._client.aio.backend import Connection, now, open_qb, open_stream, sleep
+from unisono._client.aio.backend import Connection, open_qb, open_stream
+from unisono._client.aio.retry import retry
 from unisono._client.core import State, refusal
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
 """Refusals that pass by themselves: the ring is forming, or a queue is full."""
-_RETRY_SECONDS: Final = 0.05
+
+
+def _is_busy(error: ClusterError) -> bool:
+    return error.code in _BUSY
 
 
 async def open_session(
@@ -21,25 +25,13 @@ async def open_session(
 
     ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT, TRY_AGAIN.
     """
-    while True:
-        try:
-            connection, found = await _open(directory, protocol, deadline)
-        except ClusterError as reason:
-            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                raise
-        else:
-            try:
-                await greet(connection, deadline)
-            except ClusterError as reason:
-                connection.close()
-                if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                    raise
-            except BaseException:
-                connection.close()
-                raise
-            else:
-                return connection, found
-        await sleep(_RETRY_SECONDS)
+
+    async def attempt() -> tuple[Connection, Protocol]:
+        connection, detected = await _open(directory, protocol, deadline)
+        await greet(connection, deadline)
+        return connection, detected
+
+    return await retry(attempt, _is_busy, deadline)
 
 
 async def _open(
@@ -56,9 +48,13 @@ async def _open(
 
 async def greet(connection: Connection, deadline: float) -> None:
     """Say who we are; errors of `wait_until`."""
-    connection.order(connection.core.greet, deadline)
-    await connection.flush(deadline)
-    await wait_until(connection, lambda: connection.core.state is State.READY, deadline)
+    try:
+        connection.order(connection.core.greet, deadline)
+        await connection.flush(deadline)
+        await wait_until(connection, lambda: connection.core.state is State.READY, deadline)
+    except BaseException:
+        connection.close()
+        raise
 
 
 async def wait_until(connection: Connection, done: Callable[[], bool], deadline: float) -> None:
@@ -78,13 +74,10 @@ async def retry_while_busy(
     connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
     """Give the order, again while the daemon is busy, until it is done."""
-    while True:
+
+    async def attempt() -> None:
         connection.order(order, deadline)
         await connection.flush(deadline)
-        try:
-            await wait_until(connection, done, deadline)
-            return
-        except ClusterError as reason:
-            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                raise
-        await sleep(_RETRY_SECONDS)
+        await wait_until(connection, done, deadline)
+
+    await retry(attempt, _is_busy, deadline)

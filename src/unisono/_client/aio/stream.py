@@ -8,17 +8,12 @@ See:         `unisono._client.aio.watched_socket` says what a socket has to do.
 
 from __future__ import annotations
 
-import socket
-import weakref
 from collections.abc import Callable
-from functools import partial
 from typing import TypeVar
 
-from unisono._base.errors import WireError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.ring_interface import Buffer
-from unisono._client.aio.waiters import Waiters
-from unisono._client.aio.watch import call, end_forgotten
+from unisono._client.aio.driver import SocketDriver
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.commits import Commit
 from unisono._client.core import Added
@@ -28,55 +23,26 @@ from unisono._client.limits import (
     CLIENT_UNREAD_SECONDS_MAX,
 )
 from unisono._client.stream import StreamCore
-from unisono._linux import forks
 
 _T = TypeVar("_T")
 
 
-class StreamConnection:
+class StreamConnection(SocketDriver[StreamCore]):
     """The stream protocol on a connected socket."""
 
-    __slots__ = (
-        "__weakref__",
-        "_due",
-        "_full",
-        "_is_open",
-        "_on_input",
-        "_paused",
-        "_socket",
-        "_waiters",
-        "_watches_room",
-        "add",
-        "add_many",
-        "core",
-    )
+    __slots__ = ("_due", "_full", "_paused", "add", "add_many")
 
     def __init__(self, stream: Socket) -> None:
-        self.core = StreamCore()
+        self._paused = False
+        self._full = False
+        """Whether senders must wait. Set at the limit of unsent data, cleared at a quarter of it."""
+        self._due = False
+        super().__init__(stream, StreamCore())
         self.add: Callable[[Buffer, bool], Added] = self.core.add
         self.add_many = self.core.add_many
-        self._is_open = False
-        self._waiters = Waiters()
-        self._socket = stream
-        self._on_input = partial(call, weakref.ref(self), StreamConnection._on_readable)
-        self._is_open = True
-        self._paused = True
-        self._full = False
-        """Too much is unsent: senders wait until a quarter of it is left."""
-        self._watches_room = False
-        self._due = False
-        self._pause(False)
-        forks.watch(self)
 
-    def __del__(self) -> None:
-        if self._is_open:
-            end_forgotten(self.core, self._waiters.loop, (), self._socket.close)
-
-    def disown(self) -> None:
-        """This process was forked: the loop and what it watches are its parent's."""
-        self.core.disown()
-        self._is_open = False
-        self._socket.disown()
+    def _describe_leak(self) -> str:
+        return self.core.describe_leak()
 
     # -- for the session ---------------------------------------------------------------------------
 
@@ -125,7 +91,7 @@ class StreamConnection:
     def close(self) -> None:
         """End the connection; what the socket takes at once is still sent."""
         self.core.finish()
-        self._fill_socket()
+        self._write()
         self._end("closed")
 
     async def _wait_for_room(self, deadline: float | None) -> None:
@@ -144,15 +110,12 @@ class StreamConnection:
     def _pause(self, pause: bool) -> None:
         if self._is_open:
             self._paused = pause
-            self._socket.watch_input(None if pause else self._on_input)
+            self._socket.watch_input(None if pause else self._read_callback)
 
     def _end(self, reason: str) -> None:
         self.core.fail(reason)
         self._full = False
-        if self._is_open:
-            self._is_open = False
-            self._socket.close()
-        self._waiters.wake()
+        self._close_socket()
 
     # -- sending -----------------------------------------------------------------------------------
 
@@ -163,32 +126,13 @@ class StreamConnection:
 
     def _send(self) -> None:
         """Send what finds space; nothing does while the socket is watched for space."""
-        if not self._watches_room:
-            self._fill_socket()
+        if not self._is_write_blocked:
+            self._write()
         self._look_at_rest()
 
-    def _on_room(self) -> None:
-        self._fill_socket()
+    def _on_writable(self) -> None:
+        self._write()
         self._look_at_rest()
-
-    def _fill_socket(self) -> None:
-        core = self.core
-        try:
-            while core.unsent_bytes and self._is_open:
-                core.sent(self._socket.sendmsg(core.output(), (), socket.MSG_NOSIGNAL))
-        except BlockingIOError:
-            self._watch_room(True)
-        except OSError as reason:
-            self._read_rest()
-            self._end(str(reason))
-        else:
-            self._watch_room(False)
-
-    def _watch_room(self, watch: bool) -> None:
-        if watch is self._watches_room or not self._is_open:
-            return
-        self._watches_room = watch
-        self._socket.watch_room(self._on_room if watch else None)
 
     def _look_at_rest(self) -> None:
         """Let senders wait, or go on, by what the socket did not take."""
@@ -206,24 +150,3 @@ class StreamConnection:
         self._receive()
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX and not self._paused:
             self._pause(True)
-
-    def _receive(self) -> bool:
-        """Read once; False when nothing is there, or nothing will come any more."""
-        try:
-            count = self._socket.recv_into(self.core.space())
-            if not count:
-                self._end("the daemon closed the connection")
-            elif self.core.received(count):
-                self._waiters.wake()
-        except BlockingIOError:
-            return False
-        except OSError as reason:
-            self._end(str(reason))
-        except WireError as reason:
-            self._end(f"the daemon broke the protocol: {reason}")
-        return self._is_open
-
-    def _read_rest(self) -> None:
-        """Receive what the daemon wrote before its end, at most what the socket holds."""
-        while self._is_open and self._receive():
-            pass

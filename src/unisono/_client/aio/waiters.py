@@ -10,16 +10,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import ClusterTimeout
 from unisono._client.commits import Commit
-
-__all__ = ["Waiters", "now"]
-
-
-def now() -> float:
-    """Seconds of the running loop's clock: monotonic, and virtual where the loop is."""
-    return asyncio.get_running_loop().time()
-
 
 _awaited: Final[set[Waiters]] = set()
 
@@ -37,7 +29,7 @@ class Waiters:
         """Wake everybody."""
         futures = self._futures
         while futures:
-            _resolve(futures.pop(0), True)
+            resolve(futures.pop(0), True)
 
     async def wait(self, deadline: float | None, seconds: float | None = None) -> None:
         """Until `wake`, or for so many seconds; ClusterError TIMEOUT at `deadline`."""
@@ -48,7 +40,7 @@ class Waiters:
         if seconds is not None:
             end = self.loop.time() + seconds
             end = end if deadline is None else min(deadline, end)
-        alarm = None if end is None else self.loop.call_at(end, _resolve, future, False)
+        alarm = None if end is None else self.loop.call_at(end, resolve, future, False)
         try:
             woken = await future
         finally:
@@ -60,19 +52,20 @@ class Waiters:
             if not self._futures:
                 _awaited.discard(self)
         if not woken and end == deadline:
-            raise ClusterError(CsError.TIMEOUT)
+            raise ClusterTimeout
 
     async def settle(self, commit: Commit, seconds: float) -> None:
         """Until the message is settled, or for so many seconds; nobody else is woken for it."""
         future: asyncio.Future[bool] = self.loop.create_future()
-        commit.on_settled = lambda: _resolve(future, True)
-        alarm = self.loop.call_later(seconds, _resolve, future, False)
+        commit.on_settled = lambda: resolve(future, True)
+        alarm = self.loop.call_later(seconds, resolve, future, False)
         try:
             await future
         finally:
             alarm.cancel()
 
 
-def _resolve(future: asyncio.Future[bool], woken: bool) -> None:
+def resolve(future: asyncio.Future[bool], woken: bool) -> None:
+    """Set the result of `future`, unless it is already done."""
     if not future.done():
         future.set_result(woken)

@@ -13,8 +13,6 @@ import weakref
 from collections.abc import Callable
 from typing import TypeVar
 
-from unisono._client.core import Core
-
 _T = TypeVar("_T")
 
 
@@ -26,7 +24,7 @@ def call(reference: weakref.ref[_T], do: Callable[[_T], None]) -> None:
 
 
 def end_forgotten(
-    core: Core,
+    warning: str,
     loop: asyncio.AbstractEventLoop,
     descriptors: tuple[int, ...],
     close: Callable[[], None],
@@ -42,6 +40,4 @@ def end_forgotten(
         close()
     else:
         loop.call_soon_threadsafe(end)
-    name = core.name.decode(errors="replace")
-    what = f"group {name!r} was never left" if name else "a node was never closed"
-    warnings.warn(f"{what}: use `async with`", ResourceWarning, stacklevel=2)
+    warnings.warn(f"{warning}: use `async with`", ResourceWarning, stacklevel=2)

@@ -7,7 +7,6 @@ See:         `unisono.testing.simulated_socket`, where daemons are simulated, an
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeAlias
 
@@ -16,18 +15,32 @@ from unisono._base.ring_interface import Buffer
 Watcher: TypeAlias = Callable[[], object] | None
 
 
-class Socket(Protocol):
-    """What a connection does with its stream, which never blocks."""
-
+class _SocketIo(Protocol):
     def recv_into(self, buffer: memoryview, /) -> int:
-        """Read what is there; 0 at the end; BlockingIOError, OSError."""
+        """Read into `buffer` like `socket.recv_into` on a non-blocking socket."""
         ...
 
     def sendmsg(
         self, pieces: Sequence[Buffer], ancillary: Sequence[tuple[int, int, Buffer]], flags: int, /
     ) -> int:
-        """Send what finds space; BlockingIOError, OSError."""
+        """Send `pieces` like `socket.sendmsg` on a non-blocking socket."""
         ...
+
+
+class RawSocket(_SocketIo, Protocol):
+    """A non-blocking socket that can be registered with the running event loop."""
+
+    def fileno(self) -> int:
+        """Return the file descriptor."""
+        ...
+
+    def close(self) -> None:
+        """Close the socket."""
+        ...
+
+
+class Socket(_SocketIo, Protocol):
+    """A non-blocking stream that reports its readiness through callbacks."""
 
     def watch_input(self, call: Watcher) -> None:
         """Call it whenever there is something to read, until told otherwise."""
@@ -51,7 +64,7 @@ class WatchedSocket:
 
     __slots__ = ("_loop", "_socket", "recv_into", "sendmsg")
 
-    def __init__(self, stream: socket.socket) -> None:
+    def __init__(self, stream: RawSocket) -> None:
         self._loop = asyncio.get_running_loop()
         self._socket = stream
         self.recv_into = stream.recv_into

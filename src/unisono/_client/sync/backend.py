@@ -12,15 +12,11 @@ import socket
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from time import monotonic as now
-from time import sleep
 from typing import Final, TypeVar, TypeVarTuple
 
 from unisono._base.errors import (
-    ClusterError,
+    ClusterTimeout,
     ConnectionLost,
-    CsError,
     UnisonoError,
     UsageError,
     WireError,
@@ -33,6 +29,8 @@ from unisono._client.cpg import CpgCore
 from unisono._client.discovery import connect_stream
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS_MAX
 from unisono._client.stream import StreamCore
+from unisono._client.sync.clock import now, sleep
+from unisono._client.sync.driver import SocketDriver
 from unisono._linux import forks
 from unisono._linux.qb.endpoint import Endpoint
 
@@ -47,8 +45,6 @@ _PAUSE_SECONDS_MAX: Final = 0.01
 """libqb wakes nobody for a reply, nor for space to send: one looks at growing intervals."""
 _AT_ONCE: Final = (False,)
 _PATIENTLY: Final = (True,)
-_NO_ANCILLARY: Final = ((),)
-_SEND_FLAGS: Final = (socket.MSG_NOSIGNAL,)
 
 
 class IoLock:
@@ -191,7 +187,7 @@ class Connection(ABC):
             # One call, as in `IoLock.try_to`.
             got.extend(map(turn.lock.acquire, _PATIENTLY, (max(deadline - now(), 0),)))
             if True not in got:
-                raise ClusterError(CsError.TIMEOUT)
+                raise ClusterTimeout
             return self._alone(turn, do, *arguments)
         finally:
             if True in got:
@@ -222,6 +218,8 @@ class Connection(ABC):
         self.core.check()
         try:
             self._send(deadline)
+        except ClusterTimeout:  # an OSError too, but the connection remains usable
+            raise
         except (OSError, WireError, ConnectionLost) as reason:
             self._end(str(reason))
 
@@ -230,7 +228,7 @@ class Connection(ABC):
         while core.version == seen and core.state is not State.LOST:
             left = None if deadline is None else deadline - now()
             if left is not None and left <= 0:
-                raise ClusterError(CsError.TIMEOUT)
+                raise ClusterTimeout
             if self._wait(left):
                 self._read()
 
@@ -278,43 +276,40 @@ class Connection(ABC):
         """Close the descriptors, which nobody uses. Twice is harmless."""
 
 
-class StreamConnection(Connection):
-    """The stream protocol on a socket."""
+class StreamConnection(Connection, SocketDriver[StreamCore]):
+    """A blocking connection that speaks the stream protocol."""
 
-    __slots__ = ("_arrival", "_stream", "core")
     core: StreamCore
 
     def __init__(self, stream: socket.socket) -> None:
-        super().__init__()
-        self.core = StreamCore()
-        self._stream = stream
+        SocketDriver.__init__(self, stream, StreamCore())
+        Connection.__init__(self)
         self._arrival = select.poll()
-        """For who reads; the descriptor is open as long as anybody does."""
+        """The reader's poll object. The descriptor stays open for as long as a thread reads."""
         self._arrival.register(stream, select.POLLIN)
 
+    _receive = SocketDriver._receive
+    _hang_up = SocketDriver._hang_up
+
     def _send(self, deadline: float | None) -> None:
-        core, sendmsg = self.core, self._stream.sendmsg
+        core = self.core
         taken, start = core.taken_bytes, now()
+        core.finish()
         while True:
-            core.sent()
-            core.finish()
-            if not core.unsent_bytes:
-                return
             try:
-                # One call sends and notes how much: an exception cannot come between the two.
-                core.sent_counts.extend(map(sendmsg, (core.output(),), _NO_ANCILLARY, _SEND_FLAGS))
-            except BlockingIOError:
-                core.check_read(taken, now() - start)
-                self._wait_for_room(deadline)
+                if self._write():
+                    return
             except OSError:
                 self._reading.try_to(self._read_rest)
                 raise
+            core.check_read(taken, now() - start)
+            self._wait_for_room(deadline)
 
     def _wait_for_room(self, deadline: float | None) -> None:
         """Until the daemon takes more; reads meanwhile, unless that is for another thread."""
         left = None if deadline is None else deadline - now()
         if left is not None and left <= 0:
-            raise ClusterError(CsError.TIMEOUT)
+            raise ClusterTimeout
         seconds = CLIENT_UNREAD_SECONDS_MAX if left is None else left
 
         def read_meanwhile() -> None:
@@ -333,29 +328,6 @@ class StreamConnection(Connection):
         if self.core.has_frames:
             return True
         return bool(self._arrival.poll(None if seconds is None else seconds * 1000))
-
-    def _poll(self, events: int, seconds: float) -> bool:
-        """Wait for one of `events`, or the end; whether there is something to read."""
-        poll = select.poll()
-        poll.register(self._stream, events)
-        found = poll.poll(seconds * 1000)
-        return bool(found) and found[0][1] != select.POLLOUT
-
-    def _receive(self) -> None:
-        core = self.core
-        if not core.has_frames:
-            try:
-                core.received_counts.extend(map(self._stream.recv_into, (core.space(),)))
-            except BlockingIOError:
-                return
-        if core.received_counts == [0]:
-            self._end("the daemon closed the connection")
-        else:
-            core.received()
-
-    def _hang_up(self) -> None:
-        with suppress(OSError):
-            self._stream.shutdown(socket.SHUT_RDWR)
 
     def _disown(self) -> None:
         self._stream.close()
@@ -385,7 +357,7 @@ class QbConnection(Connection):
                 pause = _PAUSE_SECONDS_MIN
                 continue
             if deadline is not None and now() > deadline:
-                raise ClusterError(CsError.TIMEOUT)
+                raise ClusterTimeout
             self.core.check_read(taken, now() - start)
             self._read_meanwhile(pause)
             pause = min(pause * 2, _PAUSE_SECONDS_MAX)

@@ -7,13 +7,15 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import repeat
+from itertools import count, repeat
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Protocol, Self
+from weakref import WeakSet
 
 from unisono._base.errors import (
     NOT_HELD,
     ClusterError,
+    ClusterTimeout,
     CommitUnknown,
     ConnectionLost,
     CsError,
@@ -21,15 +23,21 @@ from unisono._base.errors import (
 )
 from unisono._base.ids import RingId
 from unisono._base.ring_interface import Buffer
-from unisono._base.values import Batch, BatchEvent, Event, Member, Message, TransitionalMessage
+from unisono._base.values import (
+    Batch,
+    BatchEvent,
+    Event,
+    Gap,
+    Member,
+    Message,
+    Ring,
+    TransitionalMessage,
+)
 from unisono._client.commits import Commit
 from unisono._client.core import Added, State
-from unisono._client.sync.backend import Connection, Lock, now, sleep
-from unisono._client.sync.rounds import Rounds
+from unisono._client.sync.backend import Connection, Lock, now
+from unisono._client.sync.retry import retry
 from unisono._client.sync.session import retry_while_busy
-
-if TYPE_CHECKING:
-    from unisono._client.sync.node import Node
 
 _PATIENCE: Final = frozenset(
     {
@@ -43,9 +51,22 @@ _PATIENCE: Final = frozenset(
 )
 """What a rejoin lives through: the daemon is away, busy, forming its ring, or forgetting us yet."""
 _BUFFERED: Final = Added.BUFFERED
-_BACK_OFF_SECONDS_MIN: Final = 0.05
 _BACK_OFF_SECONDS_MAX: Final = 0.5
 """One attempt in five may fail while a daemon starts: no thread shall be silent for seconds."""
+
+
+_PROBE_NUMBERS: Final = count(1)
+"""Makes the name of each probe group unique, because a process can join a group only once."""
+
+
+class GroupOwner(Protocol):
+    """The part of `Node` that its groups use."""
+
+    _timeout: float
+    _reconnect: bool
+    _groups: WeakSet[Group]
+
+    def _open_connection(self, deadline: float) -> Connection: ...
 
 
 class Group:
@@ -69,7 +90,7 @@ class Group:
         "_unread",
     )
 
-    def __init__(self, node: Node, name: bytes, *, rings: bool) -> None:
+    def __init__(self, node: GroupOwner, name: bytes, *, rings: bool) -> None:
         self._node = node
         self._name = name
         self._rings = rings
@@ -94,12 +115,8 @@ class Group:
         trace: TracebackType | None,
     ) -> None:
         # A daemon that is gone, or too busy to answer, takes us out of the group by itself.
-        with suppress(ConnectionLost):
-            try:
-                self.leave()
-            except ClusterError as reason:
-                if reason.code is not CsError.TIMEOUT:
-                    raise
+        with suppress(ConnectionLost, ClusterTimeout):
+            self.leave()
 
     def join(self) -> None:
         """Join; done when the view that contains this process has arrived (and waits to be read).
@@ -108,7 +125,7 @@ class Group:
         """
         if self._connection is not None:
             raise UsageError("joined already")
-        self._use(self._enter(now() + self._node.timeout))
+        self._use(self._enter(now() + self._node._timeout))
 
     def leave(self) -> None:
         """Leave; done when the group has seen it. Unread events are discarded, iteration ends."""
@@ -118,7 +135,7 @@ class Group:
         core = connection.core
         try:
             if core.state is State.JOINED:
-                deadline = now() + self._node.timeout
+                deadline = now() + self._node._timeout
                 retry_while_busy(connection, core.leave, lambda: core.state is State.LEFT, deadline)
         finally:
             self.close()
@@ -128,7 +145,7 @@ class Group:
         connection, self._connection = self._connection, None
         self._add = _refuse
         self._unread.clear()
-        self._node.groups.discard(self)
+        self._node._groups.discard(self)
         rounds, self._rounds = self._rounds, None
         if rounds is not None:
             rounds.close()
@@ -300,10 +317,8 @@ class Group:
                 self._forget(messages)
             try:
                 item = self._take(deadline)
-            except ClusterError as reason:
-                if reason.code is CsError.TIMEOUT:
-                    raise TimeoutError("no event came in time") from reason
-                raise
+            except ClusterTimeout:
+                raise ClusterTimeout(f"no group event received within {timeout} seconds") from None
             if item is None:
                 raise UsageError("not in the group: there is no next event")
             if not isinstance(item, Batch):
@@ -335,10 +350,10 @@ class Group:
         self._connection = connection
         self._add = connection.add
         self._me = connection.core.me
-        self._node.groups.add(self)
+        self._node._groups.add(self)
 
     def _enter(self, deadline: float) -> Connection:
-        connection = self._node.open_connection(deadline)
+        connection = self._node._open_connection(deadline)
         core = connection.core
         try:
             retry_while_busy(
@@ -356,29 +371,64 @@ class Group:
         """Rejoin after `lost`, if so configured; else ConnectionLost. One does it for all."""
         if lost is None:
             return
-        if not self._node.reconnect or lost.core.is_foreign:
+        if not self._node._reconnect or lost.core.is_foreign:
             lost.core.check()
-        delay = _BACK_OFF_SECONDS_MIN
         with self._recovering:
-            # By now it may be a new one, which another thread has found.
-            while self._connection is lost and lost.core.state is State.LOST:
-                try:
-                    found = self._enter(now() + self._node.timeout)
-                except ClusterError as reason:
-                    if reason.code not in _PATIENCE:
-                        raise
-                    sleep(delay)
-                    delay = min(delay * 2, _BACK_OFF_SECONDS_MAX)
-                    continue
-                if self._connection is not lost:
-                    found.close()
-                    return
-                # Whoever still adds to the lost one is through by then; the next are refused.
-                lost.order(partial(found.core.continue_after, lost.core))
-                self._use(found)
-                lost.close()
-                with suppress(ConnectionLost):  # whoever uses it next notices as well
-                    found.flush_soon()
+            retry(
+                partial(self._rejoin, lost),
+                lambda error: error.code in _PATIENCE,
+                None,
+                delay_max=_BACK_OFF_SECONDS_MAX,
+            )
+
+    def _rejoin(self, lost: Connection) -> None:
+        """Replace the connection `lost` with a new one, unless that has already happened."""
+        if self._connection is not lost or lost.core.state is not State.LOST:
+            return
+        replacement = self._enter(now() + self._node._timeout)
+        if self._connection is not lost:  # the group was closed in the meantime
+            replacement.close()
+            return
+        # Taking the write lock waits for senders that are still using the lost connection.
+        lost.order(partial(replacement.core.continue_after, lost.core))
+        self._use(replacement)
+        lost.close()
+        with suppress(ConnectionLost):  # the next operation detects the loss again
+            replacement.flush_soon()
+
+
+class Rounds:
+    """A private group, joined when it is needed first."""
+
+    __slots__ = ("_group", "_is_joined", "_ring", "_turn")
+
+    def __init__(self, node: GroupOwner) -> None:
+        self._group = Group(node, b"unisono/commit/%d" % next(_PROBE_NUMBERS), rings=True)
+        self._is_joined = False
+        self._ring: RingId | None = None
+        self._turn = Lock()
+
+    def find_ring(self) -> RingId | None:
+        """The ring on which a message that is sent now is ordered. Errors of `send` and `join`."""
+        with self._turn:
+            if not self._is_joined:
+                self._group.join()
+                self._is_joined = True
+            self._group.send(b"round", safe=True)
+            while True:
+                match self._group.next():
+                    case Ring(ring_id):
+                        self._ring = ring_id
+                    case Message():
+                        return self._ring
+                    case Gap(in_doubt) if in_doubt:
+                        self._group.send(b"round", safe=True)
+                    case _:
+                        pass
+
+    def close(self) -> None:
+        """End it."""
+        self._group.close()
 
 
 def _split(batch: Batch) -> Iterator[Message]:

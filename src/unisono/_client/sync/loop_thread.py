@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from selectors import EpollSelector, SelectorKey
 from typing import Any, TypeVar, TypeVarTuple
 
-from unisono._base.errors import ConnectionLost, UsageError
+from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
 from unisono._client.sync.deadline import find_deadline
 from unisono._linux import forks
 
@@ -164,5 +164,11 @@ class LoopThread:
 async def _within(
     deadline: float | None, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts
 ) -> T:
-    async with asyncio.timeout_at(deadline):
-        return await work(*arguments)
+    scope = asyncio.timeout_at(deadline)
+    try:
+        async with scope:
+            return await work(*arguments)
+    except TimeoutError:
+        if scope.expired():
+            raise ClusterTimeout("the deadline set by blocking.timeout() has passed") from None
+        raise

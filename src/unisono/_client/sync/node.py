@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError, WireError
+from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
 from unisono._base.values import Member
 from unisono._client.core import Answer, Core, cs_error
@@ -35,9 +35,9 @@ class Node:
         "_directory",
         "_protocol",
         "_reopening",
-        "groups",
-        "reconnect",
-        "timeout",
+        "_groups",
+        "_reconnect",
+        "_timeout",
     )
 
     def __init__(
@@ -52,9 +52,9 @@ class Node:
         self._protocol = read_protocol(protocol)
         self._connection: Connection | None = None
         self._reopening = Turn()
-        self.reconnect = reconnect
-        self.timeout = timeout
-        self.groups: WeakSet[Group] = WeakSet()
+        self._reconnect = reconnect
+        self._timeout = timeout
+        self._groups: WeakSet[Group] = WeakSet()
         """Groups that are joined through this object, and not forgotten."""
 
     def __enter__(self) -> Self:
@@ -73,12 +73,12 @@ class Node:
         """Connect; ConnectionLost when there is no daemon, ClusterError when it refuses."""
         if self._connection is not None:
             raise UsageError("open already")
-        self._connection = self.open_connection(now() + self.timeout)
+        self._connection = self._open_connection(now() + self._timeout)
 
     def close(self) -> None:
         """Close the connection, and each group that is still joined."""
         # By name: the daemon hears of equal courses of events in equal order.
-        for group in sorted(self.groups, key=lambda group: group.name):
+        for group in sorted(self._groups, key=lambda group: group.name):
             group.close()
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -128,7 +128,7 @@ class Node:
 
         return expose(measure_status(self.status()))[0].decode()
 
-    def open_connection(self, deadline: float) -> Connection:
+    def _open_connection(self, deadline: float) -> Connection:
         """A further connection to the same daemon, greeted: one for each group."""
         connection, self._protocol = open_session(self._directory, self._protocol, deadline)
         return connection
@@ -140,16 +140,16 @@ class Node:
         return self._connection
 
     def _ask(self, question: Question) -> tuple[Connection, Answer]:
-        deadline = now() + self.timeout
+        deadline = now() + self._timeout
         connection = self._opened
         try:
             return connection, _ask_once(connection, question, deadline)
         except ConnectionLost:
-            if not self.reconnect:
+            if not self._reconnect:
                 raise
         with self._reopening:  # one does it for all
             if self._connection is connection:
-                found = self.open_connection(deadline)
+                found = self._open_connection(deadline)
                 connection.close()
                 if self._connection is connection:
                     self._connection = found
@@ -170,5 +170,5 @@ def _ask_once(connection: Connection, question: Question, deadline: float) -> An
         answer = core.forget(number)
     assert answer is not None
     if answer.error != CsError.OK:
-        raise ClusterError(cs_error(answer.error))
+        raise error_from_code(cs_error(answer.error))
     return answer

@@ -136,7 +136,10 @@ class Node(node.Node):
 
         _ = self._opened  # UsageError if it is not
         return connect(
-            self._directory, protocol=self.protocol, reconnect=self.reconnect, timeout=self.timeout
+            self._directory,
+            protocol=self.protocol,
+            reconnect=self._reconnect,
+            timeout=self._timeout,
         )
 
     def _open_twin(self) -> tuple[LoopThread, AsyncioNode]:

@@ -8,11 +8,15 @@ from typing import Final
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.core import State, refusal
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
-from unisono._client.sync.backend import Connection, now, open_qb, open_stream, sleep
+from unisono._client.sync.backend import Connection, open_qb, open_stream
+from unisono._client.sync.retry import retry
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
 """Refusals that pass by themselves: the ring is forming, or a queue is full."""
-_RETRY_SECONDS: Final = 0.05
+
+
+def _is_busy(error: ClusterError) -> bool:
+    return error.code in _BUSY
 
 
 def open_session(
@@ -22,25 +26,13 @@ def open_session(
 
     ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT, TRY_AGAIN.
     """
-    while True:
-        try:
-            connection, found = _open(directory, protocol, deadline)
-        except ClusterError as reason:
-            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                raise
-        else:
-            try:
-                greet(connection, deadline)
-            except ClusterError as reason:
-                connection.close()
-                if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                    raise
-            except BaseException:
-                connection.close()
-                raise
-            else:
-                return connection, found
-        sleep(_RETRY_SECONDS)
+
+    def attempt() -> tuple[Connection, Protocol]:
+        connection, detected = _open(directory, protocol, deadline)
+        greet(connection, deadline)
+        return connection, detected
+
+    return retry(attempt, _is_busy, deadline)
 
 
 def _open(
@@ -57,9 +49,13 @@ def _open(
 
 def greet(connection: Connection, deadline: float) -> None:
     """Say who we are; errors of `wait_until`."""
-    connection.order(connection.core.greet, deadline)
-    connection.flush(deadline)
-    wait_until(connection, lambda: connection.core.state is State.READY, deadline)
+    try:
+        connection.order(connection.core.greet, deadline)
+        connection.flush(deadline)
+        wait_until(connection, lambda: connection.core.state is State.READY, deadline)
+    except BaseException:
+        connection.close()
+        raise
 
 
 def wait_until(connection: Connection, done: Callable[[], bool], deadline: float) -> None:
@@ -79,13 +75,10 @@ def retry_while_busy(
     connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
     """Give the order, again while the daemon is busy, until it is done."""
-    while True:
+
+    def attempt() -> None:
         connection.order(order, deadline)
         connection.flush(deadline)
-        try:
-            wait_until(connection, done, deadline)
-            return
-        except ClusterError as reason:
-            if reason.code not in _BUSY or now() + _RETRY_SECONDS > deadline:
-                raise
-        sleep(_RETRY_SECONDS)
+        wait_until(connection, done, deadline)
+
+    retry(attempt, _is_busy, deadline)

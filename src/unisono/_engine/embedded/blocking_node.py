@@ -5,17 +5,16 @@ connects to it through a socket pair.
 """
 
 from __future__ import annotations
-
-import os
 from collections.abc import Iterable
 from contextlib import suppress
-
-from unisono._base.errors import ClusterError, UsageError
+from unisono._base.errors import ClusterError
+from unisono._base.errors import UsageError
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_node import Node
 from unisono._client.sync.session import greet
 from unisono._engine.embedded import node
+import os
 
 
 def embedded(
@@ -81,9 +80,7 @@ class EmbeddedNode(Node):
     __slots__ = ("_is_opening", "_async_node")
 
     def __init__(self, async_node: node.EmbeddedNode) -> None:
-        super().__init__(
-            None, protocol="stream", reconnect=async_node.reconnect, timeout=async_node.timeout
-        )
+        super().__init__(None, protocol="stream", reconnect=async_node._reconnect, timeout=async_node._timeout)
         self._async_node = async_node
         self._is_opening = False
 
@@ -107,20 +104,16 @@ class EmbeddedNode(Node):
 
     def close(self) -> None:
         """Leave all groups and then the ring, so that the other members see a clean departure."""
-        for group in sorted(self.groups, key=lambda group: group.name):
+        for group in sorted(self._groups, key=lambda group: group.name):
             with suppress(ClusterError):
                 group.leave()
         super().close()
 
-    def open_connection(self, deadline: float) -> StreamConnection:
+    def _open_connection(self, deadline: float) -> StreamConnection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
         loop, _ = self._open_twin()
-        connection = StreamConnection(loop.run(self._async_node.open_socket))
-        try:
-            greet(connection, deadline)
-        except BaseException:
-            connection.close()
-            raise
+        connection = StreamConnection(loop.run(self._async_node._open_socket))
+        greet(connection, deadline)
         return connection
 
     def _make_twin(self) -> node.EmbeddedNode:

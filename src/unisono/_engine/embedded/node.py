@@ -1,32 +1,33 @@
 """The implementation of `unisono.embedded`."""
 
 from __future__ import annotations
-
-import asyncio
-import os
-import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-
-from unisono._base.errors import ClusterError, ConnectionLost, UsageError
+from unisono._base.errors import ClusterError
+from unisono._base.errors import ConnectionLost
+from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
-from unisono._client.aio.backend import Connection, now
-from unisono._client.aio.node import TIMEOUT_SECONDS, Node
+from unisono._client.aio.backend import Connection
+from unisono._client.aio.backend import now
+from unisono._client.aio.node import Node
+from unisono._client.aio.node import TIMEOUT_SECONDS
 from unisono._client.aio.session import greet
 from unisono._client.aio.stream import StreamConnection
-from unisono._engine.embedded.addresses import Peer, parse_peers
+from unisono._engine.embedded.addresses import Peer
+from unisono._engine.embedded.addresses import parse_peers
 from unisono._engine.embedded.dynamic_members import DynamicMembers
-from unisono._engine.embedded.running_member import (
-    NO_KEY_FILE,
-    MemberSpec,
-    RunningMember,
-    start_member,
-    starter,
-)
+from unisono._engine.embedded.running_member import MemberSpec
+from unisono._engine.embedded.running_member import NO_KEY_FILE
+from unisono._engine.embedded.running_member import RunningMember
+from unisono._engine.embedded.running_member import start_member
+from unisono._engine.embedded.running_member import starter
 from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.embedded.thread_socket import open_thread_socket
+import asyncio
+import os
+import socket
 
 
 def embedded(
@@ -141,9 +142,9 @@ class EmbeddedNode(Node):
         if self._stop_task is not None:  # the previous member still holds the address
             await self._stop_task
         start = starter.get() or start_member
-        self._member = await start(self._spec, now() + self.timeout)
+        self._member = await start(self._spec, now() + self._timeout)
         if self._spec.members.count > 1:
-            self.hang_seconds_max = self._member.hang_seconds_max
+            self._hang_seconds_max = self._member.hang_seconds_max
         try:
             await super().open()
         except BaseException:
@@ -153,8 +154,8 @@ class EmbeddedNode(Node):
     async def stop(self) -> None:
         """Leave all groups and then the ring, so that the other members see a clean departure."""
         try:
-            await self.close_objects()
-            for group in sorted(self.groups, key=lambda group: group.name):
+            await self._close_objects()
+            for group in sorted(self._groups, key=lambda group: group.name):
                 with suppress(ClusterError):
                     await group.leave()
         finally:
@@ -169,18 +170,14 @@ class EmbeddedNode(Node):
         if member is not None:
             self._stop_task = asyncio.ensure_future(member.stop())
 
-    async def open_socket(self) -> socket.socket:
+    async def _open_socket(self) -> socket.socket:
         """Open a socket through which another thread can reach the member."""
         return open_thread_socket(self._running.connect())
 
-    async def open_connection(self, deadline: float) -> Connection:
+    async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
         connection = StreamConnection(self._running.connect())
-        try:
-            await greet(connection, deadline)
-        except BaseException:
-            connection.close()
-            raise
+        await greet(connection, deadline)
         return connection
 
     @property

@@ -5,33 +5,37 @@ to the handler whole and uninterpreted, and an invalid length closes the connect
 is the only back-pressure applied to a client.
 """
 
-import os
-import socket
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from errno import EACCES, EAGAIN, EMFILE, ENOSYS
+from errno import EACCES
+from errno import EAGAIN
+from errno import EMFILE
+from errno import ENOSYS
 from itertools import islice
 from struct import Struct
 from typing import Final
-
-from unisono._base.errors import CsError, WireError
+from unisono._base.errors import CsError
+from unisono._base.errors import WireError
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import ClientRequest, Credentials
-from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.ipc_interface import ClientRequest
+from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
-from unisono._engine.ipc.connection import ConnectionOwner, SocketConnection
-from unisono._engine.ipc.server import Handshake, Server
+from unisono._base.wire.framing import FrameDecoder
+from unisono._engine.ipc.connection import ConnectionOwner
+from unisono._engine.ipc.connection import SocketConnection
+from unisono._engine.ipc.server import Handshake
+from unisono._engine.ipc.server import Server
 from unisono._engine.limits import BUSY_READ_BYTES
 from unisono._linux.credentials import peer_credentials
+import os
+import socket
 
 FRAME: Final = Struct("<IBBH")
 """Frame header: total length, kind, flags and a zero field."""
 assert FRAME.size == 8
-_LENGTH: Final = Struct("<I")
-_EMPTY: Final = memoryview(b"")
 RECEIVE_BYTES: Final = 256 * 1024
 """Maximum number of bytes read from one client per event-loop iteration."""
 GATHER_PIECES_MAX: Final = 512
@@ -42,75 +46,6 @@ _REFUSALS: Final = {
     EMFILE: CsError.NO_RESOURCES,
     ENOSYS: CsError.NOT_SUPPORTED,
 }
-
-
-class FrameDecoder:
-    """An incremental frame decoder. The frames that it returns are views of immutable bytes."""
-
-    __slots__ = ("_offset", "_buffered_bytes", "_needed_bytes", "_parts", "_view")
-
-    def __init__(self) -> None:
-        self._parts: list[bytes] = []
-        self._buffered_bytes = 0
-        self._needed_bytes = FRAME.size
-        self._view = _EMPTY
-        self._offset = 0
-
-    def as_single_frame(self, data: bytes) -> memoryview | None:
-        """Return `data` as a frame if it is exactly one and nothing is buffered.
-
-        Otherwise return None; the caller must then pass `data` to `feed`.
-        """
-        length = len(data)
-        if self._buffered_bytes or length < FRAME.size or _LENGTH.unpack_from(data)[0] != length:
-            return None
-        return memoryview(data)
-
-    def feed(self, data: bytes) -> None:
-        """Append received bytes to the buffer."""
-        self._parts.append(data)
-        self._buffered_bytes += len(data)
-
-    def next(self) -> memoryview | None:
-        """Return the next complete frame, or None. Raises WireError if its length is invalid."""
-        if self._buffered_bytes < self._needed_bytes:
-            if not self._buffered_bytes:
-                self._view = _EMPTY
-                self._offset = 0
-            return None
-        if self._parts:
-            self._join_parts()
-        view, offset = self._view, self._offset
-        if self._buffered_bytes >= FRAME.size:
-            length = _LENGTH.unpack_from(view, offset)[0]
-            if not FRAME.size <= length <= STREAM_FRAME_BYTES_MAX:
-                raise WireError(
-                    f"invalid frame length {length}: expected {FRAME.size} to "
-                    f"{STREAM_FRAME_BYTES_MAX} bytes"
-                )
-            if length <= self._buffered_bytes:
-                self._offset = offset + length
-                self._buffered_bytes -= length
-                self._needed_bytes = FRAME.size
-                return view[offset : offset + length]
-            self._needed_bytes = length
-        self._copy_partial_frame()
-        return None
-
-    def _join_parts(self) -> None:
-        """Join the unconsumed bytes and the newly received ones into a single view."""
-        rest = self._view[self._offset :]
-        only_part = self._parts[0] if not rest and len(self._parts) == 1 else None
-        self._view = memoryview(
-            only_part if only_part is not None else b"".join([rest, *self._parts])
-        )
-        self._parts.clear()
-        self._offset = 0
-
-    def _copy_partial_frame(self) -> None:
-        """Copy an incomplete frame, so that it does not keep the preceding data alive."""
-        self._view = memoryview(bytes(self._view[self._offset :]))
-        self._offset = 0
 
 
 class StreamHandshake(Handshake):
@@ -213,9 +148,7 @@ class StreamConnection(SocketConnection):
             return
         self._is_busy = len(data) >= BUSY_READ_BYTES
         frame = (
-            self._decoder.as_single_frame(data)
-            if self._first is None and self.may_serve()
-            else None
+            self._decoder.single_frame(data) if self._first is None and self.may_serve() else None
         )
         if frame is None:
             self._decoder.feed(data)

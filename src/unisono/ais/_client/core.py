@@ -9,8 +9,10 @@ Invariants:  every inbox has a bound; who waits for an answer no more leaves not
 from collections import deque
 from typing import Any, Final
 
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, WireError
+from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
+from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
+from unisono._client.receive_buffer import ReceiveBuffer
 from unisono.ais._client.holdings import LASTING, Holdings, handle_of
 from unisono.ais._client.inbox import CLUSTER, Inbox, Key
 from unisono.ais._limits import AIS_REQUESTS_PER_CONNECTION_MAX
@@ -34,11 +36,11 @@ from unisono.ais._wire.stream import (
     VERSION,
     Frame,
     FrameKind,
-    FrameReader,
     Goodbye,
     Hello,
     Welcome,
     decode_body,
+    decode_frame,
     encode_frame,
 )
 
@@ -59,6 +61,14 @@ class Refusal(ClusterError):
         self.part = part
 
 
+class TimeoutRefusal(Refusal, ClusterTimeout):
+    """A `Refusal` with code TIMEOUT: the service gave up waiting on the caller's behalf."""
+
+    def __init__(self, text: str = "", part: int = 0) -> None:
+        ClusterTimeout.__init__(self, text)
+        self.part = part
+
+
 class Core:
     """What both drivers share."""
 
@@ -75,8 +85,12 @@ class Core:
         self.inboxes: dict[Key, Inbox] = {}
         self.everything: Inbox | None = None
         """Gets all notices, for programs that sort them themselves."""
-        self.output = bytearray()
-        self._reader = FrameReader()
+        self.sent_counts: list[int] = []
+        self.received_counts: list[int] = []
+        self._output = bytearray()
+        self._input = ReceiveBuffer()
+        self._handled = 0
+        """The number of frames from the last read that have been processed."""
         self._last = 0
         self._confirmed = 0
         self._waiting: dict[int, Any] = {}
@@ -91,7 +105,7 @@ class Core:
         """Requests that end something, and that nobody could serve."""
         self._returned: dict[int, deque[Received]] = {}
         """By queue: messages that came when nobody waited for them any more."""
-        self.output += encode_frame(FrameKind.HELLO, Hello())
+        self._output += encode_frame(FrameKind.HELLO, Hello())
 
     # -- for programs ------------------------------------------------------------------------------
 
@@ -119,7 +133,7 @@ class Core:
         self.check()
         number = self._last + 1
         theirs = self.holdings.to_daemon(request)
-        self.output += encode_frame(FrameKind.REQUEST, theirs, number)  # raises if it is wrong
+        self._output += encode_frame(FrameKind.REQUEST, theirs, number)  # raises if it is wrong
         if isinstance(request, Close | Unlock):
             self.holdings.forget(request[0])
         self._last = number
@@ -184,7 +198,7 @@ class Core:
             self.lost = reason
             self.holdings.lose(reason)
             self.version += 1
-            self.output.clear()
+            self._output.clear()
 
     # -- after another connection ------------------------------------------------------------------
 
@@ -233,21 +247,62 @@ class Core:
         self._returned.setdefault(handle, deque()).append(message)
         self._put(handle, MessageArrived(handle))
 
-    # -- for drivers -------------------------------------------------------------------------------
+    # -- the SocketCore interface ------------------------------------------------------------------
 
-    def receive(self, data: bytes) -> None:
-        """What was read; nothing: the daemon has closed the connection."""
-        if not data:
-            self.fail(ConnectionLost("The AIS daemon has ended: connect again when it runs"))
-            return
+    @property
+    def unsent_bytes(self) -> int:
+        """The number of bytes that are ready to be sent."""
+        return len(self._output)
+
+    @property
+    def has_frames(self) -> bool:
+        """Whether an interrupted `received` has to be called again before the next read."""
+        return bool(self.received_counts or self._input.frames)
+
+    def output(self) -> list[Buffer]:
+        """Return the next buffers to send."""
+        return [self._output]
+
+    def sent(self, count: int = 0) -> None:
+        """Discard `count` bytes of output, in addition to those recorded in `sent_counts`."""
+        del self._output[:count]
+        while self.sent_counts:
+            del self._output[: self.sent_counts[-1]]
+            self.sent_counts.pop()
+
+    def space(self) -> memoryview:
+        """Return the buffer for the next read."""
+        return self._input.space()
+
+    def received(self, count: int = 0) -> bool:
+        """Process the bytes that were read into `space`. A protocol error fails the connection."""
+        if count:
+            self.received_counts.append(count)
         try:
-            for frame in self._reader.feed(data):
-                self._on_frame(frame)
-        except WireError as reason:
-            text = f"The AIS daemon broke the protocol: {reason}"
+            if self.received_counts:
+                self._input.add(self.received_counts)
+            for frame in self._input.frames[self._handled :]:
+                self._handled += 1
+                self._on_frame(decode_frame(frame))
+        except WireError as error:
+            text = f"The AIS daemon violated the protocol: {error}"
             self.fail(ClusterError(CsError.MESSAGE_ERROR, text))
         self.version += 1
+        self._handled, self._input.frames = 0, []
         self._confirm()
+        return True
+
+    def on_disconnect(self, reason: str) -> None:
+        """Fail the connection because the socket was closed or reported an error."""
+        self.fail(ConnectionLost(f"Lost the connection to unisono-aisd ({reason}): is it running?"))
+
+    def close(self) -> None:
+        """Mark the connection as closed by the application."""
+        self.fail(ConnectionLost("This connection is closed"), is_over=True)
+
+    def disown(self) -> None:
+        """Mark the connection as belonging to the parent process. Called after a fork."""
+        self.fail(ConnectionLost("This process was forked: connect again"), is_over=True)
 
     def _on_frame(self, frame: Frame) -> None:
         if self.lost is not None:
@@ -344,7 +399,12 @@ class Core:
             done = min(short, default=self._last + 1) - 1
         if done > self._confirmed and self.lost is None:
             self._confirmed = done
-            self.output += encode_frame(FrameKind.CONFIRMED, sequence=done)
+            self._output += encode_frame(FrameKind.CONFIRMED, sequence=done)
+
+
+def is_busy(error: ClusterError) -> bool:
+    """Return True if the service refused a request that may succeed later."""
+    return isinstance(error, Refusal) and error.code is CsError.TRY_AGAIN
 
 
 def may_wait(request: Any) -> bool:
@@ -357,6 +417,8 @@ def read_answer(answer: Response) -> Any:
     """The result, or `Refusal`."""
     if answer == DONE_RESPONSE:
         return DONE
+    if answer.code == CsError.TIMEOUT:
+        return TimeoutRefusal(_text(answer.reason), answer.part)
     if answer.code != CsError.OK:
         return Refusal(cs_error(answer.code), _text(answer.reason), answer.part)
     return decode_message(answer.body)

@@ -6,21 +6,32 @@ where views carry no quorum state, that state is taken from the quorum service. 
 protocol is in `sealed_members`.
 """
 
-import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator
+from collections.abc import Callable
+from collections.abc import Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Final, Self
-
-import unisono
-from unisono._base.errors import ClusterError, UsageError, WireError
-from unisono._base.ids import NodeId, Pid
-from unisono._base.values import Batch, BatchEvent, Gap, Member, Ring, View
+from typing import Any
+from typing import Final
+from typing import Self
+from unisono._base.errors import ClusterError
+from unisono._base.errors import UsageError
+from unisono._base.errors import WireError
+from unisono._base.ids import NodeId
+from unisono._base.ids import Pid
+from unisono._base.values import Batch
+from unisono._base.values import BatchEvent
+from unisono._base.values import Gap
+from unisono._base.values import Member
+from unisono._base.values import Ring
+from unisono._base.values import View
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
+import asyncio
+import unisono
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
@@ -136,10 +147,10 @@ class SealedGroup:
         """Seal a message and multicast it."""
         await self._group.send(self._members.seal(data))
 
-    async def send_many(self, payloads: Sequence[bytes]) -> None:
+    async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
         """Seal and multicast messages, with safe delivery if the ring daemon supports it."""
         sealed = [self._members.seal(payload) for payload in payloads]
-        await self._group.send_many(sealed, safe=not self._queries_quorum)
+        await self._group.send_many(sealed, safe=safe or not self._queries_quorum)
 
     async def commit(self, data: bytes) -> None:
         """Seal a message, multicast it and wait until all members have received it."""
@@ -270,7 +281,7 @@ class SealedGroup:
 
     def _on_quorum_change(self) -> None:
         self._quorum_changed.set()
-        if not self._quorum.is_there:
+        if not self._quorum.has_notification:
             self._is_lost = True
             self._owner.on_ring_status(False)
             return

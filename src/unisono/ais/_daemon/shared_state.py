@@ -8,7 +8,7 @@ serves all waiting clients.
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 import unisono
 from unisono._base.errors import ClusterError, CsError
@@ -225,8 +225,7 @@ class SharedState:
         `nodes` is the number of nodes that run a daemon, or None for all configured nodes.
         """
         self._ring = node
-        ring = cast("unisono.Node", node)  # it has what is needed
-        async with unisono.replicate(ring, group, self, nodes=nodes, watch=self._watch) as replica:
+        async with unisono.replicate(node, group, self, nodes=nodes, watch=self._watch) as replica:
             self.replica = replica
             comparing = asyncio.create_task(self._compare_periodically())
             try:

@@ -140,6 +140,22 @@ def encode_results(sequence: int, responses: Iterable[Response]) -> bytes:
     )  # fmt: skip
 
 
+def decode_frame(data: memoryview) -> Frame:
+    """Split one complete frame into its header fields and its body.
+
+    The caller must reject frames of an unknown kind.
+
+    Raises:
+        WireError: If the header is truncated or its reserved bytes are not zero.
+    """
+    if len(data) < HEADER.size:
+        raise WireError(f"invalid frame length {len(data)}: expected at least {HEADER.size} bytes")
+    _, kind, reserved, sequence = HEADER.unpack_from(data)
+    if reserved != _ZEROS:
+        raise WireError(f"reserved header bytes must be zero, got {reserved.hex()}")
+    return Frame(kind, sequence, data[HEADER.size :].tobytes())
+
+
 def decode_body(frame: Frame) -> Any:
     """Decode a frame's body, or return None for CONFIRMED.
 

@@ -13,18 +13,16 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 from unisono._base.errors import LockLost, UnisonoError, UsageError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Gap, Member, View
+from unisono.replicated._aio.interfaces import ObjectHost
 from unisono.replicated._aio.loss_guard import LossGuard
-from unisono.replicated._aio.objects import LOG, STALL_WARNING_SECONDS
+from unisono.replicated._aio.objects import LOG, STALL_WARNING_SECONDS, ReplicatedContextManager
 from unisono.replicated._core.coordination import GROUP, Coordination
 from unisono.replicated._core.state import Synced
-
-if TYPE_CHECKING:
-    from unisono._client.aio.node import Node
 
 TTL_MARGIN_SECONDS: Final = 1.0
 """Extra time that waiters allow after a holder's TTL, since the holder may be the last to learn of
@@ -45,9 +43,17 @@ class Coordinator:
         self._expiring: set[int] = set()
         """Fencing tokens for which an expiry timer is running."""
 
-    async def open(self, node: Node, nodes: int | None) -> Self:
+    async def open(self, node: ObjectHost, nodes: int | None) -> Self:
         """Open the table on `node`, which keeps it open until it is closed itself."""
-        manager = node.replicated(GROUP, Coordination, nodes=nodes, watch=self._on_event)
+        manager = ReplicatedContextManager(
+            node,
+            GROUP,
+            Coordination,
+            writes="majority",
+            nodes=nodes,
+            file=None,
+            watch=self._on_event,
+        )
         manager.on_end = lambda: _coordinators.pop(node, None)
         self.table = await manager
         self.writer = manager.writer_name
@@ -77,11 +83,11 @@ class Coordinator:
             self.is_connected = False
 
 
-_coordinators: Final[dict[Node, asyncio.Task[Coordinator]]] = {}
+_coordinators: Final[dict[ObjectHost, asyncio.Task[Coordinator]]] = {}
 """The coordinator of each open node that has used a lock or opened an object."""
 
 
-def start_coordination(node: Node, name: str | bytes, nodes: int | None) -> None:
+def start_coordination(node: ObjectHost, name: str | bytes, nodes: int | None) -> None:
     """Join the lock table in the background when the object `name` is opened.
 
     A new table needs a replica on every node, including nodes whose clients never take a lock.
@@ -90,7 +96,7 @@ def start_coordination(node: Node, name: str | bytes, nodes: int | None) -> None
         _start_coordinator(node, nodes)
 
 
-def _start_coordinator(node: Node, nodes: int | None) -> asyncio.Task[Coordinator]:
+def _start_coordinator(node: ObjectHost, nodes: int | None) -> asyncio.Task[Coordinator]:
     task = _coordinators.get(node)
     if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
         task = asyncio.create_task(Coordinator().open(node, nodes))
@@ -99,7 +105,7 @@ def _start_coordinator(node: Node, nodes: int | None) -> asyncio.Task[Coordinato
     return task
 
 
-async def open_coordinator(node: Node, nodes: int | None) -> Coordinator:
+async def open_coordinator(node: ObjectHost, nodes: int | None) -> Coordinator:
     """Return the coordinator that all of `node`'s locks share, waiting until it is in sync."""
     task = _start_coordinator(node, nodes)
     if not (await asyncio.wait([task], timeout=STALL_WARNING_SECONDS))[0]:
@@ -144,7 +150,9 @@ class Lock:
         True
     """
 
-    def __init__(self, node: Node, name: str, *, ttl: float | None, nodes: int | None) -> None:
+    def __init__(
+        self, node: ObjectHost, name: str, *, ttl: float | None, nodes: int | None
+    ) -> None:
         if ttl is not None and ttl <= 0:
             raise UsageError(f"ttl must be a positive number of seconds or None, got {ttl}")
         self._node = node
@@ -319,8 +327,8 @@ class Lock:
         self._guard = guard = LossGuard(self.lost())
         if self._expires_at is not None:
             guard.cancel_at(self._expires_at, self._ttl_reason)
-        if self._node.hang_seconds_max is not None:
-            guard.cancel_on_stall(self._node.hang_seconds_max)
+        if self._node._hang_seconds_max is not None:
+            guard.cancel_on_stall(self._node._hang_seconds_max)
         return self
 
     async def __aexit__(
@@ -368,7 +376,7 @@ class Leader:
         elected
     """
 
-    def __init__(self, node: Node, name: str, *, nodes: int | None) -> None:
+    def __init__(self, node: ObjectHost, name: str, *, nodes: int | None) -> None:
         self._node = node
         self._name = f"leader/{name}"
         self._nodes = nodes
@@ -423,7 +431,7 @@ class Barrier:
         [None, None]
     """
 
-    def __init__(self, node: Node, name: str, parties: int, *, nodes: int | None) -> None:
+    def __init__(self, node: ObjectHost, name: str, parties: int, *, nodes: int | None) -> None:
         if parties < 1:
             raise UsageError(f"parties must be at least 1, got {parties}")
         self._node = node

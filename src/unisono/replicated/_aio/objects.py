@@ -24,6 +24,7 @@ from unisono._base.limits import NODES_MAX
 from unisono._linux import forks
 from unisono._linux.entropy import random_bytes
 from unisono._linux.wall_clock import wall_time
+from unisono.replicated._aio.interfaces import ObjectHost
 from unisono.replicated._aio.replica import ReplicaDriver, Watch, count_nodes
 from unisono.replicated._core.command_batch import CommandBatch, Run
 from unisono.replicated._core.command_machine import CommandMachine, Failure, encode_writer
@@ -40,9 +41,6 @@ from unisono.replicated._limits import (
     COMMANDS_PER_BATCH_MAX,
     COMMANDS_WAITING_MAX,
 )
-
-if TYPE_CHECKING:
-    from unisono._client.aio.node import Node
 
 S = TypeVar("S", bound=Replicated)
 Writes: TypeAlias = Literal["majority", "always"]
@@ -62,7 +60,7 @@ class ObjectDriver(Generic[S]):
 
     def __init__(
         self,
-        node: Node,
+        node: ObjectHost,
         name: bytes,
         cls: type[S],
         *,
@@ -189,7 +187,7 @@ class ObjectDriver(Generic[S]):
                 needs_quorum=self._writes == "majority",
             )
             machine.doubted = self._replica.verify
-            group.on_lost = self._replica.on_daemon_lost
+            group._on_lost = self._replica.on_daemon_lost
             async with self._persist(core, self._replica), self._replica.run():
                 waits = [
                     asyncio.ensure_future(each.wait())
@@ -500,7 +498,7 @@ class ReplicatedContextManager(Generic[S]):
 
     def __init__(
         self,
-        node: Node,
+        node: ObjectHost,
         name: str | bytes,
         cls: type[S],
         *,
@@ -559,7 +557,7 @@ class ReplicatedContextManager(Generic[S]):
     async def _open(self) -> S:
         if self._task is not None:
             raise UsageError(f"cannot open {self.name!r} twice: call node.replicated() again")
-        if any(each.name == self.name for each in self._node.objects):
+        if any(each.name == self.name for each in self._node._objects):
             name = self.name.decode(errors="replace")
             raise UsageError(
                 f"object {name!r} is already open on this node: reuse the existing object"
@@ -567,7 +565,7 @@ class ReplicatedContextManager(Generic[S]):
         opened: asyncio.Future[S] = asyncio.get_running_loop().create_future()
         self._task = asyncio.create_task(self._run(opened))
         forks.watch(self)
-        self._node.objects.add(self)
+        self._node._objects.add(self)
         try:
             return await opened
         except asyncio.CancelledError:
@@ -583,5 +581,5 @@ class ReplicatedContextManager(Generic[S]):
         finally:
             _fail(opened, error)
             self._driver.end(error)
-            self._node.objects.discard(self)
+            self._node._objects.discard(self)
             self.on_end()

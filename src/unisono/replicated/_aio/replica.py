@@ -12,19 +12,16 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Batch, Gap, Member, Ring, View
 from unisono._linux.entropy import random_bytes
+from unisono.replicated._aio.interfaces import GroupProvider
 from unisono.replicated._core.replica import ReplicaCore
 from unisono.replicated._core.round_messages import NAME_BYTES
 from unisono.replicated._core.state import Merge, State, Synced, Waiting
-
-if TYPE_CHECKING:
-    from unisono._client.aio.group import Group
-    from unisono._client.aio.node import Node
 
 EVICTION_TIMEOUT_SECONDS: Final = 10.0
 """How long an unresponsive replica may stall the group before it is evicted."""
@@ -38,7 +35,7 @@ CommitCallback: TypeAlias = Callable[[CommitUnknown | None], object]
 
 @asynccontextmanager
 async def replicate(
-    node: Node,
+    node: GroupProvider,
     name: str | bytes,
     state: State,
     *,
@@ -82,7 +79,7 @@ async def replicate(
             yield Replica(driver)
 
 
-async def count_nodes(node: Node) -> int:
+async def count_nodes(node: GroupProvider) -> int:
     """Return the number of configured nodes, or 0 if the daemon cannot report it, as over libqb."""
     try:
         return len((await node.status()).get("nodes", ()))

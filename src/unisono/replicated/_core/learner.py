@@ -12,7 +12,7 @@ from typing import Final
 from unisono._base.errors import UsageError
 from unisono.replicated._core.history import History
 from unisono.replicated._core.receipts import Operation
-from unisono.replicated._core.snapshot import RecordReader
+from unisono.replicated._core.snapshot import read_records, record_decoder
 from unisono.replicated._core.state import StateCopy
 from unisono.replicated._limits import SNAPSHOT_BYTES_MAX
 
@@ -29,16 +29,15 @@ class Learner:
         self.is_whole = False
         """Whether all of the state is here; then operations are applied to it."""
         self._copy = copy
-        self._reader = RecordReader()
+        self._decoder = record_decoder()
         self._operations: deque[Operation] = deque()
         self._waiting_bytes = 0
 
     def add_piece(self, piece: bytes, *, is_last: bool) -> None:
         """The next part of the state. WireError."""
-        for record in self._reader.feed(piece):
+        for record in read_records(self._decoder, piece, is_last=is_last):
             self._copy.add(record)
         if is_last:
-            self._reader.end()
             self._copy.complete()
             self.is_whole = True
 

@@ -6,6 +6,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
+from unisono._base.wire.framing import FrameDecoder
 from unisono.replicated._limits import SNAPSHOT_PIECE_BYTES
 
 LENGTH_LAYOUT: Final = Struct("<I")
@@ -23,34 +24,26 @@ def cut_records(records: Iterable[bytes], piece_bytes: int = 0) -> Iterator[tupl
     yield bytes(buffer), True
 
 
-class RecordReader:
-    """Takes pieces, gives the records again."""
+def record_decoder() -> FrameDecoder:
+    """Return a decoder for the records of a snapshot."""
+    return FrameDecoder(LENGTH_LAYOUT.size, LENGTH_LAYOUT.size + 0xFFFF_FFFF, includes_header=False)
 
-    def __init__(self) -> None:
-        self._buffer = bytearray()
 
-    def feed(self, piece: bytes) -> Iterator[bytes]:
-        """Those that are whole with this piece."""
-        buffer, at = self._buffer, 0
-        buffer += piece
-        while len(buffer) - at >= LENGTH_LAYOUT.size:
-            begin = at + LENGTH_LAYOUT.size
-            end = begin + LENGTH_LAYOUT.unpack_from(buffer, at)[0]
-            if end > len(buffer):
-                break
-            record, at = bytes(memoryview(buffer)[begin:end]), end
-            yield record
-        del buffer[:at]
+def read_records(decoder: FrameDecoder, chunk: bytes, *, is_last: bool) -> Iterator[bytes]:
+    """Feed a chunk to `decoder` and yield the records that it completes.
 
-    def end(self) -> None:
-        """That was the last piece. WireError."""
-        if self._buffer:
-            raise WireError("truncated snapshot: the last record is incomplete")
+    Raises:
+        WireError: If the last chunk ends within a record.
+    """
+    decoder.feed(chunk)
+    while (frame := decoder.next()) is not None:
+        yield bytes(frame[LENGTH_LAYOUT.size :])
+    if is_last and decoder.buffered_bytes:
+        raise WireError("truncated snapshot: the last record is incomplete")
 
 
 def join_pieces(pieces: deque[bytes]) -> Iterator[bytes]:
     """The records again. Pieces are released on the way: state and snapshot share the memory."""
-    reader = RecordReader()
+    decoder = record_decoder()
     while pieces:
-        yield from reader.feed(pieces.popleft())
-    reader.end()
+        yield from read_records(decoder, pieces.popleft(), is_last=not pieces)

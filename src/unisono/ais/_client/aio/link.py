@@ -7,21 +7,34 @@ See:         `unisono.ais._client.holdings` for what outlives a connection, and 
 """
 
 from __future__ import annotations
-
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
-
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.ais._client.aio.backend import Connection, Turn, now, open_connection, sleep
-from unisono.ais._client.core import WAITING, Refusal, may_wait, read_answer, result_of
+from typing import Any
+from typing import Final
+from unisono._base.errors import ClusterTimeout
+from unisono._base.errors import ConnectionLost
+from unisono._base.errors import UsageError
+from unisono._client.aio.retry import retry
+from unisono.ais._client.aio.backend import Connection
+from unisono.ais._client.aio.backend import Turn
+from unisono.ais._client.aio.backend import now
+from unisono.ais._client.aio.backend import open_connection
+from unisono.ais._client.core import Refusal
+from unisono.ais._client.core import WAITING
+from unisono.ais._client.core import is_busy
+from unisono.ais._client.core import may_wait
+from unisono.ais._client.core import read_answer
+from unisono.ais._client.core import result_of
 from unisono.ais._client.holdings import REPEATABLE
 from unisono.ais._client.inbox import Inbox
-from unisono.ais._wire.msg import Received, Send
-from unisono.ais._wire.objects import GetOutcome, Outcome, RequestState
+from unisono.ais._wire.msg import Received
+from unisono.ais._wire.msg import Send
+from unisono.ais._wire.objects import GetOutcome
+from unisono.ais._wire.objects import Outcome
+from unisono.ais._wire.objects import RequestState
 
 TIMEOUT_SECONDS: Final = 15.0
-RETRY_SECONDS: Final = 0.05
 
 
 class Link:
@@ -98,14 +111,8 @@ class Link:
 
     async def _insist(self, connection: Connection, request: Any, deadline: float | None) -> Any:
         """The same, again while the cluster is busy: for requests that may be repeated."""
-        while True:
-            try:
-                return await self.ask_here(connection, request, deadline)
-            except Refusal as reason:
-                is_late = deadline is not None and now() + RETRY_SECONDS > deadline
-                if reason.code is not CsError.TRY_AGAIN or is_late:
-                    raise
-            await sleep(RETRY_SECONDS)
+        attempt = partial(self.ask_here, connection, request, deadline)
+        return await retry(attempt, is_busy, deadline)
 
     # -- whatever connection there is --------------------------------------------------------------
 
@@ -160,9 +167,7 @@ class Link:
             and isinstance(request, Send)
             and may_wait(request)
         ):
-            raise ClusterError(
-                CsError.TIMEOUT, "The message was sent; the daemon was lost before the reply came"
-            )
+            raise ClusterTimeout("The message was sent; the daemon was lost before the reply came")
         return None
 
     # -- from one connection to the next -----------------------------------------------------------
@@ -173,16 +178,15 @@ class Link:
             lost.core.check()
         lost.core.holdings.check()
         async with self._turn:
-            while self._connection is lost:
-                try:
-                    await self._replace(lost, deadline)
-                except ConnectionLost:
-                    is_late = deadline is not None and now() + RETRY_SECONDS > deadline
-                    if self._is_closed or is_late:
-                        raise
-                    await sleep(RETRY_SECONDS)  # it may start again
+            await retry(
+                partial(self._replace, lost, deadline),
+                lambda error: isinstance(error, ConnectionLost) and not self._is_closed,
+                deadline,
+            )
 
     async def _replace(self, lost: Connection, deadline: float | None) -> None:
+        if self._connection is not lost:
+            return
         if not isinstance(lost.core.lost, ConnectionLost):
             lost.core.check()  # the daemon does not want the program
         fresh = await self._connect(now() + self.timeout if deadline is None else deadline)

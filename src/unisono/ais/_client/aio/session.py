@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._client.aio.retry import retry
 from unisono._client.discovery import find_instance
-from unisono.ais._client.aio.backend import now, sleep
+from unisono.ais._client.aio.backend import now
 from unisono.ais._client.aio.checkpoints import Checkpoint
 from unisono.ais._client.aio.events import Channel
-from unisono.ais._client.aio.link import RETRY_SECONDS, TIMEOUT_SECONDS, Link
+from unisono.ais._client.aio.link import TIMEOUT_SECONDS, Link
 from unisono.ais._client.aio.locks import Lock, Resource
 from unisono.ais._client.aio.notices import Notices
 from unisono.ais._client.aio.queues import Group, Queue
-from unisono.ais._client.core import Refusal
+from unisono.ais._client.core import Refusal, is_busy
 from unisono.ais._client.inbox import CLUSTER
 from unisono.ais._client.values import QUEUE, Name, encoded, nanoseconds, table
 from unisono.ais._wire.ckpt import CheckpointAttributes
@@ -103,13 +105,8 @@ class Session(Link):
         Refusal, ConnectionLost, ClusterError TIMEOUT.
         """
         deadline = now() + self.timeout
-        while True:
-            try:
-                return await self.ask_once(request, None if wait is None else deadline + wait)
-            except Refusal as reason:
-                if reason.code is not CsError.TRY_AGAIN or now() + RETRY_SECONDS > deadline:
-                    raise
-            await sleep(RETRY_SECONDS)
+        attempt = partial(self.ask_once, request, None if wait is None else deadline + wait)
+        return await retry(attempt, is_busy, deadline)
 
     async def end(self, request: Any) -> None:
         """Give something back; without quorum that is done later, and not waited for."""

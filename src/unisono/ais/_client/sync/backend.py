@@ -1,77 +1,81 @@
-"""Threads under the shared source: whoever waits reads the socket; the others wait for him.
+"""The blocking connection to the AIS daemon.
 
-Invariants:  one thread at a time reads; the core changes only while `_turn` is held; the socket is
-             closed when nobody polls it.
-See:         `unisono.ais._client.aio.backend` has the same names.
+There is no background thread. One of the waiting threads reads the socket, and the others wait on a
+condition variable. The core is only modified while that lock is held, and the socket is closed once
+no thread is polling it. `unisono.ais._client.aio.backend` provides the same names for asyncio.
 """
 
 from __future__ import annotations
-
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+from typing import TypeVar
+from unisono._base.errors import ClusterTimeout
+from unisono._client.discovery import connect_ais
+from unisono._client.sync.clock import now
+from unisono._client.sync.clock import sleep
+from unisono._client.sync.driver import SocketDriver
+from unisono._client.sync.retry import is_try_again
+from unisono._client.sync.retry import retry
+from unisono._linux import forks
+from unisono.ais._client.core import Core
+from unisono.ais._limits import AIS_REQUEST_WINDOW
 import os
 import select
 import socket
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import suppress
-from pathlib import Path
-from time import monotonic as now
-from time import sleep
-from typing import Final, TypeVar
-
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._client.discovery import connect_ais
-from unisono._linux import forks
-from unisono.ais._client.core import Core
-from unisono.ais._limits import AIS_REQUEST_WINDOW
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 
 Turn = threading.Lock
-READ_BYTES: Final = 1 << 18
 POLL_SECONDS_MAX: Final = 1e6
-"""poll(2) cannot wait longer."""
+"""An upper bound that keeps the timeout of poll(2) within a C int of milliseconds."""
 _T = TypeVar("_T")
 
 
-class Connection:
-    """A connection to the AIS daemon, for any number of threads."""
+class Connection(SocketDriver[Core]):
+    """A thread-safe blocking connection to the AIS daemon."""
 
     def __init__(self, stream: socket.socket) -> None:
-        self.core = Core()
+        super().__init__(stream, Core())
         self.turns = threading.Semaphore(AIS_REQUEST_WINDOW)
-        """For requests that are answered soon: the daemon takes only so many."""
-        self._stream = stream
-        self._turn = threading.Condition()
+        """Limits concurrent short requests to the number that the daemon accepts."""
+        self._condition = threading.Condition()
         self._has_reader = False
         self._pollers = 0
         self._waker = os.fdopen(os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC), "r+b", 0)
-        """Ends the waiting of whoever reads."""
+        """An eventfd that interrupts the reading thread's poll."""
+        self._is_woken = False
         forks.watch(self)
 
     def disown(self) -> None:
-        """This process was forked: threads that had their turn exist in its parent only."""
-        self._turn = threading.Condition()
-        self.core.fail(ConnectionLost("This process was forked: connect again"), is_over=True)
+        """Release the descriptors in a forked child, in which no thread can own the old lock."""
+        self._condition = threading.Condition()
+        self.core.disown()
         self._stream.close()
         self._waker.close()
 
     def order(self, do: Callable[[], _T]) -> _T:
-        """Let the core do something, alone with it, and send what finds space."""
-        with self._turn:
-            done = do()
+        """Call `do` with exclusive access to the core, then send without blocking."""
+        with self._condition:
+            result = do()
             self._send()
-            return done
+            return result
 
     def flush(self, deadline: float | None = None) -> None:
-        """Wait until the daemon has taken all. ClusterError TIMEOUT."""
-        with self._turn:
-            while self.core.output:
+        """Wait until all output has been sent, or raise `ClusterTimeout`."""
+        with self._condition:
+            while self.core.unsent_bytes:
                 self._wait(deadline, select.POLLOUT)
                 self._send()
 
     def answer(self, number: int, deadline: float | None) -> None:
-        """Until the core has the answer, or the connection is lost. ClusterError TIMEOUT."""
+        """Wait until request `number` has a response or the connection is lost.
+
+        Raises:
+            ClusterTimeout: If neither happens before `deadline`.
+        """
         while True:
             seen = self.core.version
             if self.core.has_answer(number) or self.core.lost is not None:
@@ -79,115 +83,110 @@ class Connection:
             self.progress(seen, deadline)
 
     def progress(self, seen: int, deadline: float | None) -> None:
-        """Until the core's version differs from `seen`. ClusterError TIMEOUT."""
-        with self._turn:
+        """Wait until the core's version differs from `seen`, or raise `ClusterTimeout`."""
+        with self._condition:
             while self.core.version == seen and self.core.lost is None:
-                if self._has_reader:
-                    if not self._turn.wait(_left(deadline)) and _left(deadline) == 0:
-                        raise ClusterError(CsError.TIMEOUT)
-                else:
+                if not self._has_reader:
                     self._wait(deadline)
+                elif not self._condition.wait(_remaining(deadline)) and _remaining(deadline) == 0:
+                    raise ClusterTimeout
 
     def wake(self) -> None:
-        """Whoever waits for progress looks again: there is something that no daemon has sent."""
-        with self._turn:
+        """Wake all waiting threads because of a local event."""
+        with self._condition:
             if self.core.lost is None:
                 self.core.version += 1
+                self._is_woken = True
                 self._waker.write((1).to_bytes(8, sys.byteorder))
-                self._turn.notify_all()
+                self._condition.notify_all()
 
     def fileno(self) -> int:
-        """Of the socket, for programs that poll themselves."""
+        """Return the socket's file descriptor, for applications with their own poll loop."""
         return self._stream.fileno()
 
     def read_now(self) -> None:
-        """Take what has come, without waiting."""
-        with self._turn:
+        """Process any data that has arrived, without blocking."""
+        with self._condition:
             if not self._has_reader and self.core.lost is None:
                 self._read()
                 self._send()
-                self._turn.notify_all()
+                self._condition.notify_all()
 
     def close(self) -> None:
-        """End the connection, and with it all that the program has through it."""
-        with self._turn:
-            self.core.fail(ConnectionLost("This connection is closed"), is_over=True)
-            self._end()
+        """Close the connection. The daemon then releases the session's handles and locks."""
+        with self._condition:
+            self.core.close()
+            self._end("closed")
 
     def _wait(self, deadline: float | None, events: int = 0) -> None:
-        """Until one of `events`, or something was read, unless that is for another thread."""
-        left = _left(deadline)
-        reads = not self._has_reader
-        poll = select.poll()
-        poll.register(self._stream, events | (select.POLLIN if reads else 0))
-        if reads:
-            poll.register(self._waker, select.POLLIN)
-        stream, waker = self._stream.fileno(), self._waker.fileno()
-        self._has_reader = True
-        self._pollers += 1
-        self._turn.release()
-        try:
-            found = dict(poll.poll(None if left is None else left * 1000))
-        finally:
-            self._turn.acquire()
-            self._pollers -= 1
-            if reads:
-                self._has_reader = False
-                self._turn.notify_all()  # somebody else may read now
-            self._close_unused()
-        if not found and deadline is not None and now() >= deadline:
-            raise ClusterError(CsError.TIMEOUT)
-        if reads and self.core.lost is None:
-            if waker in found:
+        """Wait for `events` with the lock released, and read unless another thread is the reader."""
+        is_reader = not self._has_reader
+        is_readable = (is_reader and self.core.has_frames) or self._poll_unlocked(deadline, events)
+        if is_reader and self.core.lost is None:
+            if self._is_woken:
                 self._waker.read(8)
-            if found.get(stream, 0) & ~select.POLLOUT:
+                self._is_woken = False
+            if is_readable:
                 self._read()
                 self._send()
+        if not is_readable and self.core.lost is None and _remaining(deadline) == 0:
+            raise ClusterTimeout
+
+    def _poll_unlocked(self, deadline: float | None, events: int) -> bool:
+        is_reader, seconds = not self._has_reader, _remaining(deadline)
+        self._has_reader = True
+        self._pollers += 1
+        self._condition.release()
+        try:
+            if is_reader:
+                return self._poll(events | select.POLLIN, seconds, self._waker.fileno())
+            return self._poll(events, seconds)
+        finally:
+            self._condition.acquire()
+            self._pollers -= 1
+            if is_reader:
+                self._has_reader = False
+                self._condition.notify_all()  # another thread may become the reader
+            self._close_if_unused()
 
     def _read(self) -> None:
         try:
-            self.core.receive(self._stream.recv(READ_BYTES))
-        except BlockingIOError:
-            pass
-        except OSError:
-            self.core.receive(b"")
-        self.core.answered.clear()  # all who wait look themselves
+            self._receive()
+        except OSError as error:
+            self._end(str(error))
+        self.core.answered.clear()  # each waiting thread checks for its own response
 
     def _send(self) -> None:
-        output = self.core.output
         try:
-            while output:
-                del output[: self._stream.send(output, socket.MSG_NOSIGNAL)]
-        except BlockingIOError:
-            pass
-        except OSError:
-            while self.core.lost is None:  # the daemon has gone, and may have said why
+            self._write()
+        except OSError as error:
+            # The daemon may have sent a GOODBYE frame that explains why it disconnected.
+            while self.core.lost is None and (self.core.has_frames or self._poll(select.POLLIN, 0)):
                 self._read()
+            self._end(str(error))
         if self.core.lost is not None:
-            self._end()
+            self._end("closed")
 
-    def _end(self) -> None:
-        with suppress(OSError):
-            self._stream.shutdown(socket.SHUT_RDWR)  # whoever polls wakes
-        self._close_unused()
-        self._turn.notify_all()
+    def _end(self, reason: str) -> None:
+        self.core.on_disconnect(reason)
+        self._hang_up()
+        self._close_if_unused()
+        self._condition.notify_all()
 
-    def _close_unused(self) -> None:
+    def _close_if_unused(self) -> None:
         if self.core.lost is not None and not self._pollers:
             self._stream.close()
             self._waker.close()
 
 
-def _left(deadline: float | None) -> float | None:
+def _remaining(deadline: float | None) -> float | None:
     return None if deadline is None else min(max(0.0, deadline - now()), POLL_SECONDS_MAX)
 
 
 def open_connection(directory: Path | None, deadline: float) -> Connection:
-    """Connect; waits while the daemon has no time for new programs. Errors of `connect_stream`."""
-    while True:
-        try:
-            return Connection(connect_ais(directory))
-        except ClusterError as reason:
-            if reason.code is not CsError.TRY_AGAIN or now() > deadline:
-                raise
-        sleep(0.05)
+    """Connect to the AIS daemon, retrying while its listen backlog is full.
+
+    Raises:
+        ClusterError: As raised by `connect_stream`.
+    """
+    return retry(lambda: Connection(connect_ais(directory)), is_try_again, deadline)

@@ -5,17 +5,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.discovery import find_instance
-from unisono.ais._client.core import Refusal
+from unisono._client.sync.retry import retry
+from unisono.ais._client.core import Refusal, is_busy
 from unisono.ais._client.inbox import CLUSTER
-from unisono.ais._client.sync.backend import now, sleep
+from unisono.ais._client.sync.backend import now
 from unisono.ais._client.sync.checkpoints import Checkpoint
 from unisono.ais._client.sync.events import Channel
-from unisono.ais._client.sync.link import RETRY_SECONDS, TIMEOUT_SECONDS, Link
+from unisono.ais._client.sync.link import TIMEOUT_SECONDS, Link
 from unisono.ais._client.sync.locks import Lock, Resource
 from unisono.ais._client.sync.notices import Notices
 from unisono.ais._client.sync.queues import Group, Queue
@@ -104,13 +106,8 @@ class Session(Link):
         Refusal, ConnectionLost, ClusterError TIMEOUT.
         """
         deadline = now() + self.timeout
-        while True:
-            try:
-                return self.ask_once(request, None if wait is None else deadline + wait)
-            except Refusal as reason:
-                if reason.code is not CsError.TRY_AGAIN or now() + RETRY_SECONDS > deadline:
-                    raise
-            sleep(RETRY_SECONDS)
+        attempt = partial(self.ask_once, request, None if wait is None else deadline + wait)
+        return retry(attempt, is_busy, deadline)
 
     def end(self, request: Any) -> None:
         """Give something back; without quorum that is done later, and not waited for."""

@@ -1,0 +1,87 @@
+"""The interfaces through which replicas use a node and its process groups.
+
+`unisono.Node` and `unisono.Group` implement all of them. The AIS daemon implements `GroupProvider`
+and `OrderedGroup` with a group that authenticates its members.
+"""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
+
+from unisono._base.values import BatchEvent, Member
+
+
+class OrderedGroup(Protocol):
+    """A joined process group. See `unisono.Group` for the semantics of each method."""
+
+    @property
+    def me(self) -> Member:
+        """This process's identity in the group."""
+        ...
+
+    async def send(self, data: bytes) -> None:
+        """Queue a message for the group."""
+        ...
+
+    async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
+        """Queue several messages in order."""
+        ...
+
+    async def commit(self, data: bytes) -> None:
+        """Send a message and wait until every member of a quorate view has it."""
+        ...
+
+    def batches(self) -> AsyncIterator[BatchEvent]:
+        """Iterate over the group's events."""
+        ...
+
+
+class GroupProvider(Protocol):
+    """The part of a node that `replicate` needs."""
+
+    def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[OrderedGroup]:
+        """Return a context manager that joins and leaves the group `name`."""
+        ...
+
+    async def status(self) -> dict[str, Any]:
+        """Return the daemon's status."""
+        ...
+
+
+class ObjectGroup(OrderedGroup, Protocol):
+    """The group of a replicated object."""
+
+    _on_lost: Callable[[], object]
+    """Called when the connection to the daemon is lost, before the group reconnects."""
+
+    async def leave(self) -> None:
+        """Leave the group."""
+        ...
+
+
+class OpenObject(Protocol):
+    """A replicated object, as seen by the node that has to close it."""
+
+    name: bytes
+
+    async def close(self) -> None:
+        """Close the object."""
+        ...
+
+
+class ObjectHost(GroupProvider, Protocol):
+    """The part of a node that replicated objects and locks need."""
+
+    _objects: set[OpenObject]
+    """The objects that are open on this node."""
+    _hang_seconds_max: float | None
+    """How long the event loop of an embedded node may stall before its locks count as lost."""
+
+    @property
+    def protocol(self) -> str:
+        """The IPC protocol in use: "stream" or "qb"."""
+        ...
+
+    def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[ObjectGroup]:
+        """Return a context manager that joins and leaves the group `name`."""
+        ...
