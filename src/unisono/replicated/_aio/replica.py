@@ -18,7 +18,7 @@ from unisono._base.errors import ClusterError, CommitUnknown, CsError, UsageErro
 from unisono._base.ids import NodeId, Pid
 from unisono._base.values import Batch, Gap, Member, Ring, View
 from unisono._linux.entropy import random_bytes
-from unisono.replicated._aio.interfaces import GroupProvider
+from unisono.replicated._aio.interfaces import GroupProvider, OrderedGroup
 from unisono.replicated._core.replica import ReplicaCore
 from unisono.replicated._core.round_messages import NAME_BYTES
 from unisono.replicated._core.state import Merge, State, Synced, Waiting
@@ -203,7 +203,7 @@ class ReplicaDriver:
 
     def __init__(
         self,
-        group: Group,
+        group: OrderedGroup,
         core: ReplicaCore,
         watch: Watch,
         *,
