@@ -1,9 +1,14 @@
-"""Make the blocking client from the asyncio one: take out `async` and `await`, rename, format.
+"""Generate the blocking clients from the asyncio clients.
 
-    python tools/generate_blocking.py            write all that is in FILES
-    python tools/generate_blocking.py --check    exit 1 if what is there is stale
+    python tools/generate_blocking.py            write every stale file
+    python tools/generate_blocking.py --check    exit with status 1 if a file is stale
 
-The syntax tree says where to edit; the text around is kept, comments too.
+The generator removes `async` and `await`, renames a few identifiers, adapts the docstrings and
+formats the result. It edits the source text rather than the syntax tree, so comments are preserved.
+Lines and sections marked "only with an event loop" are omitted.
+
+In docstrings, "task" becomes "thread", examples are converted like code, and paragraphs that only
+apply to asyncio are replaced according to `PARAGRAPHS`.
 """
 
 import argparse
@@ -12,6 +17,7 @@ import io
 import re
 import subprocess
 import sys
+import textwrap
 import tokenize
 from pathlib import Path
 
@@ -30,8 +36,8 @@ FILES = {
         "timers.py",
     ),
 }
-"""By package: what its `blocking` has from its `aio`."""
-HEADER = "# Generated from {source} by tools/generate_blocking.py: edit that file.\n"
+"""The modules that are generated from `aio/` into `sync/`, by package."""
+HEADER = "# Generated from {source} by tools/generate_blocking.py.\n"
 NAMES = {
     "__aenter__": "__enter__",
     "__aexit__": "__exit__",
@@ -42,54 +48,60 @@ NAMES = {
     "StopAsyncIteration": "StopIteration",
     "aio": "sync",
 }
-WORDS = {
-    "`async with unisono.": "`with unisono.blocking.",
-    "`async with ais.": "`with ais.blocking.",
-    "`async with": "`with",
-    "`async for": "`for",
-    "`await ": "`",
-    "Several tasks may send; one should": "Several threads may send; one should",
-    "at the end of this turn of the loop": "at once",
-    "Messages of one turn travel together. ": "",
-    "Commits of many tasks travel": "Commits of many threads travel",
-    "A cancelled `send` may have taken the message: then it will be sent.": (
-        "If a signal handler ends `send` by an exception, the group can still be used; the message"
-        "\n        is sent whole, with the next call at the latest, or not at all."
-    ),
+PHRASES = {
+    r"\basync (with|for|def)\b": r"\1",
+    r"(?<=[`( ])await (?=\w+[.(])": "",
+    r"\ba(next|iter)\(": r"\1(",
+    r"\bunisono\.connect\(": "blocking.connect(",
+    r"\bais\.connect\(": "ais.blocking.connect(",
 }
-"""Prose in docstrings and messages that is only true of asyncio."""
+"""Patterns to replace in the code that docstrings and error messages quote."""
+PARAGRAPHS = {
+    "If the task is cancelled during `send`": (
+        "If a signal handler raises an exception during `send`, the group remains usable. The "
+        "message is either sent whole, by the next call at the latest, or not at all."
+    ),
+    "If the task is cancelled": "",
+    "If cancelled": "",
+    "Cancelling": "",
+    "This class is not thread-safe": "This class is thread-safe.",
+}
+"""Replacements for docstring paragraphs, by how they start. An empty one drops the paragraph."""
+LINE_LENGTH = 100
 
 
-class Edits(ast.NodeVisitor):
-    """Where a keyword of asynchronous Python stands: (line, column, keyword)."""
+class KeywordFinder(ast.NodeVisitor):
+    """Collects the position of each `async` and `await` as (line, column, keyword)."""
 
     def __init__(self) -> None:
-        self.found: list[tuple[int, int, str]] = []
+        self.positions: list[tuple[int, int, str]] = []
 
-    def _asynchronous(self, node: ast.stmt) -> None:
-        self.found.append((node.lineno, node.col_offset, "async"))
+    def _visit_async(self, node: ast.stmt) -> None:
+        self.positions.append((node.lineno, node.col_offset, "async"))
         self.generic_visit(node)
 
-    visit_AsyncFunctionDef = _asynchronous  # noqa: N815  ast calls the visitors
-    visit_AsyncFor = _asynchronous  # noqa: N815  ast calls the visitors
-    visit_AsyncWith = _asynchronous  # noqa: N815  ast calls the visitors
+    visit_AsyncFunctionDef = _visit_async  # noqa: N815  ast calls the visitors
+    visit_AsyncFor = _visit_async  # noqa: N815  ast calls the visitors
+    visit_AsyncWith = _visit_async  # noqa: N815  ast calls the visitors
 
     def visit_Await(self, node: ast.Await) -> None:
-        self.found.append((node.lineno, node.col_offset, "await"))
+        self.positions.append((node.lineno, node.col_offset, "await"))
         self.generic_visit(node)
 
     def visit_comprehension(self, node: ast.comprehension) -> None:
         if node.is_async:
-            raise SystemExit(f"line {node.target.lineno}: no asynchronous comprehensions, please")
+            raise SystemExit(
+                f"line {node.target.lineno}: asynchronous comprehensions are not supported"
+            )
         self.generic_visit(node)
 
 
-def without_keywords(source: str) -> str:
-    """The source without `async` and `await`."""
-    edits = Edits()
-    edits.visit(ast.parse(source))
+def strip_keywords(source: str) -> str:
+    """Remove the keywords `async` and `await`."""
+    finder = KeywordFinder()
+    finder.visit(ast.parse(source))
     lines = source.splitlines(keepends=True)
-    for number, column, keyword in sorted(edits.found, reverse=True):
+    for number, column, keyword in sorted(finder.positions, reverse=True):
         line = lines[number - 1].encode()
         head, tail = line[:column].decode(), line[column:].decode()
         assert tail.startswith(keyword + " "), (number, tail)
@@ -97,14 +109,14 @@ def without_keywords(source: str) -> str:
     return "".join(lines)
 
 
-def without_sections(source: str) -> str:
-    """The source without what needs an event loop: lines, and parts up to the next comment."""
+def strip_async_only(source: str) -> str:
+    """Remove the lines and sections that are marked "only with an event loop"."""
     source = re.sub(r"(?m)^.*  # only with an event loop\n", "", source)
     return re.sub(r"(?ms)^( *)# -- only with an event loop -+\n.*?(?=^\1# -- )", "", source)
 
 
-def renamed(source: str) -> str:
-    """The source with its names as the blocking client has them."""
+def rename_identifiers(source: str) -> str:
+    """Replace the identifiers listed in `NAMES`."""
     lines = source.splitlines(keepends=True)
     tokens = list(tokenize.generate_tokens(io.StringIO(source).readline))
     for token in reversed(tokens):
@@ -114,11 +126,36 @@ def renamed(source: str) -> str:
     return "".join(lines)
 
 
-def formatted(source: str, target: Path) -> str:
-    """The source as the repository's formatter has it."""
+def adapt_paragraph(paragraph: str) -> str:
+    """Return the blocking version of a docstring paragraph, or an empty string to omit it."""
+    text = " ".join(paragraph.split())
+    indent = paragraph[: len(paragraph) - len(paragraph.lstrip(" "))]
+    for start, replacement in PARAGRAPHS.items():
+        if text.startswith(start):
+            return fill(replacement, indent)
+    adapted = re.sub(r"\btask(s?)\b", r"thread\1", paragraph)
+    lines = adapted.splitlines()
+    is_plain = not any(line.startswith(indent + " ") for line in lines)
+    if indent and is_plain and any(len(line) > LINE_LENGTH for line in lines):
+        return fill(" ".join(adapted.split()), indent)
+    return adapted
+
+
+def fill(text: str, indent: str) -> str:
+    return textwrap.fill(text, LINE_LENGTH, initial_indent=indent, subsequent_indent=indent)
+
+
+def adapt_docstring(match: re.Match[str]) -> str:
+    body = match[1].rstrip()
+    paragraphs = filter(None, map(adapt_paragraph, body.split("\n\n")))
+    return '"""' + "\n\n".join(paragraphs) + match[1][len(body) :] + '"""'
+
+
+def format_source(source: str, target: Path) -> str:
+    """Remove unused imports and format the source with ruff."""
     command = [sys.executable, "-m", "ruff"]
-    tidy = ["check", "--select", "I,F401,UP028,TC005", "--fix-only", "--unsafe-fixes", "-q"]
-    for step in (tidy, ["format", "-q"]):
+    fix_imports = ["check", "--select", "I,F401,UP028,TC005", "--fix-only", "--unsafe-fixes", "-q"]
+    for step in (fix_imports, ["format", "-q"]):
         call = [*command, *step, "--stdin-filename", str(target), "-"]
         source = subprocess.run(
             call, input=source, capture_output=True, text=True, check=True, cwd=ROOT
@@ -127,28 +164,31 @@ def formatted(source: str, target: Path) -> str:
 
 
 def generate(package: str, name: str) -> str:
-    """The blocking twin of a file of the package's `aio`."""
+    """Return the blocking version of a module in the package's `aio` directory."""
     path = f"{package}/aio/{name}"
-    source = renamed(without_keywords(without_sections((ROOT / path).read_text())))
+    source = rename_identifiers(strip_keywords(strip_async_only((ROOT / path).read_text())))
     source = re.sub(r"\bAwaitable\[(\w+)\]", r"\1", source)
-    for asynchronous, blocking in WORDS.items():
-        source = source.replace(asynchronous, blocking)
-    return formatted(HEADER.format(source=path) + source, ROOT / package / "sync" / name)
+    for pattern, replacement in PHRASES.items():
+        source = re.sub(pattern, replacement, source)
+    source = re.sub(r'(?s)"""(.*?)"""', adapt_docstring, source)
+    return format_source(HEADER.format(source=path) + source, ROOT / package / "sync" / name)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--check", action="store_true", help="compare, do not write")
+    parser.add_argument(
+        "--check", action="store_true", help="report stale files instead of writing them"
+    )
     check = parser.parse_args().check
     stale = []
     for package, name in [(package, name) for package, names in FILES.items() for name in names]:
-        target, wanted = ROOT / package / "sync" / name, generate(package, name)
-        if not target.exists() or target.read_text() != wanted:
+        target, expected = ROOT / package / "sync" / name, generate(package, name)
+        if not target.exists() or target.read_text() != expected:
             stale.append(str(target.relative_to(ROOT)))
             if not check:
-                target.write_text(wanted)
+                target.write_text(expected)
     for path in stale:
-        print(f"{path}: {'is not what its source makes' if check else 'written'}")
+        print(f"{path}: {'out of date' if check else 'written'}")
     return 1 if check and stale else 0
 
 
