@@ -1,12 +1,14 @@
-"""Unisono: a high-availability cluster engine; processes see the same messages in the same order.
+"""Unisono, a high-availability cluster engine with totally ordered group messaging.
+
+All members of a process group receive the same messages in the same order::
 
     async with unisono.connect() as node, node.group("orders") as group:
         await group.send(b"hello")
         async for event in group:
             ...
 
-`unisono.embedded` does the same without a daemon, and `unisono.blocking` without `await`. Names are
-loaded when they are first used.
+`unisono.embedded` provides the same API without a daemon, and `unisono.blocking` provides it
+without asyncio. The exported names are imported on first use.
 """
 
 from unisono._base.lazy import lazy_exports

@@ -1,10 +1,12 @@
-"""The blocking API: the same names as asyncio's, without `await`; safe in a thread.
+"""The blocking API, for programs that do not use asyncio.
 
-Interface:   `connect` to the local daemon, through the client core; `embedded` needs none.
-Corosync:    corosync lib/cpg.c with cpg_dispatch(CS_DISPATCH_BLOCKING).
-Invariants:  a send has gone to the daemon when the call returns; iteration blocks.
-Must not:    an event loop, a thread of its own, unless there are objects, locks or members.
-See:         `session`, `group` and `node` are made from `unisono._client.aio` (make rewrite).
+It has the same names as the asyncio API and may be used from several threads. `connect` uses the
+local daemon, and `embedded` runs a cluster member inside the process. A message has been written to
+the daemon by the time `send` returns, and iterating over a group blocks like Corosync's
+`cpg_dispatch(CS_DISPATCH_BLOCKING)`.
+
+Process groups need no background thread. A thread with an event loop is started only for replicated
+objects, locks and embedded members.
 """
 
 from typing import TYPE_CHECKING

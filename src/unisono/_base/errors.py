@@ -1,7 +1,7 @@
-"""Errors as data: one table of code, name, certainty and text; exceptions and tools come from it.
+"""Error codes and the exception hierarchy.
 
-Corosync:    corosync include/corosync/corotypes.h, cs_error_t.
-Invariants:  `definite` says whether the operation certainly did not happen.
+The codes are those of `cs_error_t` in Corosync's include/corosync/corotypes.h. `ERRORS` gives each
+one a default message and records whether the failed operation is known to have had no effect.
 """
 
 from enum import IntEnum
@@ -9,7 +9,12 @@ from typing import Final, NamedTuple
 
 
 class CsError(IntEnum):
-    """cs_error_t."""
+    """An error code. The values are those of Corosync's `cs_error_t`.
+
+    Example:
+        >>> unisono.CsError(6)
+        <CsError.TRY_AGAIN: 6>
+    """
 
     OK = 1
     LIBRARY = 2
@@ -44,30 +49,30 @@ class CsError(IntEnum):
 
 
 class ErrorRow(NamedTuple):
-    """One row of the table: `definite` is True when the operation certainly did not happen."""
+    """The properties of an error code. `definite` means that the operation had no effect."""
 
     definite: bool
     text: str
-    """For people: what happened, and what to do next."""
+    """The default message, with a remedy where one exists."""
 
 
 ERRORS: Final[dict[CsError, ErrorRow]] = {
     CsError.OK: ErrorRow(False, "Success"),
     CsError.LIBRARY: ErrorRow(False, "Connection to the daemon lost: is it running?"),
     CsError.VERSION: ErrorRow(
-        True, "Protocol versions differ: install the same version of the library and the daemon"
+        True, "Protocol version mismatch: install the same version of the library and the daemon"
     ),
-    CsError.INIT: ErrorRow(True, "Initialization failed: the daemon's log says why"),
+    CsError.INIT: ErrorRow(True, "Initialization failed: see the daemon's log"),
     CsError.TIMEOUT: ErrorRow(
-        False, "Timed out waiting for the daemon: try again, or see its log and `unisono status`"
+        False, "Timed out waiting for the daemon: try again, or check its log and `unisono status`"
     ),
     CsError.TRY_AGAIN: ErrorRow(
         True, "The daemon is busy or the membership is changing: try again"
     ),
     CsError.INVALID_PARAM: ErrorRow(True, "Invalid parameter"),
     CsError.NO_MEMORY: ErrorRow(True, "Out of memory"),
-    CsError.BAD_HANDLE: ErrorRow(True, "Invalid handle: it was closed, or never opened"),
-    CsError.BUSY: ErrorRow(True, "Another operation is in progress: try again when it is done"),
+    CsError.BAD_HANDLE: ErrorRow(True, "Invalid handle: it has been closed or was never opened"),
+    CsError.BUSY: ErrorRow(True, "Another operation is in progress: try again later"),
     CsError.ACCESS: ErrorRow(
         True, "Permission denied: connect as root, or add this user to a uidgid section"
     ),
@@ -77,11 +82,13 @@ ERRORS: Final[dict[CsError, ErrorRow]] = {
     CsError.NO_SPACE: ErrorRow(True, "No space left"),
     CsError.INTERRUPT: ErrorRow(False, "Interrupted by a membership change: try again"),
     CsError.NAME_NOT_FOUND: ErrorRow(True, "Name not found"),
-    CsError.NO_RESOURCES: ErrorRow(True, "Too many connections or requests: close some first"),
+    CsError.NO_RESOURCES: ErrorRow(
+        True, "Too many connections or requests: close some and try again"
+    ),
     CsError.NOT_SUPPORTED: ErrorRow(True, "Not supported by this daemon"),
     CsError.BAD_OPERATION: ErrorRow(True, "Operation not allowed in this state"),
-    CsError.FAILED_OPERATION: ErrorRow(False, "Operation failed: the daemon's log says why"),
-    CsError.MESSAGE_ERROR: ErrorRow(False, "A message was damaged"),
+    CsError.FAILED_OPERATION: ErrorRow(False, "Operation failed: see the daemon's log"),
+    CsError.MESSAGE_ERROR: ErrorRow(False, "Malformed message"),
     CsError.QUEUE_FULL: ErrorRow(True, "Queue full: try again"),
     CsError.QUEUE_NOT_AVAILABLE: ErrorRow(True, "Queue not available"),
     CsError.BAD_FLAGS: ErrorRow(True, "Invalid flags"),
@@ -94,29 +101,64 @@ ERRORS: Final[dict[CsError, ErrorRow]] = {
 
 
 class UnisonoError(Exception):
-    """Root of every exception that this package raises on purpose."""
+    """The base class of all exceptions that Unisono defines.
+
+    Example:
+        >>> try:
+        ...     await node.group("orders").send(b"too early")
+        ... except unisono.UnisonoError as error:
+        ...     print(type(error).__name__)
+        UsageError
+    """
 
 
 class WireError(UnisonoError):
-    """The peer's bytes are wrong: count, log event, drop, go on."""
+    """Data received from a peer or a daemon is malformed.
+
+    Example:
+        >>> try:
+        ...     status = await node.status()
+        ... except unisono.WireError as error:
+        ...     print("invalid response:", error)
+    """
 
 
 class UsageError(UnisonoError):
-    """Our caller is wrong; the text says what to do instead."""
+    """The API was used incorrectly. The message explains how to fix the call.
+
+    Example:
+        >>> unisono.connect(protocol="tcp")
+        Traceback (most recent call last):
+        UsageError: invalid protocol 'tcp': expected 'auto', 'stream' or 'qb'
+    """
 
 
 class ConfigError(UnisonoError):
-    """The configuration is wrong; the text names place, key, what was found, what is allowed."""
+    """The configuration is invalid. The message gives the location, key and expected value."""
 
 
 class AddressUnavailable(ConfigError):
-    """The address or port cannot be had now; that may pass without another configuration."""
+    """The configured address or port is unavailable. The condition may be temporary."""
 
 
 class ClusterError(UnisonoError):
-    """An operation on the cluster failed with a cs_error_t; `definite` as in the table.
+    """A cluster operation failed with an error code.
 
-    `text` is for where more is known than the table says: what happened, and what to do next.
+    Args:
+        code: The error code.
+        text: The error message. Defaults to a generic description of the code.
+
+    Attributes:
+        code: The error code.
+        definite: True if the operation is known to have had no effect, False if its outcome is
+            unknown.
+
+    Example:
+        >>> try:
+        ...     await node.group("x" * 200).join()
+        ... except unisono.ClusterError as error:
+        ...     print(error.code.name, error.definite)
+        NAME_TOO_LONG True
     """
 
     def __init__(self, code: CsError, text: str = "") -> None:
@@ -127,40 +169,78 @@ class ClusterError(UnisonoError):
 
 
 class CommitUnknown(UnisonoError):
-    """`commit` does not know whether the message has been, or will be, delivered.
+    """The outcome of a `commit` is unknown.
 
-    The membership changed, the daemon was lost, or this partition has no quorum. The message may
-    have reached all members, some or none, and may still arrive. What to do: wait for a quorate
-    `View`, and commit the message again if it has not arrived. Number your messages, or make sure
-    that they do no harm if they arrive twice.
+    This is raised if the membership changes, the daemon is lost or the partition has no quorum. The
+    message may have reached all members, some or none, and it may still arrive. Wait for a quorate
+    `View`, and commit the message again if it has not been delivered. Because that can produce a
+    duplicate, give messages sequence numbers or make them idempotent.
+
+    Example:
+        >>> async with node.group("orders") as group:
+        ...     try:
+        ...         await group.commit(b"order 17")
+        ...     except unisono.CommitUnknown:
+        ...         print("retry after the next quorate view")
     """
 
 
 class LockLost(UnisonoError):
-    """A lock of the cluster was lost while its block ran: somebody else may have it by now."""
+    """A cluster-wide lock was lost while it was held. Another process may hold it now.
 
-
-class Diverged(UnisonoError):
-    """A copy of a replicated object has come to something else than the others: it has ended.
-
-    The text names the first command that had another effect there. The other copies go on.
+    Example:
+        >>> try:
+        ...     async with node.lock("report", ttl=1):
+        ...         await asyncio.sleep(5)
+        ... except replicated.LockLost:
+        ...     print("lost")
+        lost
     """
 
 
-NOT_HELD: Final = "the ring broke before every member had it"
-_NO_QUORUM: Final = "the partition that ordered it is not quorate"
+class Diverged(UnisonoError):
+    """The local replica of an object differs from the other replicas and has stopped.
+
+    This usually means that a command is not deterministic. The message names the first command
+    whose effect differed. The other replicas keep running.
+
+    Example:
+        >>> carts = await node.replicated("carts", replicated.Dict)
+        >>> try:
+        ...     await carts.set("alice", ["tea"])
+        ... except replicated.Diverged as error:
+        ...     print("replica stopped:", error)
+    """
+
+
+NOT_HELD: Final = "the ring changed before every member had received the message"
+_NO_QUORUM: Final = "the message was ordered in a partition without quorum"
 
 
 def find_doubt(*, transitional: bool, quorate: bool | None) -> str:
-    """Why an own safe message that came back may not stay; empty: it will.
+    """Return why a self-delivered safe message is not committed, or "" if it is.
 
-    `quorate` is the verdict of the last view before it, None where nobody told one.
+    Args:
+        transitional: Whether the message was delivered in a transitional configuration.
+        quorate: The quorum state of the preceding view, or None if the daemon does not report it.
     """
     return NOT_HELD if transitional else _NO_QUORUM if quorate is False else ""
 
 
 class ConnectionLost(ClusterError):
-    """The local daemon went away."""
+    """The local daemon is not running, or the connection to it was lost.
+
+    The error code is `CsError.LIBRARY`. Requests that were in flight may have taken effect.
+
+    Args:
+        text: The error message. Defaults to a generic description.
+
+    Example:
+        >>> try:
+        ...     status = await node.status()
+        ... except unisono.ConnectionLost:
+        ...     print("unisonod is not running")
+    """
 
     def __init__(self, text: str = "") -> None:
         super().__init__(CsError.LIBRARY, text)

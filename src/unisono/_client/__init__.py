@@ -1,7 +1,7 @@
-"""Client: the core of the library, the same for asyncio and for blocking programs.
+"""The client library: the code that talks to a local daemon on behalf of an application.
 
-Interface:   the stream protocol with batches to our daemon, libqb CPG to a stock Corosync.
-Corosync:    corosync lib/cpg.c.
-Invariants:  the order of messages and views; what is buffered is bounded; cores do no I/O.
-Must not:    waits (aio and blocking do), or imports the daemon.
+It speaks the stream protocol to unisonod, and libqb IPC to unisonod or Corosync (compare Corosync's
+lib/cpg.c). The protocol cores in this package do no I/O. The `aio` and `sync` subpackages drive
+them and do all the waiting. The library preserves the order of messages and views, bounds all of
+its buffers, and never imports the daemon.
 """

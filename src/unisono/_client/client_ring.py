@@ -1,9 +1,8 @@
-"""The rings of a libqb client, for programs whose signal handlers may raise after any call.
+"""The client side of libqb's shared-memory rings, made safe against signal handlers.
 
-Corosync:    libqb lib/ringbuffer.c, for a program that is not interrupted like this.
-Invariants:  as in client.core, one step is a row of plain assignments with at most one call, at its
-             end. Whoever interrupts a method finds all of a step done, or nothing; calling the
-             method again does the rest.
+This corresponds to libqb's lib/ringbuffer.c. A Python signal handler can raise an exception after
+any call, so state changes are atomic steps as described in `unisono._client.core`. If a method is
+interrupted, calling it again completes the work.
 """
 
 from collections import deque
@@ -14,24 +13,24 @@ from unisono._base.wire.ipc.shm import READ_AT, SEMAPHORE_AT
 from unisono._linux.futex import ADD_MAX
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken
 
-_TRUNCATED: Final = "header file is truncated"
+_TRUNCATED: Final = "the ring buffer's header file is truncated"
 
 
 class SharedCount:
-    """A word of the ring's header, to which each amount is added once."""
+    """A counter in the ring's header to which each increment is applied exactly once."""
 
     __slots__ = ("_offset", "_results", "_ring", "_step", "due")
 
     def __init__(self, ring: Ring, offset: int) -> None:
         self.due = 0
-        """What is still to be added."""
+        """The amount that has not been applied yet."""
         self._ring = ring
         self._offset = offset
         self._step = 0
         self._results: list[int] = []
 
     def settle(self) -> None:
-        """Add what is due; RingBroken."""
+        """Apply the pending amount. Raises RingBroken if the header is inaccessible."""
         results = self._results
         while self.due:
             if not results:
@@ -44,7 +43,7 @@ class SharedCount:
 
 
 class RequestRing(Producer):
-    """The ring in which requests go out."""
+    """The ring through which the client sends requests."""
 
     __slots__ = ("_semaphore", "committed")
 
@@ -52,7 +51,7 @@ class RequestRing(Producer):
         super().__init__(ring)
         self._semaphore = SharedCount(ring, SEMAPHORE_AT)
         self.committed = 0
-        """Requests that were written."""
+        """The total number of requests written."""
 
     def _commit(self, words: int, count: int) -> None:
         write = (self._write + words) % self._ring.word_size
@@ -63,14 +62,14 @@ class RequestRing(Producer):
         self.settle()
 
     def settle(self) -> None:
-        """Let the daemon see all that was written; RingBroken."""
+        """Publish all written requests to the daemon. Raises RingBroken if the ring is corrupt."""
         if self._semaphore.due:
             self._publish()
             self._semaphore.settle()
 
 
 class EventRing(Consumer):
-    """The ring in which events come."""
+    """The ring through which the client receives events."""
 
     __slots__ = ("_index", "_is_new_lap", "_semaphore", "owed")
 
@@ -80,10 +79,10 @@ class EventRing(Consumer):
         self._index = SharedCount(ring, READ_AT)
         self._is_new_lap = False
         self.owed = 0
-        """Events that were announced and not fetched yet."""
+        """The number of events that the daemon has announced and the client has not fetched."""
 
     def fetch(self, events: deque[Buffer]) -> None:
-        """Append what is owed to `events`; RingBroken."""
+        """Append all announced events to `events`. Raises RingBroken if the ring is corrupt."""
         self._settle()
         while self.owed:
             found, length = self._find(self.owed)
@@ -102,7 +101,7 @@ class EventRing(Consumer):
             self._settle()
 
     def _settle(self) -> None:
-        """Let the daemon see how far we are: its index is never ahead of the truth."""
+        """Publish the read position. The daemon's copy may lag behind, but is never ahead."""
         if self._is_new_lap:
             if not self._ring.words.clear(READ_AT):
                 raise RingBroken(_TRUNCATED)

@@ -1,9 +1,8 @@
-"""Commits: own messages whose sender waits to hear whether every member holds them.
+"""Tracking of the messages for which `Group.commit` is waiting.
 
-Invariants:  own messages come back in the order in which they were sent, so that counting finds
-             each; who waits is told once, whatever becomes of the connection: one thread may send,
-             another read and a third find the end at the same moment.
-Must not:    waits itself (aio and blocking do).
+A connection receives its own messages in the order in which it sent them, so a counter is enough to
+identify each one. Every waiter is notified exactly once, even if one thread is sending, another is
+reading and a third detects a disconnect at the same time.
 """
 
 from collections import deque
@@ -11,7 +10,7 @@ from collections.abc import Callable
 
 
 class Commit:
-    """One message: number `number` of those sent on its connection."""
+    """A pending commit, identified by the message's sequence number on its connection."""
 
     __slots__ = ("doubt", "is_settled", "number", "on_settled")
 
@@ -19,12 +18,12 @@ class Commit:
         self.number = number
         self.is_settled = False
         self.doubt = ""
-        """Why nobody knows whether it will stay, once settled; empty: it will."""
+        """Once settled, why the outcome is unknown, or "" if the message is committed."""
         self.on_settled: Callable[[], None] | None = None
-        """Called at most once; set by who waits."""
+        """The waiter's callback, which is called at most once."""
 
     def settle(self, doubt: str) -> None:
-        """This is what became of it; what is said later does not count."""
+        """Record the outcome and notify the waiter. Only the first call has an effect."""
         if self.is_settled:
             return
         self.doubt = doubt
@@ -34,7 +33,7 @@ class Commit:
 
 
 class Commits:
-    """Counts the own messages of one connection that were sent and that came back."""
+    """Counts the messages that a connection has sent and those delivered back to it."""
 
     __slots__ = ("_end", "_waiting", "back", "sent")
 
@@ -42,27 +41,29 @@ class Commits:
         self.sent = 0
         self.back = 0
         self._waiting: deque[Commit] = deque()
-        """Only who reads takes commits off."""
+        """Pending commits in sending order. Only the reading thread removes entries."""
         self._end = ""
-        """Why nothing comes back any more."""
+        """The reason why no more messages will be delivered, or "" while the connection is alive.
+        """
 
     def watch(self, number: int) -> Commit:
-        """Wait for message `number`: not below any other that somebody waits for."""
+        """Start tracking message `number`, which must not be lower than any pending one."""
         commit = Commit(number)
         self._waiting.append(commit)
-        if self._end:  # looked at after the commit can be found there: one of the two sees it
+        # Checked after the append, so that a concurrent fail() cannot miss this commit.
+        if self._end:
             commit.settle(self._end)
         return commit
 
     def settle(self, number: int, doubt: str) -> None:
-        """Own messages up to `number` came back; `doubt` as in Commit. Twice is harmless."""
+        """Settle all pending commits up to and including `number`. This is idempotent."""
         waiting = self._waiting
         while waiting and waiting[0].number <= number:
             waiting[0].settle(doubt)
             waiting.popleft()
 
     def fail(self, reason: str) -> None:
-        """Nothing comes back any more."""
+        """Settle all current and future commits with an unknown outcome."""
         self._end = self._end or reason
         for commit in self._waiting.copy():
             commit.settle(reason)

@@ -1,13 +1,15 @@
-"""The core of one connection: what it has joined, what came in, what is to go out.
+"""The sans-I/O state machine of a group connection.
 
-Interface:   nothing itself; `stream` and `cpg` are the two protocol backends.
-Corosync:    corosync lib/cpg.c.
-Invariants:  views and messages in the order of arrival; own view completes a join or a leave;
-             what was handed out decides `members`, so that it fits the stream of events.
-             A signal handler may raise after any call: what belongs together is changed in one
-             step, which is a row of plain assignments with at most one call, at its end.
-Must not:    waits, reads a clock, touches a socket.
-See:         the drivers (aio, blocking) call `receive`, then look at `version` to wake waiters.
+`stream` and `cpg` subclass it for the two IPC protocols; Corosync's counterpart is lib/cpg.c.
+Drivers feed it received data and wake their waiters when `version` changes. It never blocks, reads
+a clock or touches a socket.
+
+Events are queued in arrival order. A join or leave completes when the view that reflects it
+arrives. `members` changes only when a view is returned to the application, so that it is consistent
+with the events seen so far.
+
+A signal handler can raise an exception after any call. Related state is therefore updated in one
+atomic step: a sequence of plain assignments with at most one call, which comes last.
 """
 
 from abc import ABC, abstractmethod
@@ -42,11 +44,11 @@ from unisono._client.limits import (
 )
 
 _ENTRY_BYTES: Final = 64
-"""What a waiting entry of the inbox counts beside its bytes."""
+"""The overhead that each inbox entry adds to its payload size for flow control."""
 
 
 class State(Enum):
-    """Where a connection stands."""
+    """The lifecycle state of a connection."""
 
     GREETING = "greeting"
     READY = "ready"
@@ -58,21 +60,21 @@ class State(Enum):
 
 
 class Added(Enum):
-    """Answer to a message that was added: does the driver have to do something?"""
+    """The result of queueing a message, which tells the driver when to flush."""
 
     BUFFERED = 0
-    """No: a flush is due already."""
+    """A flush is already scheduled."""
     FIRST = 1
-    """Flush at the end of this turn."""
+    """Flush at the end of this event-loop iteration."""
     FULL = 2
     """Flush now, and wait if the socket is full."""
     REFUSED = 3
-    """Too much is unsent, so it was not queued: flush, then add it again."""
+    """The message was not queued because the send buffer is full. Flush, then try again."""
 
 
 @event
 class OutgoingBatch:
-    """A batch as it came, with `sender`; decoded only when the user asks for it."""
+    """A received batch that is not decoded until the application asks for it."""
 
     sender: Member
     batch: bytes
@@ -81,14 +83,14 @@ class OutgoingBatch:
 
 @event
 class Answer:
-    """Answer to a question; `error` is a cs_error_t."""
+    """The daemon's response to a query. `error` is a cs_error_t."""
 
     error: int
     body: bytes
 
 
 class Entry(NamedTuple):
-    """A process in a list of the wire."""
+    """A member as listed in a view on the wire."""
 
     node_id: NodeId
     pid: Pid
@@ -96,11 +98,13 @@ class Entry(NamedTuple):
 
 
 class Core(ABC):
-    """State of one connection. Drivers own it; `fail` is the last thing that happens to it."""
+    """The protocol-independent state of a connection. `fail` puts it in its final state."""
 
     tells_worth: ClassVar[bool] = True
-    """Whether the daemon tells what was delivered while the ring broke, and whether it is quorate:
-    without that, an own message that came back is worth little."""
+    """Whether the daemon reports transitional delivery and quorum.
+
+    Without both, receiving one's own safe message does not prove that it is committed.
+    """
     __slots__ = (
         "_answers",
         "_gave",
@@ -126,46 +130,49 @@ class Core(ABC):
     def __init__(self) -> None:
         self.state = State.GREETING
         self.me = Member(NodeId(0), Pid(0))
-        """This process, once READY."""
+        """This process's identity, valid from state READY onwards."""
         self.name = b""
         self.members: tuple[Member, ...] = ()
-        """Members of the group as of the last view that was handed out."""
+        """The members in the last view that was returned to the application."""
         self.inbox: deque[OutgoingBatch | BatchEvent] = deque()
         self.refused: CsError | None = None
-        """The daemon's no to the greeting, the join or the leave; cleared by the next try."""
+        """The error with which the daemon rejected the latest handshake, join or leave."""
         self.lost = ""
-        """Why the connection ended, in state LOST."""
+        """The reason why the connection ended, valid in state LOST."""
         self.is_foreign = False
-        """Whether the connection is the parent's, from which this process was forked."""
+        """Whether the connection was inherited from the parent process through fork()."""
         self.version = 0
-        """Grows whenever something came in: drivers wake waiters when it did."""
+        """A counter that increases whenever input has been processed or the connection fails."""
         self.dropped_batches = 0
-        """Batches of other members that were malformed."""
+        """The number of malformed batches received from other members."""
         self.commits = Commits()
-        """Own messages: how many were sent and came back, and who waits for one."""
         self._is_quorate: bool | None = None
-        """The verdict of the last view that came in, read or not."""
+        """The quorum state in the latest view received, even if the application has not seen it."""
         self._rings = False
         self._took = 0
         self._gave = 0
         self._handled = 0
-        """How much of what was read last has been handled: counted in the same step."""
+        """The number of frames from the last read that have been processed. Updated atomically."""
         self._senders: dict[tuple[int, int], Member] = {}
         self._questions = 0
         self._answers: dict[int, Answer | None] = {}
 
-    # -- orders of the driver; each leaves something to send ---------------------------------------
+    # -- requests, each of which queues output -----------------------------------------------------
 
     @abstractmethod
     def greet(self) -> None:
-        """Introduce ourselves; READY follows, or `refused`."""
+        """Queue the handshake. The response sets the state to READY or sets `rejection`."""
 
     def join(self, name: bytes, *, rings: bool) -> None:
-        """Ask to join; JOINED follows with the view that shows us, or READY with `refused`."""
+        """Queue a request to join the group `name`.
+
+        The state becomes JOINED when a view includes this process. If the daemon rejects the
+        request, it returns to READY and `rejection` is set.
+        """
         if self.state is not State.READY:
-            raise UsageError(f"join in state {self.state.value}")
+            raise UsageError(f"cannot join a group in state {self.state.value!r}: expected 'ready'")
         if len(name) > GROUP_NAME_BYTES_MAX:
-            what = f"Group name too long: {len(name)} bytes, at most {GROUP_NAME_BYTES_MAX}"
+            what = f"Group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})"
             raise ClusterError(CsError.NAME_TOO_LONG, what)
         self.name, self._rings = name, rings
         self.refused = None
@@ -173,9 +180,11 @@ class Core(ABC):
         self._put_join()
 
     def leave(self) -> None:
-        """Ask to leave; LEFT follows with the view that shows it. Unread events are discarded."""
+        """Discard unread events and queue a request to leave. A view then sets the state to LEFT."""
         if self.state is not State.JOINED:
-            raise UsageError(f"leave in state {self.state.value}")
+            raise UsageError(
+                f"cannot leave a group in state {self.state.value!r}: expected 'joined'"
+            )
         self.refused = None
         self.state = State.LEAVING
         self._gave = self._took
@@ -184,41 +193,47 @@ class Core(ABC):
 
     @abstractmethod
     def add(self, data: Buffer, safe: bool = False) -> Added:
-        """Queue one message; UsageError unless joined, TOO_BIG above 1 MiB."""
+        """Queue one message.
+
+        Raises:
+            UsageError: If the group is not joined.
+            ConnectionLost: If the connection has ended.
+            ClusterError: With code TOO_BIG, if the message exceeds 1 MiB.
+        """
 
     def commit(self, data: Buffer) -> tuple[Added, Commit]:
-        """Queue one message as safe, and watch for it. Errors of `add`."""
+        """Queue a message for safe delivery, like `add`, and start tracking its outcome."""
         added = self.add(data, True)
         return added, self.commits.watch(self._count_added())
 
     @abstractmethod
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
-        """Queue messages from index `start` on, as many as is sensible; where it stopped."""
+        """Queue messages from index `start` until the buffer is full, and return the next index."""
 
     @abstractmethod
     def ask_status(self) -> int:
-        """Ask for the daemon's status; the number under which the answer will be found."""
+        """Queue a query for the daemon's status and return its request ID."""
 
     @abstractmethod
     def ask_members(self, name: bytes) -> int:
-        """Ask for a group's members; the number under which the answer will be found."""
+        """Queue a query for a group's members and return its request ID."""
 
     @abstractmethod
     def read_members(self, body: bytes) -> tuple[Member, ...]:
-        """The members in an answer to `ask_members`; WireError."""
+        """Decode the response to `request_members`. Raises WireError if it is malformed."""
 
-    # -- events of the driver ----------------------------------------------------------------------
+    # -- connection state --------------------------------------------------------------------------
 
     def fail(self, reason: str) -> None:
-        """The connection ended. What came before may still be taken."""
+        """Mark the connection as lost. Events that have already arrived can still be read."""
         if self.state is not State.LOST:
             self.state = State.LOST
             self.lost = reason
             self.version += 1
-            self.commits.fail(f"the connection to the local daemon ended: {reason}")
+            self.commits.fail(f"the connection to the local daemon was lost: {reason}")
 
     def disown(self) -> None:
-        """This process was forked from the one that has the connection."""
+        """Mark the connection as belonging to the parent process. Called after a fork."""
         self.is_foreign = True
         self.inbox.clear()
         self.fail("this connection belongs to the parent process; connect again after fork()")
@@ -229,35 +244,37 @@ class Core(ABC):
         return f"group {name!r} was never left" if name else "a node was never closed"
 
     def check(self) -> None:
-        """ConnectionLost if the connection has ended: a fresh exception for each who waits.
+        """Raise an exception if the connection has ended.
 
-        UsageError if it is another process's.
+        Raises:
+            ConnectionLost: If it was lost or closed. Each caller gets a new instance.
+            UsageError: If it belongs to the parent process.
         """
         if self.state is State.LOST:
             if self.is_foreign:
                 raise UsageError(self.lost)
             raise ConnectionLost(f"Connection to the daemon lost ({self.lost}): is it running?")
 
-    # -- what the user takes -----------------------------------------------------------------------
+    # -- delivery to the application ---------------------------------------------------------------
 
     @property
     def taken_bytes(self) -> int:
-        """Bytes that were taken so far."""
+        """The total size of the events that the application has consumed."""
         return self._gave
 
     @property
     def inbox_bytes(self) -> int:
-        """Bytes that wait to be taken."""
+        """The total size of the unread events."""
         return self._took - self._gave
 
     def take(self) -> BatchEvent | None:
-        """The oldest event that waits, or None."""
+        """Remove and return the oldest unread event, or None if there is none."""
         while self.inbox:
             try:
                 item = self.inbox.popleft()
             except IndexError:
-                return None  # another thread was faster
-            # Several threads may take: a sum is added in one step that no other one comes between.
+                return None  # another thread took the last event
+            # Several threads may be here, so update the counter with a single atomic addition.
             size = _ENTRY_BYTES
             if isinstance(item, OutgoingBatch):
                 size += len(item.batch)
@@ -265,7 +282,7 @@ class Core(ABC):
                 try:
                     return Batch(item.sender, decode_batch(item.batch), item.transitional)
                 except WireError:
-                    # A member sent it and every member drops it alike: the order stays the same.
+                    # Every member drops the same malformed batch, so the total order is preserved.
                     self.dropped_batches += 1
                     continue
             if isinstance(item, View):
@@ -277,62 +294,71 @@ class Core(ABC):
         return None
 
     def continue_after(self, before: "Core") -> None:
-        """Go on for a lost connection: its unread events, a Gap, our first view; and its output.
+        """Take over from a lost connection.
 
-        What the lost daemon certainly has not read whole is sent again, before all that follows.
+        Its unread events are delivered first, followed by a Gap and this connection's first view.
+        Messages that the old daemon cannot have received in full are resent ahead of new ones.
         """
         self._take_unsent(before)
         in_doubt = before.commits.sent - before.commits.back
         unread: list[OutgoingBatch | BatchEvent] = []
         with suppress(IndexError):
             while True:
-                # One by one: another thread may be taking events still, and none comes twice.
+                # Pop one at a time, because another thread may still be consuming this inbox.
                 unread.append(before.inbox.popleft())
         self.inbox.extendleft(reversed([*unread, Gap(in_doubt)]))
         self._took += before.inbox_bytes + _ENTRY_BYTES
         self.members = before.members
 
     def has_answer(self, question: int) -> bool:
-        """Whether the answer has come."""
+        """Return True if the response to a request has arrived."""
         return self._answers.get(question) is not None
 
     def forget(self, question: int) -> Answer | None:
-        """The answer if it has come; afterwards nobody waits for it."""
+        """Stop tracking a request, and return its response if it has arrived."""
         return self._answers.pop(question, None)
 
     def check_read(self, taken: int, waited: float) -> None:
-        """ClusterError TIMEOUT when a send that waits `waited` seconds would wait for ever.
+        """Raise ClusterTimeout if a sender is deadlocked because the application is not reading.
 
-        The inbox is full and nothing was taken since `taken`: so the daemon cannot hand over what
-        it has, so it stops reading what we send.
+        When the inbox is full, the daemon cannot deliver events and stops accepting messages.
+
+        Args:
+            taken: The value of `taken_bytes` when the sender started to wait.
+            waited: How long the sender has been waiting, in seconds.
         """
         full = self.inbox_bytes > CLIENT_INBOX_BYTES_MAX
         if full and taken == self._gave and waited >= CLIENT_UNREAD_SECONDS_MAX:
-            what = "Nobody reads the events of this group, so it takes no more: read while you send"
+            what = (
+                "Cannot send because the group's receive buffer is full: read its events "
+                "while sending"
+            )
             raise ClusterTimeout(what)
 
-    # -- for the protocol backends -----------------------------------------------------------------
+    # -- for subclasses ----------------------------------------------------------------------------
 
     @abstractmethod
     def _count_added(self) -> int:
-        """How many messages were added so far, sent or not."""
+        """Return the total number of messages queued so far, whether or not they have been sent."""
 
     @abstractmethod
     def _take_unsent(self, before: "Core") -> None:
-        """Queue the messages that `before` has not sent, and subtract them from what it sent."""
+        """Move the unsent messages of `previous` to this connection, and adjust both counters."""
 
     @abstractmethod
     def _put_join(self) -> None:
-        """Queue a JOIN of `name`."""
+        """Queue the request to join the group `name`."""
 
     @abstractmethod
     def _put_leave(self) -> None:
-        """Queue a LEAVE."""
+        """Queue the request to leave the group."""
 
     def _question(self) -> int:
         if len(self._answers) >= CLIENT_ANSWERS_MAX:
             raise ClusterError(
-                CsError.NO_RESOURCES, "Too many unanswered requests: wait for some first"
+                CsError.NO_RESOURCES,
+                f"Too many pending requests (maximum {CLIENT_ANSWERS_MAX}): wait for some "
+                "to complete",
             )
         self._questions = self._questions + 1 & 0x7FFF_FFFF
         self._answers[self._questions] = None
@@ -343,7 +369,7 @@ class Core(ABC):
         self.me, self.state = me, State.READY
 
     def _on_reply(self, error: int) -> None:
-        """The answer to our greeting, join or leave."""
+        """Handle the daemon's reply to a handshake, join or leave."""
         if error == CsError.OK:
             return
         self.refused = cs_error(error)
@@ -370,7 +396,7 @@ class Core(ABC):
         if self.state is State.LEAVING:
             if self.me in gone:
                 self.state = State.LEFT
-                self.commits.fail("the group was left")
+                self.commits.fail("this process has left the group")
             return
         view = View(now, self._with_reasons(joined), gone, quorate)
         if self.state is State.JOINED:
@@ -391,7 +417,7 @@ class Core(ABC):
     ) -> None:
         if self.state is not State.JOINED:
             return
-        # What is kept is copied here, once: the view ends with the next read.
+        # Copy the payload now, because the next read overwrites the buffer.
         sender, payload = self._member(node_id, pid), sole_payload(batch)
         own = 0
         if pid == self.me.pid and node_id == self.me.node_id:
@@ -402,7 +428,7 @@ class Core(ABC):
             self._put(Batch(sender, [bytes(payload)], transitional), len(payload), own)
 
     def _on_own(self, count: int, transitional: bool = False) -> int:
-        """So many own messages came back: who waits for them hears what that is worth."""
+        """Settle the commits among `count` self-delivered messages, and return `count`."""
         doubt = find_doubt(transitional=transitional, quorate=self._is_quorate)
         self.commits.settle(self.commits.back + count, doubt)
         return count
@@ -410,9 +436,13 @@ class Core(ABC):
     def _put(
         self, item: OutgoingBatch | BatchEvent, length: int = 0, own: int = 0, handled: int = 1
     ) -> None:
-        """Let `item` of `length` bytes wait for the user; so many own messages are in it.
+        """Append an event to the inbox and update the counters in one atomic step.
 
-        It is what so many frames or events of the daemon said.
+        Args:
+            item: The event.
+            length: The size of its payloads, in bytes.
+            own: The number of this process's own messages that it contains.
+            handled: The number of frames or libqb events from which it was built.
         """
         self._took += length + _ENTRY_BYTES
         self.commits.back += own
@@ -420,7 +450,7 @@ class Core(ABC):
         self.inbox.append(item)
 
     def _member(self, node_id: int, pid: int) -> Member:
-        """One object for each member: senders compare fast and cost nothing per message."""
+        """Return an interned Member, which avoids an allocation and allows comparison by identity."""
         member = self._senders.get((node_id, pid))
         if member is None:
             if len(self._senders) >= CLIENT_SENDERS_MAX:
@@ -438,30 +468,32 @@ class Core(ABC):
     def _check_joined(self) -> None:
         self.check()
         if self.state is not State.JOINED:
-            raise UsageError("not in the group: join first (`async with`), and do not send after")
+            raise UsageError(
+                "cannot send to a group that is not joined: use `async with` or call join() first"
+            )
 
 
 def as_bytes(data: Buffer) -> bytes:
-    """A copy that the caller cannot change any more; TypeError for what is not bytes-like."""
+    """Return `data` as immutable bytes, copying if necessary. Raises TypeError for other types."""
     return data if type(data) is bytes else bytes(memoryview(data))
 
 
 def too_big(length: int) -> ClusterError:
-    """The refusal of a message above 1 MiB."""
-    what = f"Message too large: {length} bytes, at most {MESSAGE_BYTES_MAX}"
+    """Return the error for a message that exceeds the size limit."""
+    what = f"Message too large: {length} bytes (maximum {MESSAGE_BYTES_MAX})"
     return ClusterError(CsError.TOO_BIG, what)
 
 
 def refusal(error: CsError, name: bytes) -> ClusterError:
-    """The daemon's no to a greeting, or to joining or leaving the group `name`."""
+    """Return the exception for a rejected handshake, or a rejected join or leave of `name`."""
     if error is not CsError.EXIST:
         return error_from_code(error)
-    text = f"This process is in group {name.decode(errors='replace')!r} already: leave it first"
+    text = f"This process is already a member of group {name.decode(errors='replace')!r}"
     return ClusterError(error, text)
 
 
 def cs_error(code: int) -> CsError:
-    """The error with this number; LIBRARY for a number that is none."""
+    """Convert a number to a CsError. Unknown numbers map to LIBRARY."""
     try:
         return CsError(code)
     except ValueError:

@@ -1,10 +1,8 @@
-"""CPG over libqb, client side: one request for each message, to Corosync or our own daemon.
+"""The sans-I/O client of the libqb CPG service, which both Corosync and unisonod provide.
 
-Interface:   libqb CPG, client side (wire.ipc.cpg).
-Corosync:    corosync lib/cpg.c.
-Invariants:  messages above 1,047,552 bytes go as fragments, and again from the first one when a
-             view came between them.
-Must not:    semaphores, sockets: drivers send `output` in order and hand replies to `answer`.
+This corresponds to Corosync's lib/cpg.c. Each message is one request, except that messages larger
+than 1,047,552 bytes are fragmented. If a view change interrupts the fragments, they are resent from
+the start. Drivers send the entries of `output` in order and pass replies to `handle_reply`.
 """
 
 from collections import deque
@@ -29,7 +27,7 @@ _REPLY_HEADER_BYTES: Final = qb.RESPONSE_HEADER.size
 
 @event
 class Request:
-    """One libqb request; `called` if it has a reply, `multicast` if flow control may hold it."""
+    """A libqb request. `multicast` marks those that are subject to CPG flow control."""
 
     pieces: Sequence[Buffer]
     called: bool = True
@@ -39,7 +37,7 @@ class Request:
 
 @event
 class Fragments:
-    """A message too large for one request; `at` is where the next fragment begins."""
+    """A message too large for one request. `offset` is the start of the next fragment."""
 
     message: bytes
     safe: bool
@@ -50,7 +48,7 @@ class Fragments:
 
     @property
     def pieces(self) -> Sequence[Buffer]:
-        """The next fragment."""
+        """The header and payload of the next fragment."""
         part = memoryview(self.message)[self.at : self.at + CPG_ATOMIC_BYTES_MAX]
         place = cpg.Fragment.CONTINUED
         if self.at == 0:
@@ -62,7 +60,7 @@ class Fragments:
 
 
 class CpgCore(Core):
-    """A connection to the CPG service; `pid` is this process's."""
+    """The state of a connection to the CPG service, made by the process `pid`."""
 
     tells_worth = False
     __slots__ = (
@@ -83,14 +81,16 @@ class CpgCore(Core):
         )
         self._is_assembling = False
         self.output: deque[Request | Fragments] = deque()
-        """To be sent in order: a request stays at the front until it is sent and answered."""
+        """The send queue. A request stays at the front until it is sent and any reply has arrived.
+        """
         self.sent_count = 0
-        """Requests that are known to be sent; kept by drivers that may be interrupted."""
+        """The number of requests known to be sent, with which the blocking driver resumes safely.
+        """
 
-    # -- out ---------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     def greet(self) -> None:
-        """LOCAL_GET: what is our node id?"""
+        """Queue a LOCAL_GET request, whose reply contains the local node ID."""
         self.output.append(Request((cpg.encode_local_get(),)))
 
     def _put_join(self) -> None:
@@ -101,7 +101,7 @@ class CpgCore(Core):
         self.output.append(Request((cpg.encode_leave(self.name, self._pid),)))
 
     def add(self, data: Buffer, safe: bool = False) -> Added:
-        """Queue one message."""
+        """Queue one message, fragmenting it if necessary."""
         self._check_joined()
         data = as_bytes(data)
         if len(data) > MESSAGE_BYTES_MAX:
@@ -118,13 +118,13 @@ class CpgCore(Core):
         self.commits.sent += 1
         self._unsent_bytes += length
         self.output.append(request)
-        # Fragments have replies, so somebody must wait for them: that is for `flush`.
+        # Each fragment has a reply, so only `flush`, which can wait, sends fragments.
         if self._unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
             return Added.FULL
         return Added.FIRST if idle else Added.BUFFERED
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
-        """Queue messages up to the bound of what may be unsent."""
+        """Queue messages from index `start` until the buffer is full, and return the next index."""
         for index in range(start, len(payloads)):
             added = self.add(payloads[index], safe)
             if added is Added.REFUSED:
@@ -137,11 +137,11 @@ class CpgCore(Core):
         return self.commits.sent
 
     def _take_unsent(self, before: Core) -> None:
-        assert isinstance(before, CpgCore), "a connection speaks as the one before it did"
+        assert isinstance(before, CpgCore), "the protocol must not change on reconnect"
         for request in before.output:
             if isinstance(request, Fragments):
                 if request.at:
-                    continue  # perhaps the last one has arrived
+                    continue  # partly sent, so the daemon may have received all of it
                 self._unsent_bytes += len(request.message)
             elif request.multicast:
                 self._unsent_bytes += len(request.pieces[-1])
@@ -153,25 +153,26 @@ class CpgCore(Core):
         before.output.clear()
 
     def ask_status(self) -> int:
-        """CPG has no such question."""
+        """Raise ClusterError, because the CPG service has no status query."""
         raise ClusterError(
-            CsError.NOT_SUPPORTED, "Only unisonod reports its status, and not over libqb"
+            CsError.NOT_SUPPORTED,
+            "The status query requires unisonod and the stream protocol; libqb does not support it",
         )
 
     def ask_members(self, name: bytes) -> int:
-        """MEMBERSHIP."""
+        """Queue a MEMBERSHIP request and return its request ID."""
         request = cpg.encode_membership_get(name)
         question = self._question()
         self.output.append(Request((request,), question=question))
         return question
 
     def read_members(self, body: bytes) -> tuple[Member, ...]:
-        """The members in the reply."""
+        """Decode the reply to a MEMBERSHIP request."""
         reply = cpg.decode_membership_reply(memoryview(body))
         return tuple(self._member(member.node_id, member.pid) for member in reply.members)
 
     def sent(self) -> None:
-        """The front of `output` was sent, and it has no reply."""
+        """Remove the first request from `output`, which has been sent and expects no reply."""
         request = self.output[0]
         assert isinstance(request, Request)
         length = len(request.pieces[-1])
@@ -180,7 +181,7 @@ class CpgCore(Core):
         self.output.popleft()
 
     def answer(self, reply: bytes) -> bool:
-        """The front of `output` was sent and answered; False: it must be sent (again) later."""
+        """Process the reply to the first request. Return False if it has to be resent later."""
         self.version += 1
         request = self.output[0]
         if isinstance(request, Fragments):
@@ -202,24 +203,27 @@ class CpgCore(Core):
             case CsError.OK:
                 request.at += len(request.pieces[-1])
             case CsError.INTERRUPT:
-                # A view came between: the receivers have thrown the beginning away.
+                # A view change made the receivers discard the earlier fragments.
                 request.at = 0
                 return False
             case CsError.TRY_AGAIN:
                 return False
             case _:
-                raise WireError(f"a fragment was refused with error {error}")
+                raise WireError(f"the daemon rejected a message fragment with error code {error}")
         if request.at == len(request.message):
             self.output.popleft()
             self._unsent_bytes -= len(request.message)
         return True
 
-    # -- in ----------------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     def receive(self, events: MutableSequence[Buffer]) -> None:
-        """Handle events in order and remove them; WireError when the daemon talks nonsense.
+        """Process `events` in order, then clear the sequence.
 
-        If a signal handler interrupts this, call it again with the same events.
+        If a signal handler interrupts this method, call it again with the same events.
+
+        Raises:
+            WireError: If an event is malformed.
         """
         batch: list[bytes] = []
         sender = self.me
@@ -250,10 +254,12 @@ class CpgCore(Core):
         part = cpg.decode_partial_deliver(message)
         sender = self._member(part.node_id, part.pid)
         if self._is_assembling:
-            raise WireError("a signal handler interrupted the reading of a large message")
+            raise WireError(
+                "reassembly of a fragmented message was interrupted by a signal handler"
+            )
         self._is_assembling = True
         whole = None
-        with suppress(WireError):  # it began before we joined, or its sender broke off
+        with suppress(WireError):  # the message started before we joined, or its sender aborted it
             whole = self._assembler.add(sender, part.fragment, part.message_bytes, part.payload)
         self._is_assembling = False
         if whole is not None:
@@ -273,7 +279,7 @@ class CpgCore(Core):
                 ring = cpg.decode_totem_confchg(message)
                 self._on_ring(Ring(ring.ring, tuple(ring.members)))
             case other:
-                raise WireError(f"event with id {other}")
+                raise WireError(f"unexpected CPG event ID {other}")
 
     def _put_batch(self, sender: Member, payloads: list[bytes]) -> None:
         count = len(payloads)
@@ -285,9 +291,11 @@ class CpgCore(Core):
 
 
 def cpg_status(reply: bytes) -> int:
-    """The cs_error_t of a reply of any length; WireError when it is none."""
+    """Return the cs_error_t in a reply's header. Raises WireError if the header is truncated."""
     if len(reply) < _REPLY_HEADER_BYTES:
-        raise WireError(f"reply of {len(reply)} bytes has no header")
+        raise WireError(
+            f"truncated reply: got {len(reply)} bytes, expected at least {_REPLY_HEADER_BYTES}"
+        )
     return int(qb.RESPONSE_HEADER.unpack_from(reply)[2])
 
 

@@ -1,6 +1,7 @@
-"""Discovery: where the local daemon listens, and whether it is the right one.
+"""Locating and authenticating the local daemons.
 
-Invariants:  nobody but root or this user may pose as the daemon (the kernel says who listens).
+A client checks the listener's credentials with the kernel, and only trusts a daemon that runs as
+root, as the client's own user or as an explicitly trusted user.
 """
 
 import os
@@ -15,74 +16,84 @@ from unisono._linux.credentials import peer_credentials
 from unisono._linux.qb.endpoint import Endpoint, default_endpoint, instance_endpoint
 
 INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
-"""Environment variable: directory of the instance to connect to by default."""
+"""The environment variable that names the default instance directory."""
 
 FENCED_RUN_DIR: Final = Path("/run/unisono-fenced")
-"""Of the machine's default daemon."""
+"""The runtime directory of the system-wide unisono-fenced."""
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
-"""The same."""
+"""The runtime directory of the system-wide unisono-aisd."""
 
 
 class Protocol(Enum):
-    """How to speak to the daemon."""
+    """The IPC protocol between a client and the ring daemon."""
 
     AUTO = "auto"
-    """The stream protocol if it is there, else libqb."""
+    """Use the stream protocol if the daemon offers it, and libqb otherwise."""
     STREAM = "stream"
     QB = "qb"
 
 
 def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
-    """The directory of the instance, or None for the machine's default daemon."""
+    """Return the instance directory to use, or None for the system-wide daemon."""
     chosen = instance or os.environ.get(INSTANCE_VARIABLE)
     return Path(chosen) if chosen else None
 
 
 def read_protocol(protocol: str) -> Protocol:
-    """The Protocol of this name; UsageError."""
+    """Parse a protocol name. Raises UsageError if it is unknown."""
     if protocol == "native":
-        text = "protocol='native' is called 'stream' now; the old name goes with the next release"
+        text = (
+            "protocol='native' is deprecated and will be removed in the next release; use 'stream'"
+        )
         warnings.warn(text, DeprecationWarning, stacklevel=3)
         return Protocol.STREAM
     try:
         return Protocol(protocol)
     except ValueError:
-        raise UsageError(f"protocol {protocol!r}; use 'auto', 'stream' or 'qb'") from None
+        raise UsageError(
+            f"invalid protocol {protocol!r}: expected 'auto', 'stream' or 'qb'"
+        ) from None
 
 
 def stream_endpoint(directory: Path | None) -> Endpoint:
-    """Where our daemon serves the stream protocol."""
+    """Return the endpoint on which unisonod serves the stream protocol."""
     if directory is None:
         return Endpoint("unisono")
     return Endpoint("unisono", directory / "unisono.sock")
 
 
 def fenced_endpoint(directory: Path | None) -> Endpoint:
-    """Where unisono-fenced tells its status."""
+    """Return the endpoint on which unisono-fenced serves its status."""
     path = directory / "fenced-status.sock" if directory else FENCED_RUN_DIR / "status.sock"
     return Endpoint("unisono-fenced", path)
 
 
 def confirmation_endpoint(directory: Path | None) -> Endpoint:
-    """Where unisono-fenced in cluster mode hears that a lost host is off."""
+    """Return the endpoint on which unisono-fenced accepts fencing confirmations."""
     return Endpoint("unisono-fenced", (directory or FENCED_RUN_DIR) / "fenced-confirm.sock")
 
 
 def ais_endpoint(directory: Path | None) -> Endpoint:
-    """Where unisono-aisd serves programs."""
+    """Return the endpoint on which unisono-aisd accepts clients."""
     return Endpoint("unisono-aisd", (directory or AIS_RUN_DIR) / "ais.sock")
 
 
 def cpg_endpoint(directory: Path | None) -> Endpoint:
-    """Where our daemon or Corosync serves CPG over libqb."""
+    """Return the endpoint of the libqb CPG service of unisonod or Corosync."""
     return default_endpoint("cpg") if directory is None else instance_endpoint(directory, "cpg")
 
 
 def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
-    """A connected, non-blocking stream socket to a daemon that is root's or ours; never waits.
+    """Connect to a daemon without blocking, and return the non-blocking socket.
 
-    `trusted`: other users whose daemon it may be.
-    ConnectionLost when nobody listens; TRY_AGAIN when its backlog is full; ACCESS; SECURITY.
+    Args:
+        endpoint: The address of the daemon.
+        *trusted: User IDs that the daemon may run as, in addition to root and the current user.
+
+    Raises:
+        ConnectionLost: If no daemon is listening.
+        ClusterError: With code TRY_AGAIN if the listen backlog is full, ACCESS if the socket is not
+            accessible, or SECURITY if the daemon runs as an untrusted user.
     """
     stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
@@ -95,7 +106,7 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
         raise ClusterError(CsError.TRY_AGAIN) from reason
     except PermissionError as reason:
         stream.close()
-        text = f"Permission denied: this user may not open {endpoint}"
+        text = f"Permission denied: the current user cannot connect to {endpoint}"
         raise ClusterError(CsError.ACCESS, text) from reason
     except OSError as reason:
         stream.close()
@@ -107,9 +118,10 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
 
 
 def connect_ais(directory: Path | None) -> socket.socket:
-    """The same to the AIS daemon, which has a user of its own.
+    """Connect to the AIS daemon like `connect_stream`.
 
-    Root decides who that is: the directory below /run belongs to him.
+    The system-wide daemon runs as a dedicated user. The owner of its runtime directory is trusted,
+    because only root can create a directory in /run.
     """
     endpoint = ais_endpoint(directory)
     if directory is not None:

@@ -1,8 +1,4 @@
-"""The daemon's key map: read, write and follow it key by key.
-
-Interface:   `KeyMap`, which is a Service; `Value` has the type and the bytes that the map holds.
-Corosync:    corosync lib/cmap.c.
-"""
+"""A blocking client of CMAP, the daemon's key-value store (compare Corosync's lib/cmap.c)."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -25,29 +21,32 @@ TYPE_NAMES: Final = {
     "str": cmap.ValueType.STRING,
     "bin": cmap.ValueType.BINARY,
 }
-"""As the tools write them."""
+"""Value types by the names that corosync-cmapctl uses."""
 _NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}
 
 
 class Value(NamedTuple):
-    """A value as the map holds it."""
+    """A CMAP value, consisting of its type code and its encoded bytes."""
 
     kind: int
     raw: bytes
 
     @property
     def type_name(self) -> str:
-        """`u32`; the number of a type that is newer than we."""
+        """The name of the type, such as "u32", or its number if the type is unknown."""
         return _NAMES.get(self.kind, str(self.kind))
 
     @property
     def content(self) -> int | float | str | bytes:
-        """As a Python value. WireError when the type and the length do not fit."""
+        """The decoded value. Raises WireError if the length does not match the type."""
         return cmap.decode_value(self.kind, self.raw)
 
 
 class KeyMap(Service):
-    """A connection to one of the daemon's maps."""
+    """A connection to one of the daemon's CMAP maps.
+
+    Methods raise ServiceError if the daemon rejects a request.
+    """
 
     def __init__(self, instance: str | None = None, which: cmap.Map = cmap.Map.ICMAP) -> None:
         super().__init__("cmap", instance)
@@ -55,14 +54,14 @@ class KeyMap(Service):
             self.order(cmap.encode_set_current_map(which))
 
     def get(self, key: str) -> Value:
-        """The value of a key. ServiceError."""
+        """Return the value of `key`, which must exist."""
         request = cmap.encode_get(key.encode(errors="surrogateescape"), cmap.VALUE_BYTES_MAX)
         reply = self._decoded(cmap.decode_get_reply, self.call(request))
         check(reply.error)
         return Value(reply.type, reply.value)
 
     def find(self, key: str) -> int | float | str | bytes | None:
-        """The Python value of a key, or None without it. ServiceError."""
+        """Return the decoded value of `key`, or None if the key does not exist."""
         try:
             return self.get(key).content
         except ClusterError as error:
@@ -71,17 +70,17 @@ class KeyMap(Service):
             raise
 
     def text(self, key: str) -> str | None:
-        """The same for a key that has a text; None also when it has none."""
+        """Return the value of `key` if it exists and is a string, or None otherwise."""
         value = self.find(key)
         return value if isinstance(value, str) else None
 
     def number(self, key: str) -> int | None:
-        """The same for a whole number."""
+        """Return the value of `key` if it exists and is an integer, or None otherwise."""
         value = self.find(key)
         return value if isinstance(value, int) else None
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """The keys that begin so, in the map's order."""
+        """Iterate over the keys that start with `prefix`, in the daemon's order."""
         begin = cmap.encode_iter_init(prefix.encode(errors="surrogateescape"))
         handle = self.ask(begin, cmap.decode_iter_init_reply)
         try:
@@ -93,11 +92,11 @@ class KeyMap(Service):
                 check(reply.error)
                 yield reply.key.decode(errors="surrogateescape")
         finally:
-            if not self._client.closed:  # who stops in the middle may have closed it before
+            if not self._client.closed:  # an abandoned generator may outlive the connection
                 self.order(cmap.encode_iter_finalize(handle))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Value]]:
-        """The same with their values; a key that vanishes meanwhile is not there."""
+        """Iterate over the keys that start with `prefix` and their values, skipping deleted keys."""
         for key in self.keys(prefix):
             try:
                 value = self.get(key)
@@ -108,19 +107,19 @@ class KeyMap(Service):
             yield key, value
 
     def set(self, key: str, value: Value, seconds: float = CALL_SECONDS_MAX) -> None:
-        """Write a key. ServiceError."""
+        """Set `key` to `value`, waiting up to `seconds` for the reply."""
         self.order(cmap.encode_set(key.encode(errors="surrogateescape"), *value), seconds)
 
     def delete(self, key: str, seconds: float = CALL_SECONDS_MAX) -> None:
-        """Remove a key. ServiceError."""
+        """Delete `key`, waiting up to `seconds` for the reply."""
         self.order(cmap.encode_delete(key.encode(errors="surrogateescape")), seconds)
 
     def track(self, key: str, flags: cmap.Track) -> None:
-        """Ask for an event with each change. ServiceError."""
+        """Subscribe to the changes of `key` that `flags` selects."""
         request = cmap.encode_track_add(key.encode(errors="surrogateescape"), flags, 0)
         self.ask(request, cmap.decode_track_reply)
 
     def changes(self) -> Iterator[cmap.Change]:
-        """The changes that have come; never waits."""
+        """Yield the change notifications that have arrived, without blocking."""
         while (event := self.read_event()) is not None:
             yield self._decoded(cmap.decode_notify, event)[1]

@@ -1,7 +1,7 @@
-"""Keyring: one question about authkeys to the local daemon, and what it says until the last word.
+"""The client side of the stream protocol's KEYRING request, which manages cluster keys.
 
-Interface:   KEYRING of the stream protocol (wire.stream_protocol).
-Invariants:  the key goes to a daemon that is root's or ours, and nowhere else; bytes are not shown.
+Key material is only sent to a daemon that runs as root or as the current user, and is never
+displayed.
 """
 
 import json
@@ -16,7 +16,7 @@ from unisono._client.request import REQUEST, call
 
 
 class Said(NamedTuple):
-    """What the daemon says: progress, or the answer; `error` is CsError.OK for progress."""
+    """A progress report or the final response. Progress reports have the error code OK."""
 
     is_answer: bool
     error: CsError
@@ -31,9 +31,10 @@ def ask(
     force: bool = False,
     seconds: float,
 ) -> Iterator[Said]:
-    """Progress, then the answer, which is the last; the daemon waits for others for `seconds`.
+    """Send a keyring command, and yield the progress reports followed by the final response.
 
-    ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT.
+    The daemon waits up to `seconds` for the other nodes. The exceptions are those of
+    `unisono._client.request.call`.
     """
     question = stream_protocol.encode_keyring(
         REQUEST, verb, argument, force=force, timeout_ms=round(seconds * 1000)
@@ -48,4 +49,4 @@ def _decode(body: memoryview) -> dict[str, Any]:
     try:
         return dict(json.loads(bytes(body) or b"{}"))
     except ValueError as reason:
-        raise WireError(f"the daemon's answer is not JSON: {reason}") from reason
+        raise WireError(f"the daemon's response is not valid JSON: {reason}") from reason

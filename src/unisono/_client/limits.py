@@ -4,22 +4,22 @@ from typing import Final
 
 from unisono._base.limits import MIB
 
-# -- client library (ours) -----------------------------------------------------------------------
+# -- client library --------------------------------------------------------------------------------
 CLIENT_INBOX_BYTES_MAX: Final = 4 * MIB
-"""Unread events of one group above which the library stops reading its socket."""
+"""The size of a group's unread events above which the client stops reading its socket."""
 CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 15 // 16
-"""Below this it reads again: soon, for a daemon takes a program that does not read for asleep."""
+"""The size below which reading resumes. It is high so that the daemon does not see a stall."""
 CLIENT_UNREAD_SECONDS_MAX: Final = 30
-"""How long `send` waits for space while the inbox is full and nobody takes from it."""
+"""How long `send` waits while the inbox is full and the application is not reading it."""
 CLIENT_ANSWERS_MAX: Final = 1_024
-"""Questions to the daemon on one connection that wait for their answers."""
+"""The maximum number of pending queries per connection."""
 CLIENT_SENDERS_MAX: Final = 4_096
-"""Members remembered by one connection; forgotten and met again beyond."""
+"""The maximum number of interned members per connection. The cache is cleared when full."""
 PARTIAL_MESSAGE_BYTES_MAX: Final = 64 * MIB
-"""Largest message put together from partial deliveries: libcpg sends what it is given."""
+"""The largest message reassembled from fragments. libcpg itself imposes no limit on senders."""
 PARTIAL_SENDERS_MAX: Final = 128
-"""Messages put together at once: one per member of a CPG group."""
+"""The maximum number of messages being reassembled at once: one per CPG group member."""
 
-# -- metrics (ours) ------------------------------------------------------------------------------
+# -- metrics ---------------------------------------------------------------------------------------
 METRIC_SAMPLES_MAX: Final = 4_096
-"""Samples of one name: eight links to each of 384 nodes, and some; more is refused."""
+"""The maximum number of samples per metric, enough for eight links to each of 384 nodes."""

@@ -1,9 +1,11 @@
-"""A libqb client connection, both transports: connect, call, send, receive events.
+"""The client side of libqb IPC, over shared memory or datagram sockets.
 
-Interface:   the client's half of libqb IPC, to our daemon or to a stock Corosync.
-Corosync:    libqb lib/ipcc.c, ipc_setup.c, ipc_shm.c, ipc_socket.c.
-Invariants:  the server is who the kernel says: uid 0, our own, or one that the caller named; one
-             call at a time; a call that timed out ends the connection, for its answer may come.
+This corresponds to libqb's lib/ipcc.c, ipc_setup.c, ipc_shm.c and ipc_socket.c, and works with both
+Corosync and unisonod. The server must run as root, as the current user or as a user that the caller
+trusts; the kernel supplies its credentials.
+
+Only one call may be in flight. Replies carry no request ID, so a call that times out closes the
+connection.
 """
 
 import os
@@ -43,14 +45,14 @@ from unisono._linux.qb.ring import Consumer, Ring, RingBroken, open_ring
 from unisono._linux.semaphore import Semaphore
 
 CONNECT_SECONDS: Final = 5.0
-"""How long `connect` waits for the daemon's answer, unless told otherwise (ours)."""
+"""The default timeout for the handshake."""
 CALL_SECONDS: Final = 30.0
-"""How long `call` waits for a reply, unless told otherwise (ours; libcpg waits for ever)."""
+"""The default timeout for a reply. libcpg waits indefinitely."""
 _SLICE_SECONDS: Final = 0.25
-"""How often a waiting call looks whether the daemon still lives."""
+"""The interval at which a waiting call checks that the daemon is still alive."""
 _EVENTS_PER_READ_MAX: Final = (256,)
 _CONNECTED: Final = 2
-"""Reference count of the request ring without which libqb does not send."""
+"""The reference count that libqb requires of a ring before it uses it."""
 _NO_ANCILLARY: Final = ((),)
 _SEND_FLAGS: Final = (socket.MSG_NOSIGNAL,)
 _REFUSALS: Final = {
@@ -67,10 +69,13 @@ def connect(
     timeout_seconds: float = CONNECT_SECONDS,
     server_uids: Collection[int] = (),
 ) -> "QbClient":
-    """Connect to a libqb server; blocks up to `timeout_seconds`.
+    """Connect to a libqb server, blocking for up to `timeout_seconds`.
 
-    ConnectionLost when no daemon answers; ClusterError TRY_AGAIN (not ready), ACCESS, NOT_SUPPORTED
-    as it says; SECURITY when the server is neither root, nor us, nor one of `server_uids`.
+    Raises:
+        ConnectionLost: If no daemon responds.
+        ClusterError: With code TRY_AGAIN, ACCESS or NOT_SUPPORTED if the server refuses the
+            connection, or SECURITY if it does not run as root, as the current user or as one of
+            `server_uids`.
     """
     try:
         stream = endpoint.connect(timeout_seconds)
@@ -94,16 +99,16 @@ def connect(
 
 
 def _refusal(code: int) -> ClusterError:
-    """What to raise when the daemon refuses with this errno."""
+    """Return the exception for a connection that the daemon refused with this errno."""
     if code in _REFUSALS:
         return ClusterError(_REFUSALS[code])
-    return ClusterError(CsError.LIBRARY, f"Refused by the daemon: {os.strerror(code)}")
+    return ClusterError(CsError.LIBRARY, f"The daemon refused the connection: {os.strerror(code)}")
 
 
 def _shake_hands(
     stream: socket.socket, message_bytes_max: int, timeout_seconds: float
 ) -> tuple[qb.ConnectReply, Credentials]:
-    """Send the connect request, receive the reply with its sender's credentials."""
+    """Send the connection request, and return the reply and the server's credentials."""
     end = time.monotonic() + timeout_seconds
     server: Credentials | None = None
     pass_credentials(stream, True)
@@ -116,7 +121,9 @@ def _shake_hands(
             raise WireError("the daemon closed the connection")
         if sender is None or sender != (server or sender):
             raise ClusterError(
-                CsError.SECURITY, "Refused to connect: two processes answer as the daemon"
+                CsError.SECURITY,
+                "Refusing to connect: the handshake reply did not come from a single "
+                "identifiable process",
             )
         server = sender
         data += part
@@ -130,21 +137,26 @@ def _open_transport(
 ) -> "QbClient":
     size = reply.message_bytes_max
     if not IPC_MESSAGE_BYTES_MIN <= size <= 64 * IPC_MESSAGE_BYTES_MAX:
-        raise WireError(f"the daemon agrees to messages of {size} bytes")
+        raise WireError(
+            f"invalid message size limit {size}: expected {IPC_MESSAGE_BYTES_MIN} to "
+            f"{64 * IPC_MESSAGE_BYTES_MAX} bytes"
+        )
     if reply.kind == qb.SHM:
         return ShmClient(stream, reply, server)
     if reply.kind == qb.SOCKET:
         return SocketClient(stream, reply, server)
     raise ClusterError(
-        CsError.NOT_SUPPORTED, f"The daemon wants IPC of type {reply.kind}, which is unknown"
+        CsError.NOT_SUPPORTED,
+        f"Unsupported libqb IPC type {reply.kind}: expected shared memory or socket",
     )
 
 
 class QbClient(ABC):
-    """A connection; `close` it, or use it in `with`. One that is forgotten closes with a warning.
+    """A libqb connection, which must be closed explicitly or used as a context manager.
 
-    Of two threads, one may send, announce and take replies while the other calls `fetch`; `hang_up`
-    is for any, `close` only when nobody uses the connection.
+    One thread may send requests and read replies while another calls `fetch`. Any thread may call
+    `hang_up`, but `close` requires that no other thread is using the connection. The I/O methods
+    raise ConnectionLost once the connection has ended.
     """
 
     __slots__ = ("_closed", "_released", "_stream", "events", "message_bytes_max", "server")
@@ -155,49 +167,53 @@ class QbClient(ABC):
         self._released = False
         self.message_bytes_max = reply.message_bytes_max
         self.events: deque[Buffer] = deque()
-        """What `fetch` has found, oldest first."""
+        """The events that `fetch` has received, oldest first."""
         self.server = server
-        """The kernel's word on who serves."""
+        """The server's credentials, as reported by the kernel."""
 
-    # -- what users call -------------------------------------------------------------------------
+    # -- interface ---------------------------------------------------------------------------------
 
     @abstractmethod
     def fileno(self) -> int:
-        """Descriptor that is readable when an event may be there; after it, read until None."""
+        """Return the descriptor to poll for events. When it is readable, drain `read_event`."""
 
     @abstractmethod
     def liveness_fileno(self) -> int:
-        """Descriptor of the stream, which shows POLLHUP (and EOF) when the daemon ends."""
+        """Return the descriptor that reports POLLHUP and end of file when the daemon exits."""
 
     @property
     @abstractmethod
     def sent(self) -> int:
-        """How many requests were sent, each of them whole, whatever interrupted `try_send`."""
+        """The number of requests sent. It is accurate even if `try_send` was interrupted."""
 
     @abstractmethod
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
-        """Send one request; False when there is no space now. ConnectionLost, UsageError."""
+        """Send one request, or return False if there is no space for it.
+
+        Raises:
+            UsageError: If the request exceeds `message_bytes_max`.
+        """
 
     def announce(self) -> bool:
-        """Tell the daemon of every request that was sent; False when that must be tried again."""
+        """Notify the daemon of all sent requests. Return False if this has to be retried."""
         return True
 
     @abstractmethod
     def fetch(self) -> None:
-        """Append some events that have come to `events`; never blocks. ConnectionLost.
+        """Append available events to `events` without blocking.
 
-        Whatever interrupts it, no event is lost or comes twice: the next call goes on.
+        If this is interrupted, the next call resumes without losing or repeating an event.
         """
 
     @property
     def has_more(self) -> bool:
-        """Whether `events` or an interrupted `fetch` has something that no descriptor shows."""
+        """Whether events are pending that polling the descriptor would not reveal."""
         return bool(self.events)
 
     def read_event(self) -> bytes | None:
-        """The next event, or None when there is none now; never blocks. ConnectionLost.
+        """Return the next event, or None if none is available.
 
-        For who sends as well: also tells the daemon of requests for which there was no space.
+        This also retries pending announcements, so only the sending thread may call it.
         """
         if not self.events:
             self.announce()
@@ -206,25 +222,28 @@ class QbClient(ABC):
 
     @abstractmethod
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
-        """The reply to the oldest request, or None when it has not come. ConnectionLost."""
+        """Return the reply to the oldest request, or None if it does not arrive in time."""
 
     @property
     @abstractmethod
     def flow_control(self) -> int:
-        """The daemon's word: 0 send freely; 1 nothing may be sent; 2 no CPG multicasts now."""
+        """The daemon's flow control state: 0 is open, 1 blocks all requests, 2 blocks multicasts."""
 
     def send_request(self, pieces: Sequence[Buffer]) -> None:
-        """Send one request that has no reply, or whose reply `read_reply` takes.
+        """Send one request without waiting for a reply.
 
-        ClusterError TRY_AGAIN when there is no space or flow control forbids everything.
+        Raises:
+            ClusterError: With code TRY_AGAIN, if there is no space or flow control is closed.
         """
         if self.flow_control == FLOW_CLOSED or not self.try_send(pieces):
             raise ClusterError(CsError.TRY_AGAIN)
 
     def call(self, request: Buffer, timeout_seconds: float = CALL_SECONDS) -> bytes:
-        """Send a request and wait for its reply; blocks the thread.
+        """Send a request and block until its reply arrives.
 
-        ClusterError TIMEOUT ends the connection: a late reply would answer the next call.
+        Raises:
+            ClusterTimeout: If no reply arrives in time. The connection is then closed, because a
+                late reply would be mistaken for that of the next call.
         """
         self.send_request((request,))
         reply = self.read_reply(timeout_seconds)
@@ -234,20 +253,20 @@ class QbClient(ABC):
         return reply
 
     def hang_up(self) -> None:
-        """End the connection and wake who waits for it; `close` still has to follow."""
+        """Shut the connection down and wake waiting threads. `close` must still be called."""
         self._closed = True
         with suppress(OSError):
             self._stream.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """End the connection and release what it holds; twice is harmless."""
+        """Close the connection and release its resources. This is idempotent."""
         if not self._released:
             self.hang_up()
             self._remove_files()
             self.disown()
 
     def disown(self) -> None:
-        """Release what this process holds; the connection stays the parent's, if there is one."""
+        """Release this process's resources without affecting a parent that shares the connection."""
         if not self._released:
             self._closed = self._released = True
             self._release()
@@ -255,7 +274,7 @@ class QbClient(ABC):
 
     @property
     def closed(self) -> bool:
-        """Whether the connection has ended, by us or because the daemon went away."""
+        """Whether either side has ended the connection."""
         return self._closed
 
     def __del__(self) -> None:
@@ -270,15 +289,15 @@ class QbClient(ABC):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # -- for the transports ----------------------------------------------------------------------
+    # -- for subclasses ----------------------------------------------------------------------------
 
     @abstractmethod
     def _release(self) -> None:
-        """Release what is the transport's."""
+        """Release the transport's descriptors and mappings."""
 
     @abstractmethod
     def _remove_files(self) -> None:
-        """Remove what is for the client to remove."""
+        """Remove the files that the client is responsible for."""
 
     def _check_open(self) -> None:
         if self._closed:
@@ -287,7 +306,9 @@ class QbClient(ABC):
     def _check_size(self, pieces: Sequence[Buffer]) -> int:
         length = sum(map(len, pieces))
         if length > self.message_bytes_max:
-            raise UsageError(f"request of {length} bytes; at most {self.message_bytes_max}")
+            raise UsageError(
+                f"request too large: {length} bytes (maximum {self.message_bytes_max})"
+            )
         return length
 
     def _lost(self, what: str) -> ConnectionLost:
@@ -300,13 +321,13 @@ class QbClient(ABC):
         return bool(poll.poll(0))
 
     def _check_alive(self) -> None:
-        """ConnectionLost when the stream has hung up."""
+        """Raise ConnectionLost if the daemon has closed the setup socket."""
         if self._has_hung_up():
-            raise self._lost("the daemon went away")
+            raise self._lost("the daemon closed the connection")
 
 
 class ShmClient(QbClient):
-    """Over shared memory."""
+    """A libqb connection over shared-memory rings."""
 
     __slots__ = (
         "_announced",
@@ -320,7 +341,7 @@ class ShmClient(QbClient):
     )
 
     def __init__(self, stream: socket.socket, reply: qb.ConnectReply, server: Credentials) -> None:
-        """Open the rings; OSError or WireError when they are not as agreed."""
+        """Open the rings. Raises OSError or WireError if they do not match the handshake."""
         super().__init__(stream, reply, server)
         self._rings: list[Ring] = []
         try:
@@ -337,20 +358,20 @@ class ShmClient(QbClient):
         self._ring = EventRing(event)
         self._wakes: list[bytes] = []
         self._announced = 0
-        """Requests of which the daemon was told; like the ring of requests, only for who sends."""
+        """The number of requests announced to the daemon. Only the sending thread accesses it."""
         self._sent_counts: list[int] = []
 
     def fileno(self) -> int:
-        """The stream: a byte for each event."""
+        """Return the setup socket's descriptor, on which one byte arrives per event."""
         return self._stream.fileno()
 
     def liveness_fileno(self) -> int:
-        """The stream as well."""
+        """Return the setup socket's descriptor."""
         return self._stream.fileno()
 
     @property
     def flow_control(self) -> int:
-        """0, 1 or 2."""
+        """The flow control state, read from the header of the request ring."""
         self._check_open()
         try:
             return self._rings[0].load(FLOW_AT)
@@ -358,7 +379,7 @@ class ShmClient(QbClient):
             raise self._lost(str(reason)) from reason
 
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
-        """Send one request; False when the ring, or the stream for its byte, is full."""
+        """Send one request, or return False if the ring or the setup socket is full."""
         self._check_open()
         length = self._check_size(pieces)
         if not self.announce():
@@ -374,11 +395,11 @@ class ShmClient(QbClient):
 
     @property
     def sent(self) -> int:
-        """How many requests were sent."""
+        """The number of requests written to the ring."""
         return self._requests.committed
 
     def announce(self) -> bool:
-        """One byte for each request, when the stream has space."""
+        """Send one wake-up byte per unannounced request. Return False if the socket is full."""
         counts = self._sent_counts
         try:
             self._requests.settle()
@@ -395,7 +416,7 @@ class ShmClient(QbClient):
         return True
 
     def fetch(self) -> None:
-        """The events for which bytes have come."""
+        """Append the events for which a wake-up byte has arrived to `events`."""
         self._check_open()
         wakes, ring = self._wakes, self._ring
         try:
@@ -404,7 +425,7 @@ class ShmClient(QbClient):
             if wakes:
                 count = len(wakes[0])
                 if not count:
-                    raise self._lost("the daemon went away")
+                    raise self._lost("the daemon closed the connection")
                 ring.owed += count
                 wakes.clear()
             ring.fetch(self.events)
@@ -415,19 +436,19 @@ class ShmClient(QbClient):
 
     @property
     def has_more(self) -> bool:
-        """Whether there is something that the stream does not show."""
+        """Whether events are pending whose wake-up bytes have already been read."""
         return bool(self.events or self._wakes or self._ring.owed)
 
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
-        """The reply to the oldest request."""
+        """Wait on the response ring's semaphore and return the reply, or None on timeout."""
         self._check_open()
         self.announce()
         end = time.monotonic() + timeout_seconds
         while not self._semaphore.try_wait():
             if self._has_hung_up():
                 if self._semaphore.try_wait():
-                    break  # it answered, then it ended
-                raise self._lost("the daemon went away")
+                    break  # the daemon replied just before it disconnected
+                raise self._lost("the daemon closed the connection")
             left = end - time.monotonic()
             if left <= 0:
                 return None
@@ -444,11 +465,11 @@ class ShmClient(QbClient):
         self._rings.clear()
 
     def _remove_files(self) -> None:
-        """The daemon does."""
+        """Do nothing, because the daemon removes the ring files."""
 
 
 class SocketClient(QbClient):
-    """Over datagrams."""
+    """A libqb connection over Unix datagram sockets."""
 
     __slots__ = (
         "_control_fd",
@@ -461,7 +482,7 @@ class SocketClient(QbClient):
     )
 
     def __init__(self, stream: socket.socket, reply: qb.ConnectReply, server: Credentials) -> None:
-        """Connect to the daemon's names and bind ours; OSError when that fails."""
+        """Connect and bind the request and event sockets. Raises OSError on failure."""
         super().__init__(stream, reply, server)
         base = reply.response.decode()
         self._control_path = reply.request.decode()
@@ -474,7 +495,7 @@ class SocketClient(QbClient):
             for _ in range(2):
                 self._sockets.append(datagram_socket(reply.message_bytes_max))
             self._request, self._event = self._sockets
-            # Connected first: once they have names, nobody but the daemon can send to them.
+            # Connect before binding, so that only the daemon can ever send to these addresses.
             self._request.connect(abstract_address(f"{base}-request"))
             self._request.bind(abstract_address(f"{base}-response"))
             self._event.connect(abstract_address(f"{base}-event-tx"))
@@ -484,24 +505,24 @@ class SocketClient(QbClient):
             raise
 
     def fileno(self) -> int:
-        """The event socket; it does not show the end of the daemon, `liveness_fileno` does."""
+        """Return the event socket's descriptor, which does not report that the daemon has exited."""
         return self._event.fileno()
 
     def liveness_fileno(self) -> int:
-        """The stream."""
+        """Return the setup socket's descriptor."""
         return self._stream.fileno()
 
     @property
     def flow_control(self) -> int:
-        """0, 1 or 2."""
+        """The flow control state, read from the control file."""
         self._check_open()
         raw = os.pread(self._control_fd, CONTROL.size, 0)
         if len(raw) < CONTROL.size:
-            raise self._lost("control file is truncated")
+            raise self._lost("the libqb control file is truncated")
         return int.from_bytes(raw[CONTROL_FLOW_AT : CONTROL_FLOW_AT + 4], "little")
 
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
-        """Send one request; False when the socket is full."""
+        """Send one request, or return False if the socket is full."""
         self._check_open()
         self._check_size(pieces)
         if self._sent_counts:
@@ -519,11 +540,11 @@ class SocketClient(QbClient):
 
     @property
     def sent(self) -> int:
-        """How many requests were sent."""
+        """The number of request datagrams sent."""
         return self._sent + len(self._sent_counts)
 
     def fetch(self) -> None:
-        """The datagrams that have come."""
+        """Append the available event datagrams to `events`."""
         self._check_open()
         try:
             for _ in range(_EVENTS_PER_READ_MAX[0]):
@@ -535,7 +556,7 @@ class SocketClient(QbClient):
             raise self._lost(str(reason)) from reason
 
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
-        """The reply to the oldest request."""
+        """Return the next reply datagram, or None on timeout."""
         self._check_open()
         reply = self._receive(self._request)
         if reply is None and timeout_seconds > 0:

@@ -1,9 +1,9 @@
-"""Receive buffer: the bytes of a stream from the moment they come until their frame is whole.
+"""A reusable buffer that splits the data from `recv_into` into length-prefixed frames.
 
-Interface:   frames (wire.stream_protocol), as views that hold until more is read.
-Invariants:  nothing is allocated for a read; the beginning of a frame is moved once at most, and
-             once more when the frame is larger than any before it.
-Must not:    reads by itself: the driver fills `space` and says how much came.
+The driver reads into `space` and reports the byte count to `add`. Frames are views that remain
+valid until the next read, and a read allocates no buffer. A partial frame is moved at most once,
+plus once more if the buffer has to grow. Decision record 0015 explains why clients use this class
+instead of `FrameDecoder`.
 """
 
 from typing import Final
@@ -12,17 +12,17 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire import stream_protocol
 
 SMALL_BYTES: Final = 16 * 1024
-"""Space of a connection on which little comes."""
+"""The initial buffer size, which is enough for a quiet connection."""
 USUAL_BYTES: Final = 256 * 1024
-"""Space of a connection on which much comes: as much as a socket holds."""
+"""The buffer size of a busy connection, roughly the capacity of a socket."""
 _SHORT_BYTES: Final = 4 * 1024
-"""The beginning of a frame that is moved at once: cheaper than reading into a corner."""
+"""Partial frames shorter than this are always moved to the front, to allow a large read."""
 _CALM_READS_MAX: Final = 64
-"""Reads without a large frame after which the space for large frames is given back."""
+"""The number of reads without a large frame after which an enlarged buffer shrinks again."""
 
 
 class ReceiveBuffer:
-    """Space for what comes; frames out of what came."""
+    """A receive buffer that grows and shrinks with the size of the frames."""
 
     __slots__ = ("_calm", "_end", "_start", "_view", "frames")
 
@@ -31,15 +31,15 @@ class ReceiveBuffer:
         self._start = self._end = 0
         self._calm = 0
         self.frames: list[memoryview] = []
-        """The frames that `add` found whole."""
+        """The complete frames found by the last call of `add`."""
 
     @property
     def capacity_bytes(self) -> int:
-        """How much is kept for reading, used or not."""
+        """The allocated size of the buffer."""
         return len(self._view)
 
     def space(self) -> memoryview:
-        """Where the next bytes go, never empty; frames that were given before are gone."""
+        """Return a non-empty buffer for the next read. This invalidates all earlier frames."""
         start, end, size = self._start, self._end, len(self._view)
         if start == end and size == USUAL_BYTES:
             self._start = self._end = 0
@@ -58,16 +58,20 @@ class ReceiveBuffer:
         return self._view[self._end :]
 
     def add(self, counts: list[int]) -> None:
-        """So many bytes came into the space: finds the whole frames, clears `counts`; WireError."""
+        """Account for a read of `counts[0]` bytes, update `frames` and clear `counts`.
+
+        Raises:
+            WireError: If a frame's length is out of bounds.
+        """
         end = self._end + counts[0]
         frames, used = stream_protocol.split_frames(self._view[self._start : end])
         start = self._start + used
-        # One step (see client.core): whoever interrupts this finds all of it done, or nothing.
+        # One atomic step with respect to signal handlers; see unisono._client.core.
         self.frames, self._start, self._end = frames, start, end
         counts.clear()
 
     def _is_calm(self, need: int) -> bool:
-        """Whether no frame has needed the large space for a while."""
+        """Count this read, and return True if no recent frame has needed the enlarged buffer."""
         is_large = need > USUAL_BYTES
         self._calm = 0 if is_large else self._calm + 1
         return self._calm > _CALM_READS_MAX

@@ -1,8 +1,7 @@
-"""Request: one question of an operator's to the local daemon, and what it says until the end.
+"""One-shot administrative requests to the local daemon over the stream protocol.
 
-Interface:   HELLO and one frame (wire.stream_protocol), over a connection of its own.
-Invariants:  a daemon whose ring forms is waited for; every wait ends, and who waits for long
-             is told for whom.
+Each request uses its own blocking connection. If the daemon is still forming its ring, the request
+waits for it. Every wait has a timeout, and a callback reports what a long wait is for.
 """
 
 import socket
@@ -28,16 +27,16 @@ from unisono._client.sync.retry import is_try_again, retry
 from unisono._linux.credentials import peer_credentials
 
 REQUEST: Final = 1
-"""The number of the question, which is the only one."""
+"""The request ID. It is constant because each connection carries a single request."""
 _RECEIVE_BYTES: Final = 64 * 1024
 _RETRY_SECONDS: Final = 0.05
 _GRACE_SECONDS: Final = 15.0
-"""Waited for the daemon's own end of waiting, and before that for its greeting."""
+"""The timeout for the handshake, and the margin added to the daemon's own timeout."""
 _PATIENCE_SECONDS: Final = 3.0
-"""Until who waits is told for whom."""
+"""How long to wait before reporting what the request is waiting for."""
 _HANGS: Final = (
-    "The daemon (process {}) runs and does not answer. Look into its log; if it stays so, restart "
-    "it: the other nodes go on meanwhile"
+    "The daemon (process {}) is running but not responding. Check its log, and restart it if the "
+    "problem persists; the other nodes will keep running"
 )
 Tell: TypeAlias = Callable[[str], object]
 
@@ -49,10 +48,18 @@ def call(
     seconds: float,
     tell: Tell = lambda _text: None,
 ) -> Iterator[stream_protocol.Progress | stream_protocol.Answer]:
-    """Progress, then the answer to a frame with the number REQUEST.
+    """Send a request, and yield the progress reports followed by the final response.
 
-    `seconds` is how long the daemon may wait for others; `tell` hears for whom we wait.
-    ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT.
+    Args:
+        directory: The instance directory, or None for the system-wide daemon.
+        request: The encoded request frame, which must use `REQUEST_ID`.
+        seconds: How long the daemon may wait for other nodes.
+        on_wait: Called during a long wait with a description of what is being waited for.
+
+    Raises:
+        ConnectionLost: If the daemon is not running or disconnects.
+        ClusterTimeout: If the daemon does not respond in time.
+        ClusterError: With code ACCESS, SECURITY or VERSION, if the handshake fails.
     """
     with _greeted(directory, time.monotonic() + _GRACE_SECONDS, tell) as stream:
         stream.sendall(question)
@@ -69,7 +76,7 @@ def call(
 
 
 def _greeted(directory: Path | None, deadline: float, tell: Tell) -> socket.socket:
-    """A connection that the daemon has accepted; waits while its ring forms."""
+    """Connect and complete the handshake, retrying while the daemon is forming its ring."""
     attempt = partial(_greet, directory, deadline, tell)
     try:
         return retry(attempt, is_try_again, min(time.monotonic() + _PATIENCE_SECONDS, deadline))
@@ -94,7 +101,7 @@ def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket
             case stream_protocol.Reply(_, error):
                 raise error_from_code(cs_error(error))
             case other:
-                raise WireError(f"the daemon greets with {other}")
+                raise WireError(f"unexpected handshake response {other}: expected WELCOME")
     except ClusterTimeout:
         stream.close()
         raise ClusterTimeout(_HANGS.format(pid)) from None
@@ -110,7 +117,7 @@ def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket
 def _frames(
     stream: socket.socket, deadline: float, tell: Callable[[], object]
 ) -> Iterator[memoryview]:
-    """Frames as they come; `tell` is called if none comes for long. ConnectionLost, TIMEOUT."""
+    """Yield frames as they arrive until `deadline`, and call `on_wait` once if that is slow."""
     decoder = FrameDecoder()
     patience = min(time.monotonic() + _PATIENCE_SECONDS, deadline)
     while True:

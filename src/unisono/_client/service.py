@@ -1,8 +1,7 @@
-"""One request after the other to a libqb service of the daemon, which may be a stock Corosync.
+"""Blocking request-response access to the libqb services of unisonod or Corosync.
 
-Interface:   `Service("cmap")`, in `with`: `call`, `read`, `await_event`; all raise ClusterError.
-Corosync:    libqb lib/ipcc.c as the tools of Corosync use it.
-Invariants:  a reply that says no is an exception: no caller can take it for an answer.
+This is how Corosync's command-line tools use libqb's lib/ipcc.c. Except in `Service.call`, an error
+reply raises an exception, so that callers cannot mistake it for a result.
 """
 
 import select
@@ -27,13 +26,13 @@ from unisono._linux.qb.endpoint import default_endpoint, instance_endpoint
 
 CALL_SECONDS_MAX: Final = 30.0
 VOTE_SECONDS_MAX: Final = 600.0
-"""For what other programs and nodes have to agree to (ours; libqb waits for ever)."""
+"""The timeout for requests that other processes must approve. libqb waits indefinitely."""
 PAUSE_SECONDS: Final = 1.0
 Answer = TypeVar("Answer")
 
 
 class ServiceError(ClusterError):
-    """The daemon said no, with a number that may be newer than our table."""
+    """An error reply from the daemon. `number` preserves codes that CsError does not define."""
 
     def __init__(self, number: int) -> None:
         known = number in CsError.__members__.values()
@@ -42,26 +41,26 @@ class ServiceError(ClusterError):
 
 
 def error_name(error: ClusterError) -> str:
-    """The name that C programs know: `CS_ERR_NOT_EXIST`."""
+    """Return the C name of an error's code, such as `CS_ERR_NOT_EXIST`."""
     number = error_number(error)
     is_known = number == error.code
     return f"CS_ERR_{error.code.name}" if is_known else f"CS_ERR_{number}"
 
 
 def error_number(error: ClusterError) -> int:
-    """The cs_error_t."""
+    """Return an error's code as the cs_error_t number that the daemon sent."""
     return error.number if isinstance(error, ServiceError) else int(error.code)
 
 
 def check(number: int) -> None:
-    """ServiceError unless this cs_error_t is OK."""
+    """Raise ServiceError unless `number` is CS_OK."""
     if number != CsError.OK:
         raise ServiceError(number)
 
 
 @contextmanager
 def naming(text: str) -> Iterator[None]:
-    """Turn the daemon's refusal of what is done inside into a line: this text, the error's name."""
+    """Convert a ClusterError into a UsageError that reads `text` followed by the code's C name."""
     try:
         yield
     except ClusterError as error:
@@ -69,7 +68,7 @@ def naming(text: str) -> Iterator[None]:
 
 
 def insist(act: Callable[[], Answer], attempts: int) -> Answer:
-    """What `act` returns; while the daemon says TRY_AGAIN, once a second, so many times."""
+    """Call `operation` up to `attempts` times, one second apart, while it fails with TRY_AGAIN."""
     retries = iter(range(1, attempts))
     return retry(
         act,
@@ -80,10 +79,10 @@ def insist(act: Callable[[], Answer], attempts: int) -> Answer:
 
 
 class Service:
-    """A connection to the service of this name: cmap, cfg, cpg, quorum or votequorum."""
+    """A connection to one libqb service: cmap, cfg, cpg, quorum or votequorum."""
 
     def __init__(self, name: str, instance: str | None = None) -> None:
-        """Connect to the daemon of `instance`, or as UNISONO_INSTANCE says. ClusterError."""
+        """Connect to the service `name`. The instance defaults to `$UNISONO_INSTANCE`."""
         directory = find_instance(instance)
         endpoint = instance_endpoint(directory, name) if directory else default_endpoint(name)
         self._client = connect(endpoint)
@@ -95,38 +94,38 @@ class Service:
         self.close()
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._client.close()
 
     def fileno(self) -> int:
-        """Readable when an event may be there."""
+        """Return the descriptor to poll for events."""
         return self._client.fileno()
 
     def descriptors(self) -> list[int]:
-        """Readable when an event may be there, or the daemon has gone."""
+        """Return the descriptors to poll for events and for the daemon's exit."""
         return [self._client.fileno(), self._client.liveness_fileno()]
 
     def call(self, request: bytes, seconds: float = CALL_SECONDS_MAX) -> memoryview:
-        """The reply, whatever it says."""
+        """Send a request and return the raw reply, without checking its error code."""
         return memoryview(self._client.call(request, seconds))
 
     def order(self, request: bytes, seconds: float = CALL_SECONDS_MAX) -> None:
-        """A request whose reply only says whether it was done. ServiceError."""
+        """Send a request whose reply is only a status. Raises ServiceError if it fails."""
         check(self._decoded(qb.decode_status, self.call(request, seconds)))
 
     def ask(self, request: bytes, decode: Callable[[memoryview], tuple[int, Answer]]) -> Answer:
-        """The answer that `decode` finds in the reply beside its cs_error_t. ServiceError."""
+        """Send a request and return the decoded result. Raises ServiceError if it fails."""
         error, answer = self._decoded(decode, self.call(request))
         check(error)
         return answer
 
     def read_event(self) -> memoryview | None:
-        """The next event, or None; never waits."""
+        """Return the next event, or None if none is available."""
         event = self._client.read_event()
         return None if event is None else memoryview(event)
 
     def await_event(self, seconds: float = CALL_SECONDS_MAX) -> memoryview:
-        """The next event, however long it takes with `seconds` infinite. ClusterError TIMEOUT."""
+        """Wait for the next event, or raise ClusterTimeout after `seconds`, which may be infinite."""
         end = time.monotonic() + seconds
         while (event := self.read_event()) is None:
             left = end - time.monotonic()
@@ -142,4 +141,4 @@ class Service:
         try:
             return decode(reply)
         except WireError as reason:
-            raise ConnectionLost(f"the daemon's reply is damaged: {reason}") from reason
+            raise ConnectionLost(f"malformed reply from the daemon: {reason}") from reason

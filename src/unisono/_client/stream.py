@@ -1,8 +1,7 @@
-"""The stream protocol, client side: batches of messages to our own daemon.
+"""The sans-I/O client of the stream protocol, which sends messages to unisonod in batches.
 
-Interface:   the stream protocol, client side (wire.stream_protocol).
-See also:    our daemon.
-Invariants:  a batch is closed before it grows beyond 32 kB; a larger message is its own batch.
+A batch is closed before it would exceed 32 kB, and a larger message forms a batch of its own.
+`unisono._base.wire.stream_protocol` defines the format.
 """
 
 from bisect import bisect_right
@@ -27,18 +26,18 @@ from unisono._client.core import Added, Core, Entry, State, as_bytes, too_big
 from unisono._client.receive_buffer import ReceiveBuffer
 
 _SPACE: Final = BATCH_BYTES_MAX - HEADER_BYTES
-"""Bytes of a batch for payloads and their end offsets."""
+"""The space in a batch for payloads and their end offsets."""
 _BUFFERED: Final = Added.BUFFERED
 _MANY_MAX: Final = 8_192
-"""Messages looked at in one step of `add_many`."""
+"""The maximum number of messages that one call of `add_many` considers."""
 _PIECES_MAX: Final = 256
-"""Pieces of one gathering write (ours; IOV_MAX is 1024)."""
+"""The maximum number of buffers per `sendmsg` call. IOV_MAX is 1024."""
 _COPY_BYTES_MAX: Final = 4_096
-"""What is shorter is copied behind its header; what is not is a piece of its own."""
+"""Payloads shorter than this are concatenated with their header; longer ones are not copied."""
 
 
 class StreamCore(Core):
-    """A connection to our daemon."""
+    """The state of a stream-protocol connection. It implements `SocketCore`."""
 
     __slots__ = (
         "_append",
@@ -58,44 +57,42 @@ class StreamCore(Core):
     def __init__(self) -> None:
         super().__init__()
         self.unsent_bytes = 0
-        """Bytes that are to be sent, without the batch at hand."""
+        """The number of bytes ready to be sent, excluding the open batch."""
         self.sent_counts: list[int] = []
-        """What `sendmsg` said, for drivers that may be interrupted; then they call `sent`."""
+        """Results of `sendmsg` that `sent` has yet to process."""
         self.received_counts: list[int] = []
-        """What `recv_into` said, likewise; then they call `received`."""
+        """Results of `recv_into` that `received` has yet to process."""
         self._output: deque[Buffer] = deque()
         self._start = 0
-        """Where the unsent part of the first piece begins."""
+        """The offset of the unsent part within the first output buffer."""
         self._gone = 0
-        """Bytes that were sent and are still to be taken off the output."""
+        """The number of bytes that have been sent but not yet removed from the output."""
         self._pending: list[bytes] = []
         self._append = self._pending.append
         self._space = -1
-        """Bytes for the next payload in the batch at hand; negative: no batch is open."""
+        """The largest payload that fits in the open batch. Negative if no batch is open."""
         self._safe = False
         self._intake = ReceiveBuffer()
         self.space = self._intake.space
-        """Where the driver puts the next bytes that come; then it calls `received`.
-
-        Not while `has_frames`: `received` has to handle those first.
+        """Returns the buffer for the next read. It must not be called while `has_frames` is true.
         """
 
-    # -- out ---------------------------------------------------------------------------------------
+    # -- sending -----------------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """Finish the batch at hand: it is to be sent, too."""
+        """Close the open batch, if any, and add it to the output."""
         if self._pending:
             self._close_batch()
 
     def output(self) -> list[Buffer]:
-        """The next pieces to be sent; the driver says by `sent` how far it came."""
+        """Return the next buffers to send. The driver reports its progress with `sent`."""
         pieces = list(islice(self._output, _PIECES_MAX))
         if self._start:
             pieces[0] = memoryview(pieces[0])[self._start :]
         return pieces
 
     def sent(self, count: int = 0) -> None:
-        """The first `count` bytes of `output` are gone, and what `sent_counts` says."""
+        """Discard `count` bytes of output, in addition to those recorded in `sent_counts`."""
         counts, output = self.sent_counts, self._output
         self._gone += count
         while counts:
@@ -114,7 +111,7 @@ class StreamCore(Core):
                 output.popleft()
 
     def greet(self) -> None:
-        """HELLO."""
+        """Queue a HELLO frame."""
         self._put_out(stream_protocol.encode_hello())
 
     def _put_out(self, frame: Buffer) -> None:
@@ -130,8 +127,8 @@ class StreamCore(Core):
         self._put_out(stream_protocol.encode_leave())
 
     def add(self, data: Buffer, safe: bool = False) -> Added:
-        """Queue one message."""
-        # The hot path of the library: `_space` is negative unless a batch is open and we joined.
+        """Queue one message, appending it to the open batch if it fits."""
+        # Hot path. No state check is needed: `_space` is negative unless the group is joined.
         if safe is self._safe and type(data) is bytes:
             space = self._space - len(data)
             if space >= 0:
@@ -141,7 +138,7 @@ class StreamCore(Core):
         return self._open_batch(as_bytes(data), safe)
 
     def _open_batch(self, data: bytes, safe: bool) -> Added:
-        """Queue a message that does not go into the batch at hand."""
+        """Start a new batch with a message that cannot be appended to the open one."""
         if self.state is not State.JOINED:
             self._check_joined()
         if len(data) > MESSAGE_BYTES_MAX:
@@ -159,7 +156,10 @@ class StreamCore(Core):
         return Added.FULL
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
-        """Queue messages up to the bound of what may be unsent; nothing if one is too big."""
+        """Queue messages from index `start` until the buffer is full, and return the next index.
+
+        The sizes are checked first, so this call queues nothing if it raises TOO_BIG.
+        """
         self._check_joined()
         some = payloads[start : start + _MANY_MAX]
         plain = set(map(type, some)) == {bytes}
@@ -173,7 +173,7 @@ class StreamCore(Core):
         space = self._space + WORD_BYTES if self._pending else _SPACE
         total = sum(sizes) + WORD_BYTES * len(sizes)
         if 0 < total <= space and self.unsent_bytes < CLIENT_UNSENT_BYTES_MAX:
-            # All in the batch at hand, as most lists are: no need to know where each one ends.
+            # Common case: everything fits in the open batch, so no running totals are needed.
             self._pending += messages
             self._space = space - total - WORD_BYTES
             return start + len(messages)
@@ -193,7 +193,7 @@ class StreamCore(Core):
         return start + taken
 
     def fail(self, reason: str) -> None:
-        """The connection ended."""
+        """Mark the connection as lost, and disable the fast path in `add`."""
         super().fail(reason)
         self._space = -1
 
@@ -209,7 +209,7 @@ class StreamCore(Core):
         head = stream_protocol.send_header(len(start) + len(payloads), safe=self._safe) + start
         length, count = len(head) + len(payloads), len(pending)
         frame: tuple[Buffer, ...]
-        # A view is the second piece of its frame: so one finds where frames begin.
+        # Only the second buffer of a frame is a memoryview; `_take_unsent` relies on this.
         if len(payloads) < _COPY_BYTES_MAX:
             frame = (head + payloads,)
         else:
@@ -224,10 +224,10 @@ class StreamCore(Core):
         return self.commits.sent + len(self._pending)
 
     def _take_unsent(self, before: Core) -> None:
-        assert isinstance(before, StreamCore), "a connection speaks as the one before it did"
+        assert isinstance(before, StreamCore), "the protocol must not change on reconnect"
         before.sent()
         before.finish()
-        # Of a frame that is gone in part, the rest is forgotten.
+        # Drop the remainder of a partly sent frame.
         pieces = islice(before._output, 1 if before._start else 0, None)
         whole = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
         for frame in stream_protocol.split_frames(memoryview(whole))[0]:
@@ -238,33 +238,37 @@ class StreamCore(Core):
                 before.commits.sent -= count_batch(sent.batch)
 
     def ask_status(self) -> int:
-        """QUERY 1: JSON."""
+        """Queue a status query, whose response is JSON, and return its request ID."""
         question = self._question()
         self._put_out(stream_protocol.encode_query(question, stream_protocol.What.STATUS))
         return question
 
     def ask_members(self, name: bytes) -> int:
-        """QUERY 2."""
+        """Queue a query for a group's members and return its request ID."""
         question = self._question()
         self._put_out(stream_protocol.encode_query(question, stream_protocol.What.MEMBERS, name))
         return question
 
     def read_members(self, body: bytes) -> tuple[Member, ...]:
-        """The members in the body of a VIEW."""
+        """Decode the response to a membership query, which has the body of a VIEW frame."""
         view = stream_protocol.decode_view_body(memoryview(body))
         return tuple(self._member(entry.node_id, entry.pid) for entry in view.members)
 
-    # -- in ----------------------------------------------------------------------------------------
+    # -- receiving ---------------------------------------------------------------------------------
 
     @property
     def has_frames(self) -> bool:
-        """Whether an interrupted `received` has left something to do."""
+        """Whether an interrupted `received` has to be called again before the next read."""
         return bool(self.received_counts or self._intake.frames)
 
     def received(self, count: int = 0) -> bool:
-        """`count` bytes came into `space`, or what `received_counts` says; WireError.
+        """Process the bytes that were read into `space`, and return True if a frame was complete.
 
-        Whether they made anything happen.
+        Args:
+            count: The number of bytes read, or 0 to take it from `received_counts`.
+
+        Raises:
+            WireError: If a frame is malformed.
         """
         intake = self._intake
         if count:
@@ -292,7 +296,7 @@ class StreamCore(Core):
         match event:
             case stream_protocol.Batch(
                 node_id, pid, batch, transitional
-            ):  # by `split_batch`, as a rule
+            ):  # normally handled by `split_batch`
                 self._on_batch(node_id, pid, batch, transitional)
             case stream_protocol.View(members, joined, left, quorate):
                 parts = ([Entry(*entry) for entry in part] for part in (members, joined, left))
@@ -304,7 +308,7 @@ class StreamCore(Core):
             case stream_protocol.Answer(question, error, body):
                 self._on_answer(question, error, bytes(body))
             case stream_protocol.Progress():
-                pass  # of a question that this core never asks
+                pass  # this core sends no request that reports progress
             case stream_protocol.Welcome(version, node_id, pid, _):
                 if version == stream_protocol.VERSION:
                     self._on_greeted(node_id, pid)

@@ -1,10 +1,9 @@
-"""The asyncio API: `connect`, nodes and groups for programs with an event loop.
+"""The asyncio client: `connect`, `Node` and `Group`.
 
-Interface:   with the local daemon, through the client core.
-Corosync:    corosync lib/cpg.c for programs that dispatch themselves.
-Invariants:  waiting is the only thing an `await` adds: state changes happen in the core.
-Must not:    starts a task or a thread that outlives the call (a libqb connect borrows one).
-See:         `session`, `group` and `node` are the source of `unisono.blocking`.
+All protocol state lives in the sans-I/O cores; this package adds I/O and waiting. Process groups
+start no task or thread that outlives a call, although the libqb handshake briefly uses a thread.
+tools/generate_blocking.py generates the blocking client from `retry`, `session`, `group` and
+`node`.
 """
 
 from unisono._client.aio.group import Group

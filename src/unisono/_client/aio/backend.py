@@ -1,8 +1,8 @@
-"""asyncio under the shared source: connections, lock, sleep and clock.
+"""The asyncio primitives and connections on which `session`, `group` and `node` are built.
 
-Invariants:  a reader that does not read stops the socket, not the memory; nothing is polled but
-             libqb's replies, for which there is nothing to wait on; the loop's clock is the clock.
-See:         `unisono._client.sync.backend` offers the same names to the generated twin.
+`unisono._client.sync.backend` provides the same names to the generated blocking client. If the
+application stops reading, the connection stops reading its socket, so memory use is bounded. Only
+libqb's replies and send space are polled, because no descriptor signals them.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ _T = TypeVar("_T")
 _EVENTS_PER_TURN_MAX: Final = 256
 _PAUSE_SECONDS_MIN: Final = 0.0002
 _PAUSE_SECONDS_MAX: Final = 0.01
-"""libqb wakes nobody for a reply, nor for space to send: one looks at growing intervals."""
+"""The bounds of the exponential back-off used to poll libqb for replies and send space."""
 
 
 class QbConnection:
-    """libqb's CPG service, read when its descriptor says so."""
+    """An asyncio connection to the libqb CPG service."""
 
     __slots__ = (
         "__weakref__",
@@ -90,26 +90,31 @@ class QbConnection:
             )
 
     def disown(self) -> None:
-        """This process was forked: the loop and what it watches are its parent's."""
+        """Release the descriptors in a forked child without touching the parent's event loop."""
         self.core.disown()
         self._descriptors = ()
         self._client.disown()
 
-    # -- for the session ---------------------------------------------------------------------------
+    # -- interface ---------------------------------------------------------------------------------
 
     def order(self, do: Callable[[], _T], _deadline: float | None = None) -> _T:
-        """Let the core queue something; alone with it where there are threads."""
+        """Call `operation`, which may modify the core. Under asyncio this needs no lock."""
         return do()
 
     def flush_soon(self) -> bool:
-        """Send at the end of this turn of the loop; what finds no space, a little later."""
+        """Schedule a send for the next event-loop iteration. Always return True."""
         if not self._due:
             self._due = True
             self._waiters.loop.call_soon(self._send_some)
         return True
 
     async def flush(self, deadline: float | None = None) -> None:
-        """Send everything, and wait for the replies to what has one. ConnectionLost, TIMEOUT."""
+        """Send all queued requests and wait for their replies.
+
+        Raises:
+            ClusterTimeout: If `deadline` passes, or the application has stopped reading.
+            ConnectionLost: If the connection has ended.
+        """
         pause, taken, start = _PAUSE_SECONDS_MIN, self.core.taken_bytes, now()
         try:
             async with self._sending:
@@ -124,18 +129,18 @@ class QbConnection:
                     await sleep(pause)
                     pause = min(pause * 2, _PAUSE_SECONDS_MAX)
         finally:
-            # Also what the daemon has not been told of yet.
+            # Some requests may still have to be announced to the daemon.
             self.flush_soon()
         self.core.check()
 
     async def progress(self, seen: int, deadline: float | None) -> None:
-        """Until the core's version differs from `seen`, or perhaps earlier."""
+        """Wait until the core's version may differ from `seen`, or raise ClusterTimeout."""
         self.resume()
         if self.core.version == seen:
             await self._waiters.wait(deadline)
 
     async def settle(self, commit: Commit) -> None:
-        """Until it is known what became of the message; ClusterError TIMEOUT if nobody reads."""
+        """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
@@ -144,7 +149,7 @@ class QbConnection:
                 self.core.check_read(taken, CLIENT_UNREAD_SECONDS_MAX)
 
     def close(self) -> None:
-        """End the connection."""
+        """Send what can be sent without waiting, then close the connection."""
         if not self._sending.locked():
             self._send_some()
         self._end("closed")
@@ -152,7 +157,7 @@ class QbConnection:
     # -- sending -----------------------------------------------------------------------------------
 
     def _send_some(self) -> None:
-        """Send what has no reply, as long as there is space and nobody else sends."""
+        """Send requests that need no reply while there is space, unless `flush` is running."""
         self._due = False
         if self._sending.locked() or self.core.state is State.LOST:
             return
@@ -171,7 +176,7 @@ class QbConnection:
         self._waiters.loop.call_later(_PAUSE_SECONDS_MAX, self._send_some)
 
     def _step(self) -> bool:
-        """One step with the front of the output; False when there is nothing to do but wait."""
+        """Send the first request or read its reply. Return False if the caller has to wait."""
         try:
             if not self._answering:
                 return self._send_front()
@@ -213,14 +218,14 @@ class QbConnection:
                     break
                 events.append(event)
             else:
-                # The connection may hold more than its descriptor shows.
+                # More events may be buffered even if the descriptor is no longer readable.
                 self._waiters.loop.call_soon(self._on_readable)
         except ConnectionLost as reason:
             ended = str(reason)
         try:
             self.core.receive(events)
         except WireError as reason:
-            ended = f"the daemon broke the protocol: {reason}"
+            ended = f"the daemon violated the protocol: {reason}"
         if ended:
             self._end(ended)
         elif self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX:
@@ -229,7 +234,7 @@ class QbConnection:
 
     def _on_hang_up(self) -> None:
         self._on_readable()
-        self._end("the daemon went away")
+        self._end("the daemon closed the connection")
 
     def _pause(self, pause: bool) -> None:
         if self.core.state is State.LOST:
@@ -242,7 +247,7 @@ class QbConnection:
             self._waiters.loop.add_reader(self._descriptors[0], call, self._reference, do)
 
     def resume(self) -> None:
-        """Read the socket again if enough of the inbox was taken."""
+        """Resume reading if the application has consumed enough of the inbox."""
         if self._paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
             self._pause(False)
             self._on_readable()
@@ -250,7 +255,7 @@ class QbConnection:
     def _end(self, reason: str) -> None:
         self.core.fail(reason)
         self._waiters.wake()
-        # Nothing else runs between the end of the client and this: no number is taken again yet.
+        # Unregister and close without yielding, so that no descriptor number is reused in between.
         for descriptor in self._descriptors:
             self._waiters.loop.remove_reader(descriptor)
         self._descriptors = ()
@@ -261,11 +266,11 @@ Connection: TypeAlias = StreamConnection | QbConnection
 opener: Final[ContextVar[Callable[[Endpoint], Awaitable[Connection]] | None]] = ContextVar(
     "unisono_opener", default=None
 )
-"""Connects instead of the kernel, where daemons are simulated; ConnectionLost as from a socket."""
+"""A replacement for the socket connect, which the simulator sets. It may raise ConnectionLost."""
 
 
 async def open_stream(endpoint: Endpoint) -> Connection:
-    """Connect to our daemon's stream protocol. Errors of `connect_stream`."""
+    """Open a stream-protocol connection. The exceptions are those of `connect_stream`."""
     connect = opener.get()
     if connect is not None:
         return await connect(endpoint)
@@ -273,7 +278,7 @@ async def open_stream(endpoint: Endpoint) -> Connection:
 
 
 async def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
-    """Connect to the CPG service. libqb's handshake blocks, so a thread does it and ends."""
+    """Open a libqb CPG connection. The handshake blocks, so it runs in a temporary thread."""
     connect = opener.get()
     if connect is not None:
         return await connect(endpoint)
@@ -289,7 +294,7 @@ async def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
 
 
 def _discard(attempt: Future[qb_client.QbClient]) -> None:
-    """Nobody wants the connection any more."""
+    """Close the connection that a cancelled `open_qb` has produced."""
     if not attempt.cancelled():
         with suppress(Exception):
             attempt.result().close()

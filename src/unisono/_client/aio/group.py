@@ -1,4 +1,4 @@
-"""A process group: join it, send to it, receive from it in the agreed order."""
+"""Process groups: joining, sending, and receiving events in total order."""
 
 from __future__ import annotations
 
@@ -48,10 +48,14 @@ _PATIENCE: Final = frozenset(
         CsError.NO_RESOURCES,
     }
 )
-"""What a rejoin lives through: the daemon is away, busy, forming its ring, or forgetting us yet."""
+"""Errors after which a rejoin is retried.
+
+They occur while the daemon is down, busy or forming its ring, or has not yet removed the old
+membership of this process.
+"""
 _BUFFERED: Final = Added.BUFFERED
 _BACK_OFF_SECONDS_MAX: Final = 0.5
-"""One attempt in five may fail while a daemon starts: no thread shall be silent for seconds."""
+"""The longest pause between attempts to rejoin. It is short so that a restart is noticed soon."""
 
 
 _PROBE_NUMBERS: Final = count(1)
@@ -69,11 +73,26 @@ class GroupOwner(Protocol):
 
 
 class Group:
-    """A closed process group; made by `Node.group`, joined by `async with` or `join`.
+    """A closed process group whose members all receive the same messages in the same order.
 
-    Several tasks may send; one should receive. Receive while you send: unread events are buffered
-    up to a limit, and beyond it the daemon and finally all senders of the group have to wait. A
-    `send` that waits only because its own program does not receive ends with TIMEOUT.
+    Create a group with `Node.group`, and join it with `async with` or `join`. Iterating over it
+    yields `Message`, `View`, `Ring` and `Gap` events.
+
+    Several tasks may send concurrently, but only one should receive. Keep receiving while you send:
+    once 4 MiB of events are unread, back-pressure stalls the daemon and eventually every sender in
+    the group. A send that has been stalled for 30 seconds by this process's own unread events
+    raises `ClusterTimeout`.
+
+    This class is not thread-safe. Use it only from the event loop that joined the group.
+
+    Example:
+        >>> async with node.group("orders") as group:
+        ...     await group.send(b"hello")
+        ...     async for event in group:
+        ...         if isinstance(event, unisono.Message):
+        ...             break
+        >>> event.data
+        b'hello'
     """
 
     __slots__ = (
@@ -98,7 +117,7 @@ class Group:
         self._add: Callable[[Buffer, bool], Added] = _refuse
         self._me: Member | None = None
         self._unread: deque[Iterator[Message]] = deque()
-        """What is left of batches that are read one by one; with several readers, of several."""
+        """Iterators over partly consumed batches. There can be one per concurrent reader."""
         self._recovering = Lock()
         self._rounds: Rounds | None = None
         self._on_lost: Callable[[], object] = lambda: None  # only with an event loop
@@ -115,21 +134,38 @@ class Group:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        # A daemon that is gone, or too busy to answer, takes us out of the group by itself.
+        # A daemon that is gone or unresponsive removes this member once it sees the disconnect.
         with suppress(ConnectionLost, ClusterTimeout):
             await self.leave()
 
     async def join(self) -> None:
-        """Join; done when the view that contains this process has arrived (and waits to be read).
+        """Join the group, and wait for the first view that includes this process.
 
-        ClusterError EXIST (this process is in the group already), NAME_TOO_LONG, ACCESS, TIMEOUT.
+        That view remains queued as an event.
+
+        If the task is cancelled, the connection is closed and the group is not joined.
+
+        Raises:
+            ClusterError: With code EXIST if this process is already a member, NAME_TOO_LONG if the
+                name exceeds 128 bytes, or ACCESS if the daemon denies access.
+            ClusterTimeout: If the node's timeout expires.
+            ConnectionLost: If the daemon is not running.
+            UsageError: If this object has already joined.
         """
         if self._connection is not None:
-            raise UsageError("joined already")
+            raise UsageError(f"group {self._name!r} is already joined")
         self._use(await self._enter(now() + self._node._timeout))
 
     async def leave(self) -> None:
-        """Leave; done when the group has seen it. Unread events are discarded, iteration ends."""
+        """Leave the group, and wait for the view that confirms it.
+
+        Unread events are discarded and iteration ends. The connection is closed even if an
+        exception is raised. This does nothing if the group is not joined.
+
+        Raises:
+            ClusterTimeout: If the node's timeout expires.
+            ConnectionLost: If the daemon is lost in the meantime.
+        """
         connection = self._connection
         if connection is None:
             return
@@ -144,7 +180,7 @@ class Group:
             self.close()
 
     def close(self) -> None:
-        """Close the connection at once: the other members see this process as ended."""
+        """Disconnect immediately, without leaving. The other members see `Reason.PROCDOWN`."""
         connection, self._connection = self._connection, None
         self._add = _refuse
         self._unread.clear()
@@ -157,35 +193,46 @@ class Group:
 
     @property
     def name(self) -> bytes:
-        """The group's name."""
+        """The name of the group."""
         return self._name
 
     @property
     def me(self) -> Member:
-        """This process as the group knows it; UsageError before the first join."""
+        """This process's identity in the group. Raises `UsageError` before the first join."""
         if self._me is None:
-            raise UsageError("join the group first")
+            raise UsageError("the member identity is not known until the group has been joined")
         return self._me
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members as of the last view received from this object (at first, the join's)."""
+        """The members in the last view that you have received, or initially in the join view.
+
+        The tuple is empty if the group is not joined.
+        """
         return () if self._connection is None else self._connection.core.members
 
     # -- sending -----------------------------------------------------------------------------------
 
     async def send(self, data: Buffer, *, safe: bool = False) -> None:
-        """Send one message of at most 1 MiB; returns when it is queued in this process.
+        """Send a message to all members of the group, including this process.
 
-        The message is lost if the local daemon dies before it has sent it: `commit` messages that
-        must not get lost. `send` waits only while the queue is full. ClusterError TOO_BIG;
-        ConnectionLost; UsageError when not joined.
+        This waits only while the send buffer is full. The message is lost if the local daemon
+        crashes before transmitting it; use `commit` for messages that must not be lost.
 
-        `safe`: no member receives the message before every member of the ring has it. But when the
-        membership changes, the last messages are delivered to the members that are still connected,
-        before a View names them. Such a message has `transitional` set; perhaps only you have it.
+        If the task is cancelled during `send`, the message may already be queued and will then be
+        sent.
 
-        If `send` is cancelled, the message may be queued already, and is then sent.
+        Args:
+            data: The payload, a bytes-like object of at most 1 MiB.
+            safe: Whether to delay delivery until every node on the ring has the message. During a
+                membership change it may still be delivered to fewer members, possibly only to the
+                sender. It then has `transitional` set.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if the payload exceeds 1 MiB.
+            ClusterTimeout: If sending is stalled because this process is not reading its events.
+            ConnectionLost: If the daemon is lost and the node does not reconnect.
+            UsageError: If the group is not joined.
         """
         try:
             added = self._add(data, safe)
@@ -198,16 +245,24 @@ class Group:
                 await self.send(data, safe=safe)
 
     async def commit(self, data: Buffer) -> None:
-        """Send one message; returns when it cannot get lost any more.
+        """Send a message and wait until every member of a quorate view has it.
 
-        Every member of the view has it then, and the view is quorate. CommitUnknown if that is not
-        certain; its description says what to do next. Other errors are those of `send`, and mean
-        that nothing was sent.
+        The message is also delivered as an ordinary event, possibly after this method returns. It
+        is not necessary to receive events in the meantime, unless 4 MiB of them are unread.
+        Concurrent commits from several tasks are faster than sequential ones.
 
-        Many tasks can commit at the same time; this is faster than one after the other. The message
-        is also among the events of this group, perhaps later. `commit` works while nobody receives
-        them, until 4 MiB are unread. Over libqb it needs two more messages and does not know about
-        quorum; with Corosync, a message that is lost twice at the wrong moment goes unnoticed.
+        Over libqb, a commit costs two extra messages and cannot take quorum into account. With
+        Corosync, it can fail to notice a message that is lost twice at an unfortunate moment.
+
+        If the task is cancelled, the message may still be delivered.
+
+        Args:
+            data: The payload, a bytes-like object of at most 1 MiB.
+
+        Raises:
+            CommitUnknown: If the message may or may not have been delivered.
+            ClusterError: For the same reasons as `send`. The message has not been sent.
+            UsageError: If the group is not joined.
         """
         ring = await self._find_ring()
         connection, added, commit = await self._add_commit(data)
@@ -222,7 +277,7 @@ class Group:
             raise CommitUnknown(doubt)
 
     async def _find_ring(self) -> RingId | None:
-        """The ring that orders messages now, if the daemon does not tell what they are worth."""
+        """Return the current ring ID over libqb, or None if the protocol makes it unnecessary."""
         connection = self._connection
         if connection is None or connection.core.tells_worth:
             return None
@@ -245,7 +300,18 @@ class Group:
                     await self._recover(connection)
 
     async def send_many(self, payloads: Sequence[Buffer], *, safe: bool = False) -> None:
-        """Send messages in order: cheaper than one `send` each, with the same waiting."""
+        """Send several messages in order, more efficiently than by calling `send` for each.
+
+        If the task is cancelled, an initial part of the messages may already be queued.
+
+        Args:
+            payloads: The payloads, each a bytes-like object of at most 1 MiB.
+            safe: Whether to use safe delivery, as described for `send`.
+
+        Raises:
+            ClusterError: For the same reasons as `send`. Earlier messages may have been queued.
+            UsageError: If the group is not joined.
+        """
         start = 0
         while start < len(payloads):
             connection = self._connection
@@ -261,10 +327,7 @@ class Group:
                 await self._flush(connection, added)
 
     async def _flush(self, connection: Connection | None, added: Added) -> None:
-        """Send what is complete. If so configured, a lost daemon is found again and gets the rest.
-
-        Else ConnectionLost, as when the message is added.
-        """
+        """Flush as `added` requires. If the daemon is lost, reconnect or raise ConnectionLost."""
         while connection is not None:
             try:
                 if added is not Added.FIRST or not connection.flush_soon():
@@ -277,7 +340,7 @@ class Group:
     # -- receiving ---------------------------------------------------------------------------------
 
     def __aiter__(self) -> AsyncGenerator[Event, None]:
-        """Events one by one; ends when the group is left. After a `break`, a new loop continues."""
+        """Iterate over the events until the group is left. A new loop resumes after a `break`."""
         return self._events()
 
     async def _events(self) -> AsyncGenerator[Event, None]:
@@ -295,11 +358,20 @@ class Group:
                 yield item
 
     def _forget(self, messages: Iterator[Message]) -> None:
-        with suppress(ValueError):  # another thread read the last of them, too
+        with suppress(ValueError):  # another reader has already removed it
             self._unread.remove(messages)
 
     async def batches(self) -> AsyncGenerator[BatchEvent, None]:
-        """Events, with the messages in batches as they were sent: the fastest way to receive."""
+        """Iterate over the events, with consecutive messages of one sender grouped in batches.
+
+        This is the fastest way to receive. Iteration ends when the group is left.
+
+        Yields:
+            `Batch`, `View`, `Ring` and `Gap` events, in order.
+
+        Raises:
+            ConnectionLost: If the daemon is lost and the node does not reconnect.
+        """
         while True:
             for messages in tuple(self._unread):
                 if rest := list(messages):
@@ -312,7 +384,22 @@ class Group:
             yield item
 
     async def next(self, timeout: float | None = None) -> Event:
-        """The next event; TimeoutError after `timeout` seconds; UsageError when not joined."""
+        """Wait for the next event and return it.
+
+        If the task is cancelled, no event is lost.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely. The limit does not
+                apply while the group is reconnecting.
+
+        Returns:
+            A `Message`, `View`, `Ring` or `Gap`.
+
+        Raises:
+            ClusterTimeout: If no event arrives in time. This is also a `TimeoutError`.
+            ConnectionLost: If the daemon is lost and the node does not reconnect.
+            UsageError: If the group is not joined.
+        """
         deadline = None if timeout is None else now() + timeout
         while True:
             for messages in tuple(self._unread):
@@ -324,13 +411,13 @@ class Group:
             except ClusterTimeout:
                 raise ClusterTimeout(f"no group event received within {timeout} seconds") from None
             if item is None:
-                raise UsageError("not in the group: there is no next event")
+                raise UsageError("cannot receive from a group that is not joined")
             if not isinstance(item, Batch):
                 return item
             self._unread.append(_split(item))
 
     async def _take(self, deadline: float | None) -> BatchEvent | None:
-        """The next event with messages still together; None when the group is left."""
+        """Wait for the next batch or other event. Return None once the group has been left."""
         while True:
             connection = self._connection
             if connection is None:
@@ -349,7 +436,7 @@ class Group:
             else:
                 await connection.progress(seen, deadline)
 
-    # -- finding the daemon, and finding it again --------------------------------------------------
+    # -- connecting and reconnecting ---------------------------------------------------------------
 
     def _use(self, connection: Connection) -> None:
         self._connection = connection
@@ -373,7 +460,10 @@ class Group:
         return connection
 
     async def _recover(self, lost: Connection | None) -> None:
-        """Rejoin after `lost`, if so configured; else ConnectionLost. One does it for all."""
+        """Rejoin after losing a connection, or raise ConnectionLost if reconnecting is disabled.
+
+        Concurrent callers share a single rejoin.
+        """
         if lost is None:
             return
         if not self._node._reconnect or lost.core.is_foreign:
@@ -442,4 +532,6 @@ def _split(batch: Batch) -> Iterator[Message]:
 
 
 def _refuse(_data: Buffer, _safe: bool) -> Added:
-    raise UsageError("not in the group: join first (`async with`), and do not send after leaving")
+    raise UsageError(
+        "cannot send to a group that is not joined: use `async with` or call join() first"
+    )

@@ -1,4 +1,4 @@
-"""The local daemon as a program sees it."""
+"""`Node`, the application's handle on the local daemon."""
 
 from __future__ import annotations
 
@@ -39,13 +39,27 @@ def connect(
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
-    """The local daemon, to be opened by `async with`.
+    """Create a node that connects to the local daemon when it is opened with `async with`.
 
-    * `instance`: its directory; by default the environment variable UNISONO_INSTANCE, else the
-      daemon of this machine.
-    * `protocol`: `"stream"` (unisonod only), `"qb"` (also Corosync), or `"auto"`.
-    * `reconnect`: when the daemon is lost, connect again and report a `Gap`.
-    * `timeout`: seconds for connecting, joining, leaving and questions.
+    Args:
+        instance: The daemon's instance directory. Defaults to the environment variable
+            `UNISONO_INSTANCE`, or else to the system-wide daemon.
+        protocol: "stream" (unisonod only), "qb" (unisonod or Corosync), or "auto" to try them in
+            that order.
+        reconnect: Whether to reconnect automatically if the daemon is lost. Groups then rejoin and
+            deliver a `Gap` instead of raising `ConnectionLost`.
+        timeout: Maximum time for connecting, joining, leaving and queries, in seconds.
+
+    Returns:
+        A node that is not yet open.
+
+    Raises:
+        UsageError: If `protocol` is not one of the values above.
+
+    Example:
+        >>> async with unisono.connect() as node:
+        ...     print(node.node_id, node.protocol)
+        1 stream
     """
     return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
 
@@ -54,7 +68,19 @@ def connect(
 
 
 class Node:
-    """A connection to the local daemon, and the groups opened through it."""
+    """A connection to the local daemon, through which groups and replicated objects are opened.
+
+    Create a node with `connect` or `embedded`, and open it with `async with`. Leaving the block
+    closes everything that was opened through the node.
+
+    This class is not thread-safe. Use it only from the event loop that opened it.
+
+    Example:
+        >>> async with unisono.connect() as node, node.group("orders") as group:
+        ...     members = await node.members("orders")
+        >>> members == (group.me,)
+        True
+    """
 
     __slots__ = (
         "_connection",
@@ -83,7 +109,7 @@ class Node:
         self._reconnect = reconnect
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
-        """Groups that are joined through this object, and not forgotten."""
+        """The groups that are joined through this node."""
         self._objects: set[OpenObject] = set()  # only with an event loop
         self._hang_seconds_max: float | None = None  # only with an event loop
 
@@ -101,14 +127,22 @@ class Node:
         self.close()
 
     async def open(self) -> None:
-        """Connect; ConnectionLost when there is no daemon, ClusterError when it refuses."""
+        """Connect to the daemon, waiting while it is starting up.
+
+        Raises:
+            ConnectionLost: If the daemon is not running.
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
+                if the daemon is still not ready when the timeout expires.
+            UsageError: If the node is already open.
+        """
         if self._connection is not None:
-            raise UsageError("open already")
+            raise UsageError("the node is already open")
         self._connection = await self._open_connection(now() + self._timeout)
 
     def close(self) -> None:
-        """Close the connection, and each group that is still joined."""
-        # By name: the daemon hears of equal courses of events in equal order.
+        """Close the connection and every group that is still joined. This is idempotent."""
+        # Sort the set, so that simulations are deterministic.
         for group in sorted(self._groups, key=lambda group: group.name):
             group.close()
         connection, self._connection = self._connection, None
@@ -117,18 +151,23 @@ class Node:
 
     @property
     def node_id(self) -> NodeId:
-        """The id of the local node."""
+        """The ID of the local node. Raises `UsageError` if the node is not open."""
         return self._opened.core.me.node_id
 
     @property
     def protocol(self) -> str:
-        """How this object speaks to the daemon: "stream" or "qb" ("auto" before it is open)."""
+        """The IPC protocol in use, "stream" or "qb". It may be "auto" until the node is opened."""
         return self._protocol.value
 
     def group(self, name: str | bytes, *, rings: bool = False) -> Group:
-        """A group by name (text is UTF-8, at most 128 bytes), not joined yet.
+        """Create a handle on a process group, without joining it yet.
 
-        With `rings` its events include changes of the ring of daemons below.
+        Args:
+            name: The name of the group, at most 128 bytes long. A string is encoded as UTF-8.
+            rings: Whether the group also delivers a `Ring` event when the set of nodes changes.
+
+        Returns:
+            The group. Join it with `async with` or `Group.join`.
         """
         return Group(self, name.encode() if isinstance(name, str) else name, rings=rings)
 
@@ -144,23 +183,31 @@ class Node:
         file: str | os.PathLike[str] | None = None,
         watch: Watch | None = None,
     ) -> ReplicatedContextManager[S]:
-        """An object with equal copies in all processes that open it under this name.
+        """Open an object that is replicated in every process that opens it under this name.
 
-        `carts = await node.replicated("carts", Dict)` keeps it open as long as this node; with
-        `async with` it is closed at the end of the block. Either way it is in step then: it has
-        what the others have. Connect with `reconnect=True`, so that it outlives the daemon.
+        `await node.replicated(...)` keeps the object open until the node is closed, whereas `async
+        with` closes it at the end of the block. Both wait until the local replica is in sync.
+        Connect with `reconnect=True` for the object to survive a restart of the daemon.
 
-        * `kind`: one of `unisono.replicated`, or your own subclass of `Replicated`.
-        * `writes`: `"majority"`, so that nothing that was confirmed is lost while most of the nodes
-          are there; or `"always"`, in every partition: then `kind` needs a method `merge`.
-        * `nodes`: on how many nodes there are copies, if not on all of the configuration. A new
-          object begins when all of them are there.
-        * `file`: where this process keeps its copy on disk. What was confirmed is then on the disks
-          of most nodes, and survives even if all lose their power.
-        * `watch`: called with each View, Ring, Gap, Synced and Waiting.
+        Args:
+            name: The name of the object. A string is encoded as UTF-8.
+            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
+            writes: With "majority", committed writes survive as long as a majority of the nodes
+                does. With "always", every partition accepts writes, and the class must define a
+                `merge` method.
+            nodes: The number of nodes that hold a replica. Defaults to all configured nodes. A new
+                object becomes available once all of them have opened it.
+            file: The file in which this process persists its replica. Committed writes are then on
+                the disks of a majority, and survive a power failure of the whole cluster.
+            watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
 
-        What cannot take part is told by the `await`: UsageError if the others run another version
-        of the class.
+        Returns:
+            An awaitable and asynchronous context manager that produces the object.
+
+        Raises:
+            UsageError: If an argument is invalid. Awaiting the result raises it if the object is
+                already open on this node, or if other replicas run a different version of the
+                class.
         """
         from unisono.replicated._aio.locks import start_coordination
         from unisono.replicated._aio.objects import ReplicatedContextManager
@@ -172,69 +219,117 @@ class Node:
         return opening
 
     async def _close_objects(self) -> None:
-        """Close all replicated objects; those with a file can be read by later versions then."""
+        """Close all replicated objects cleanly, so that later versions can read their files."""
         for each in sorted(self._objects, key=lambda each: each.name):
             await each.close()
 
     def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
-        """A lock of the whole cluster: `async with node.lock("report"):`.
+        """Create a cluster-wide lock, to be acquired with `async with`.
 
-        It is held as long as the block runs and the process lives; with `ttl`, no longer than so
-        many seconds. All locks are one replicated object: it begins when programs on all nodes have
-        used a lock or opened any object; `nodes` as in `replicated`.
+        The lock is held until the block ends or the process exits. All locks share one replicated
+        object, which becomes available once a process on every node has used a lock or opened a
+        replicated object.
+
+        Args:
+            name: The name of the lock.
+            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            The lock, not yet acquired.
         """
         from unisono.replicated._aio.locks import Lock
 
         return Lock(self, name, ttl=ttl, nodes=nodes)
 
     def leader(self, name: str, *, nodes: int | None = None) -> Leader:
-        """Take part in an election: `async for leader in node.leader("scheduler"):`."""
+        """Create a leader election, to be entered with `async for`.
+
+        Args:
+            name: The name of the election.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            An asynchronous iterable that yields the current leader and then each change.
+        """
         from unisono.replicated._aio.locks import Leader
 
         return Leader(self, name, nodes=nodes)
 
     def barrier(self, name: str, parties: int, *, nodes: int | None = None) -> Barrier:
-        """Wait for others: `await node.barrier("loaded", 3).wait()` returns when three wait."""
+        """Create a cluster-wide barrier.
+
+        Args:
+            name: The name of the barrier.
+            parties: The number of callers that must be waiting before all of them proceed.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            The barrier. Call its `wait` method to wait for the other parties.
+        """
         from unisono.replicated._aio.locks import Barrier
 
         return Barrier(self, name, parties, nodes=nodes)
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     async def members(self, group: str | bytes) -> tuple[Member, ...]:
-        """The members of any group, as the local daemon knows them now."""
+        """Return the current members of a group, as known to the local daemon.
+
+        Args:
+            group: The name of the group, which this process need not have joined.
+
+        Raises:
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ConnectionLost: If the daemon is lost and cannot be reached again.
+            UsageError: If the node is not open.
+        """
         name = group.encode() if isinstance(group, str) else group
         connection, answer = await self._ask(lambda core: core.ask_members(name))
         return connection.core.read_members(answer.body)
 
     async def status(self) -> dict[str, Any]:
-        """The status of the daemon, as `unisono status --json`; NOT_SUPPORTED over libqb."""
+        """Return the daemon's status, in the format of `unisono status --json`.
+
+        Raises:
+            ClusterError: With code NOT_SUPPORTED, if the node uses libqb.
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ConnectionLost: If the daemon is lost and cannot be reached again.
+            UsageError: If the node is not open.
+        """
         _, answer = await self._ask(lambda core: core.ask_status())
         try:
             status = json.loads(answer.body)
         except ValueError as reason:
-            raise WireError(f"the daemon's status is not JSON: {reason}") from reason
+            raise WireError(f"the daemon's status is not valid JSON: {reason}") from reason
         return dict(status)
 
     async def metrics(self) -> str:
-        """The numbers of `status` for Prometheus, as text; needs the package prometheus-client."""
+        """Return the daemon's metrics in the Prometheus text format.
+
+        Raises:
+            ClusterError: For the same reasons as `status`.
+            UsageError: If the node is not open, or the prometheus-client package is not installed.
+        """
         try:
             from unisono._client.metrics.exposition import expose
         except ImportError:
-            raise UsageError("metrics need one more package: prometheus-client") from None
+            raise UsageError(
+                "metrics() requires the prometheus-client package: install it with pip"
+            ) from None
         from unisono._client.metrics.metric_table import measure_status
 
         return expose(measure_status(await self.status()))[0].decode()
 
     async def _open_connection(self, deadline: float) -> Connection:
-        """A further connection to the same daemon, greeted: one for each group."""
+        """Open another connection to the daemon and complete the handshake. Each group has one."""
         connection, self._protocol = await open_session(self._directory, self._protocol, deadline)
         return connection
 
     @property
     def _opened(self) -> Connection:
         if self._connection is None:
-            raise UsageError("not open: use it within `async with node:`")
+            raise UsageError("the node is not open: use `async with` or call open() first")
         return self._connection
 
     async def _ask(self, question: Question) -> tuple[Connection, Answer]:
@@ -245,13 +340,13 @@ class Node:
         except ConnectionLost:
             if not self._reconnect:
                 raise
-        async with self._reopening:  # one does it for all
+        async with self._reopening:  # concurrent callers share one reconnect
             if self._connection is connection:
                 found = await self._open_connection(deadline)
                 connection.close()
                 if self._connection is connection:
                     self._connection = found
-                else:  # closed meanwhile
+                else:  # the node was closed in the meantime
                     found.close()
         connection = self._opened
         return connection, await _ask_once(connection, question, deadline)

@@ -1,4 +1,4 @@
-"""Opening a connection to the local daemon, and insisting while it is busy."""
+"""Connecting to the local daemon, and waiting for its replies."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -11,7 +11,7 @@ from unisono._client.core import State, refusal
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
-"""Refusals that pass by themselves: the ring is forming, or a queue is full."""
+"""Transient errors, which occur while the ring is forming or a queue is full."""
 
 
 def _is_busy(error: ClusterError) -> bool:
@@ -21,9 +21,14 @@ def _is_busy(error: ClusterError) -> bool:
 async def open_session(
     directory: Path | None, protocol: Protocol, deadline: float
 ) -> tuple[Connection, Protocol]:
-    """A connection that was greeted, and the protocol that was found; waits for a busy daemon.
+    """Connect and complete the handshake, retrying until `deadline` while the daemon is busy.
 
-    ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT, TRY_AGAIN.
+    Returns:
+        The connection and the protocol that it uses.
+
+    Raises:
+        ConnectionLost: If the daemon is not running.
+        ClusterError: With code ACCESS, SECURITY, VERSION, TIMEOUT or TRY_AGAIN.
     """
 
     async def attempt() -> tuple[Connection, Protocol]:
@@ -47,7 +52,7 @@ async def _open(
 
 
 async def greet(connection: Connection, deadline: float) -> None:
-    """Say who we are; errors of `wait_until`."""
+    """Perform the handshake, and close the connection if it fails."""
     try:
         connection.order(connection.core.greet, deadline)
         await connection.flush(deadline)
@@ -58,7 +63,11 @@ async def greet(connection: Connection, deadline: float) -> None:
 
 
 async def wait_until(connection: Connection, done: Callable[[], bool], deadline: float) -> None:
-    """Wait until `done()`; ClusterError if the daemon refuses, TIMEOUT, ConnectionLost."""
+    """Wait until `done()` returns True.
+
+    Raises:
+        ClusterError: If the daemon rejects the pending request, disconnects or times out.
+    """
     core = connection.core
     while True:
         seen = core.version
@@ -73,7 +82,7 @@ async def wait_until(connection: Connection, done: Callable[[], bool], deadline:
 async def retry_while_busy(
     connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
-    """Give the order, again while the daemon is busy, until it is done."""
+    """Send `request` and wait until `done()`, repeating it while the daemon is busy."""
 
     async def attempt() -> None:
         connection.order(order, deadline)

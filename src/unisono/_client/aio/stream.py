@@ -1,9 +1,7 @@
-"""The stream protocol under asyncio: a socket that the loop watches and nobody else touches.
+"""The asyncio connection for the stream protocol, which adds flow control to `SocketDriver`.
 
-Invariants:  a reader that does not read stops the socket, not the memory; what the daemon wrote
-             before its end is received, though sending failed first; nothing is copied on its way
-             out but messages that share a batch.
-See:         `unisono._client.aio.watched_socket` says what a socket has to do.
+If the application stops reading, the connection stops reading its socket, so memory use is bounded.
+Outgoing payloads are copied only to combine them into a batch.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ _T = TypeVar("_T")
 
 
 class StreamConnection(SocketDriver[StreamCore]):
-    """The stream protocol on a connected socket."""
+    """An asyncio connection that speaks the stream protocol."""
 
     __slots__ = ("_due", "_full", "_paused", "add", "add_many")
 
@@ -44,17 +42,17 @@ class StreamConnection(SocketDriver[StreamCore]):
     def _describe_leak(self) -> str:
         return self.core.describe_leak()
 
-    # -- for the session ---------------------------------------------------------------------------
+    # -- interface ---------------------------------------------------------------------------------
 
     def order(self, do: Callable[[], _T], _deadline: float | None = None) -> _T:
-        """Let the core queue something; alone with it where there are threads."""
+        """Call `operation`, which may modify the core. Under asyncio this needs no lock."""
         return do()
 
     def flush_soon(self) -> bool:
-        """Send everything soon; False: wait in `flush` first.
+        """Arrange for all queued messages to be sent. Return False if the caller must `flush`.
 
-        At once when all that was sent has come back, as Nagle's algorithm does (RFC 896); else at
-        the end of this turn of the loop, together with what else is sent until then.
+        As in Nagle's algorithm (RFC 896), messages are sent immediately if none is in flight.
+        Otherwise they are batched until the end of this event-loop iteration.
         """
         if not self._due:
             commits = self.core.commits
@@ -66,21 +64,26 @@ class StreamConnection(SocketDriver[StreamCore]):
         return not self._full
 
     async def flush(self, deadline: float | None = None) -> None:
-        """Send what is complete; waits while too much is unsent. ConnectionLost."""
+        """Send the closed batches, and wait while the send buffer is full.
+
+        Raises:
+            ClusterTimeout: If `deadline` passes, or the application has stopped reading.
+            ConnectionLost: If the connection has ended.
+        """
         self._send()
         if self._full:
             await self._wait_for_room(deadline)
         self.core.check()
 
     async def progress(self, seen: int, deadline: float | None) -> None:
-        """Until the core's version differs from `seen`, or perhaps earlier."""
+        """Wait until the core's version may differ from `seen`, or raise ClusterTimeout."""
         if self._paused:
             self.resume()
         if self.core.version == seen:
             await self._waiters.wait(deadline)
 
     async def settle(self, commit: Commit) -> None:
-        """Until it is known what became of the message; ClusterError TIMEOUT if nobody reads."""
+        """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
@@ -89,7 +92,7 @@ class StreamConnection(SocketDriver[StreamCore]):
                 self.core.check_read(taken, CLIENT_UNREAD_SECONDS_MAX)
 
     def close(self) -> None:
-        """End the connection; what the socket takes at once is still sent."""
+        """Send what the socket accepts without waiting, then close the connection."""
         self.core.finish()
         self._write()
         self._end("closed")
@@ -103,7 +106,7 @@ class StreamConnection(SocketDriver[StreamCore]):
             await self._waiters.wait(deadline, CLIENT_UNREAD_SECONDS_MAX)
 
     def resume(self) -> None:
-        """Read the socket again if enough of the inbox was taken."""
+        """Resume reading if the application has consumed enough of the inbox."""
         if self._paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
             self._pause(False)
 
@@ -125,7 +128,7 @@ class StreamConnection(SocketDriver[StreamCore]):
         self._send()
 
     def _send(self) -> None:
-        """Send what finds space; nothing does while the socket is watched for space."""
+        """Write to the socket unless it is known to be full."""
         if not self._is_write_blocked:
             self._write()
         self._look_at_rest()
@@ -135,10 +138,10 @@ class StreamConnection(SocketDriver[StreamCore]):
         self._look_at_rest()
 
     def _look_at_rest(self) -> None:
-        """Let senders wait, or go on, by what the socket did not take."""
+        """Block or release senders according to the amount of unsent data."""
         unsent = self.core.unsent_bytes
         if not self._full:
-            # Not less than the bound at which the core refuses: who is refused must wait.
+            # The core refuses messages at the same limit, so a refused sender always has to wait.
             self._full = self._is_open and unsent >= CLIENT_UNSENT_BYTES_MAX
         elif unsent <= CLIENT_UNSENT_BYTES_MAX // 4:
             self._full = False

@@ -1,8 +1,7 @@
-"""Waiters: tasks that wait for anything to change on one connection.
+"""A wait queue for the tasks that use one connection.
 
-Invariants:  everybody wakes in the order of coming, and looks again; who waits is kept, though
-             nobody else knows the task.
-Must not:    decides what a wait was for.
+Tasks are woken in FIFO order and must recheck their condition. The event loop holds tasks weakly,
+so a global set keeps each non-empty queue, and thereby its tasks, alive.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ _awaited: Final[set[Waiters]] = set()
 
 
 class Waiters:
-    """Those who wait for one connection."""
+    """The tasks that are waiting for a change on one connection."""
 
     __slots__ = ("_futures", "loop")
 
@@ -26,13 +25,16 @@ class Waiters:
         self._futures: list[asyncio.Future[bool]] = []
 
     def wake(self) -> None:
-        """Wake everybody."""
+        """Wake all waiting tasks."""
         futures = self._futures
         while futures:
             resolve(futures.pop(0), True)
 
     async def wait(self, deadline: float | None, seconds: float | None = None) -> None:
-        """Until `wake`, or for so many seconds; ClusterError TIMEOUT at `deadline`."""
+        """Wait until `wake` is called or `seconds` have passed.
+
+        Raises ClusterTimeout at `deadline`.
+        """
         future: asyncio.Future[bool] = self.loop.create_future()
         self._futures.append(future)
         _awaited.add(self)
@@ -46,7 +48,7 @@ class Waiters:
         finally:
             if alarm is not None:
                 alarm.cancel()
-            # Who was woken is not in the list any more.
+            # `wake` has already removed the futures that it resolved.
             if future in self._futures:
                 self._futures.remove(future)
             if not self._futures:
@@ -55,7 +57,7 @@ class Waiters:
             raise ClusterTimeout
 
     async def settle(self, commit: Commit, seconds: float) -> None:
-        """Until the message is settled, or for so many seconds; nobody else is woken for it."""
+        """Wait until `commit` is settled or `seconds` have passed, independently of `wake`."""
         future: asyncio.Future[bool] = self.loop.create_future()
         commit.on_settled = lambda: resolve(future, True)
         alarm = self.loop.call_later(seconds, resolve, future, False)

@@ -1,8 +1,8 @@
-"""Forgotten connections: the loop calls a connection, but does not keep it alive by that.
+"""Cleanup of connections that the application has dropped without closing them.
 
-Invariants:  a connection that nobody can use any more ends, with a ResourceWarning, so that its
-             process does not stay a member of a group that it never reads.
-See:         `Waiters` keeps a connection while a task waits for it.
+The event loop refers to a connection weakly. An unreachable connection is closed with a
+ResourceWarning, so that its process does not remain a member of a group that it never reads.
+`Waiters` keeps a connection alive while a task is waiting on it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _T = TypeVar("_T")
 
 
 def call(reference: weakref.ref[_T], do: Callable[[_T], None]) -> None:
-    """`do(connection)`, if it is still there."""
+    """Call `method` on the referent, unless it has been garbage-collected."""
     connection = reference()
     if connection is not None:
         do(connection)
@@ -29,7 +29,7 @@ def end_forgotten(
     descriptors: tuple[int, ...],
     close: Callable[[], None],
 ) -> None:
-    """Close the connection of `core` from its own loop, for this may be any thread; and warn."""
+    """Close a leaked connection on its own event loop and warn. Any thread may call this."""
 
     def end() -> None:
         for descriptor in descriptors:

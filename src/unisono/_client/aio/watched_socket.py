@@ -1,7 +1,7 @@
-"""Sockets as a connection uses them, and the kernel's under the running loop.
+"""The socket interface that the asyncio driver uses, and its implementation for real sockets.
 
-See:         `unisono.testing.simulated_socket`, where daemons are simulated, and
-             `unisono._engine.ipc.in_process`, where the other end is in this process, are the others.
+The other implementations are in `unisono.testing.simulated_socket`, for simulated daemons, and
+`unisono._engine.ipc.in_process`, for embedded members.
 """
 
 from __future__ import annotations
@@ -43,24 +43,24 @@ class Socket(_SocketIo, Protocol):
     """A non-blocking stream that reports its readiness through callbacks."""
 
     def watch_input(self, call: Watcher) -> None:
-        """Call it whenever there is something to read, until told otherwise."""
+        """Set the callback to call whenever the socket is readable. None removes it."""
         ...
 
     def watch_room(self, call: Watcher) -> None:
-        """Call it whenever there is space to write, until told otherwise."""
+        """Set the callback to call whenever the socket is writable. None removes it."""
         ...
 
     def close(self) -> None:
-        """Close it; it is not watched any more."""
+        """Remove the callbacks and close the socket."""
         ...
 
     def disown(self) -> None:
-        """This process was forked: give up its copy; the other end hears nothing."""
+        """Close a forked child's copy of the socket without affecting the peer."""
         ...
 
 
 class WatchedSocket:
-    """A non-blocking socket of the kernel, watched by the loop that runs when this is made."""
+    """A `Socket` that registers a non-blocking socket with the running event loop."""
 
     __slots__ = ("_loop", "_socket", "recv_into", "sendmsg")
 
@@ -71,25 +71,25 @@ class WatchedSocket:
         self.sendmsg = stream.sendmsg
 
     def watch_input(self, call: Watcher) -> None:
-        """See Socket."""
+        """Register or unregister the read callback."""
         if call is None:
             self._loop.remove_reader(self._socket)
         else:
             self._loop.add_reader(self._socket, call)
 
     def watch_room(self, call: Watcher) -> None:
-        """See Socket."""
+        """Register or unregister the write callback."""
         if call is None:
             self._loop.remove_writer(self._socket)
         else:
             self._loop.add_writer(self._socket, call)
 
     def close(self) -> None:
-        """See Socket."""
+        """Unregister the callbacks and close the socket."""
         self.watch_input(None)
         self.watch_room(None)
         self._socket.close()
 
     def disown(self) -> None:
-        """See Socket. What the loop watches is the parent's, too."""
+        """Close the descriptor only, because the loop's registrations are shared with the parent."""
         self._socket.close()

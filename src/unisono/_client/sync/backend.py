@@ -1,9 +1,9 @@
-"""Blocking calls under the generated source: connections, lock, sleep and clock.
+"""The blocking primitives and connections on which the generated modules are built.
 
-Invariants:  one thread reads at a time and one writes; who cannot write reads meanwhile, so that
-             two full sockets never wait for each other. A descriptor is closed by the last thread
-             that uses it: who ends a connection only shuts it down, which wakes the others.
-See:         `unisono._client.aio.backend` offers the same names to the source.
+`unisono._client.aio.backend` provides the same names for asyncio. At most one thread reads and one
+thread writes at a time. A writer that is blocked reads in the meantime, so that two full socket
+buffers cannot deadlock. Closing a connection only shuts the socket down, which wakes the other
+threads; the last thread to use the descriptor closes it.
 """
 
 import os
@@ -42,13 +42,13 @@ _Ts = TypeVarTuple("_Ts")
 
 _PAUSE_SECONDS_MIN: Final = 0.0002
 _PAUSE_SECONDS_MAX: Final = 0.01
-"""libqb wakes nobody for a reply, nor for space to send: one looks at growing intervals."""
+"""The bounds of the exponential back-off used to poll libqb for replies and send space."""
 _AT_ONCE: Final = (False,)
 _PATIENTLY: Final = (True,)
 
 
 class IoLock:
-    """Whose turn it is: a lock, and `is_taken` by which a signal handler knows its own thread."""
+    """A lock that detects re-entry by a signal handler, through the flag `is_taken`."""
 
     __slots__ = ("is_taken", "lock")
 
@@ -57,10 +57,10 @@ class IoLock:
         self.is_taken = False
 
     def try_to(self, do: Callable[[], None]) -> bool:
-        """Call `do` unless it is somebody's turn, this thread's included; whether it was called."""
+        """Call `operation` under the lock if no thread holds it. Return True if it was called."""
         got: list[bool] = []
         try:
-            # One call: an exception from a signal handler finds the lock noted, or not taken.
+            # Acquire and record in one C call, so that a signal handler cannot leak the lock.
             got.extend(map(self.lock.acquire, _AT_ONCE))
             if True not in got or self.is_taken:
                 return False
@@ -76,7 +76,7 @@ class IoLock:
 
 
 class Connection(ABC):
-    """What both protocols share: who may read and write, how one waits, and who closes."""
+    """The locking, waiting and shutdown logic shared by the stream and libqb connections."""
 
     __slots__ = ("__weakref__", "_closing", "_reading", "_writing")
     core: Core
@@ -88,50 +88,56 @@ class Connection(ABC):
         forks.watch(self)
 
     def disown(self) -> None:
-        """This process was forked: threads that had their turn exist in its parent only."""
+        """Release the descriptors in a forked child, in which no thread can own the old locks."""
         self._reading, self._writing, self._closing = IoLock(), IoLock(), threading.RLock()
         self.core.disown()
         self._disown()
 
-    # -- for the session ---------------------------------------------------------------------------
+    # -- interface ---------------------------------------------------------------------------------
 
     def order(self, do: Callable[[], _T], deadline: float | None = None) -> _T:
-        """Let the core queue something, alone with it. ClusterError TIMEOUT."""
+        """Call `operation` under the write lock.
+
+        Raises ClusterTimeout if the lock is not free in time.
+        """
         return self._alone_until(deadline, self._writing, do)
 
     def add(self, data: Buffer, safe: bool) -> Added:
-        """Queue one message."""
+        """Queue one message under the write lock."""
         return self._alone(self._writing, self.core.add, data, safe)
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool) -> int:
-        """Queue messages from `start` on; where it stopped."""
+        """Queue messages from index `start` under the write lock, and return the next index."""
         return self._alone(self._writing, self.core.add_many, payloads, start, safe)
 
     def flush_soon(self) -> bool:
-        """Send everything now: a blocking program has no later."""
+        """Send everything immediately, because there is no event loop to defer to. Return True."""
         self._alone(self._writing, self._send_all, None)
         self.core.check()
         return True
 
     def flush(self, deadline: float | None = None) -> None:
-        """Send everything. ConnectionLost, TIMEOUT.
+        """Send all queued output. If a signal handler interrupts this, the next call resumes it.
 
-        After an exception from a signal handler the next call goes on where this one stopped.
+        Raises:
+            ClusterTimeout: If `deadline` passes, or the application has stopped reading.
+            ConnectionLost: If the connection has ended.
         """
         self._alone_until(deadline, self._writing, self._send_all, deadline)
         self.core.check()
 
     def progress(self, seen: int, deadline: float | None) -> None:
-        """Until the core's version differs from `seen`; ClusterError TIMEOUT."""
+        """Read until the core's version differs from `seen`, or raise ClusterTimeout."""
         self._alone_until(deadline, self._reading, self._await_change, seen, deadline)
 
     def resume(self) -> None:  # noqa: B027  asyncio's connections have something to do here
-        """Nothing: who waits for an event reads."""
+        """Do nothing, because a blocking connection only reads on demand."""
 
     def settle(self, commit: Commit) -> None:
-        """Until it is known what became of the message; ClusterError TIMEOUT if nobody reads.
+        """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading.
 
-        Reads as long as no other thread does, and never for long: others have their time-outs.
+        This reads whenever no other thread does, but holds the read lock only briefly, so that
+        other threads can meet their deadlines.
         """
         settled = threading.Event()
         commit.on_settled = settled.set
@@ -141,7 +147,7 @@ class Connection(ABC):
                 taken, start = core.taken_bytes, now()
             core.check_read(taken, now() - start)
             if self._read_unless_full(self._read_soon):
-                settled.wait(_PAUSE_SECONDS_MIN)  # whoever waits for his turn has it now
+                settled.wait(_PAUSE_SECONDS_MIN)  # let a waiting thread take the read lock
             else:
                 settled.wait(_PAUSE_SECONDS_MAX)
         if core.state is State.LOST:
@@ -152,20 +158,20 @@ class Connection(ABC):
             self._read()
 
     def close(self) -> None:
-        """End the connection; another thread that waits for it wakes."""
+        """Close the connection and wake any thread that is waiting on it."""
         self._end("closed")
         self._let_go()
 
-    # -- turns -------------------------------------------------------------------------------------
+    # -- locking -----------------------------------------------------------------------------------
 
     def _alone(self, turn: IoLock, do: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
-        """`do` while it is this thread's turn, and close what has ended meanwhile."""
+        """Call `operation` under `io_lock`, then release the descriptors if the connection ended."""
         try:
             with turn.lock:
                 if turn.is_taken:
                     raise UsageError(
-                        "a signal handler used the group whose call it had interrupted;"
-                        " let it set a flag instead"
+                        "a signal handler cannot use the group whose call it has interrupted: "
+                        "set a flag in the handler instead"
                     )
                 turn.is_taken = True
                 try:
@@ -179,12 +185,12 @@ class Connection(ABC):
     def _alone_until(
         self, deadline: float | None, turn: IoLock, do: Callable[[*_Ts], _T], *arguments: *_Ts
     ) -> _T:
-        """The same; ClusterError TIMEOUT if another thread has its turn for longer than that."""
+        """Call `_locked`, but raise ClusterTimeout if the lock is not free by `deadline`."""
         if deadline is None:
             return self._alone(turn, do, *arguments)
         got: list[bool] = []
         try:
-            # One call, as in `IoLock.try_to`.
+            # Acquire and record in one C call, as in `IoLock.try_call`.
             got.extend(map(turn.lock.acquire, _PATIENTLY, (max(deadline - now(), 0),)))
             if True not in got:
                 raise ClusterTimeout
@@ -196,9 +202,10 @@ class Connection(ABC):
                 self._let_go()
 
     def _let_go(self) -> None:
-        """Release the descriptors of a connection that has ended, unless somebody uses them.
+        """Close the descriptors of an ended connection, unless another thread is using them.
 
-        Whoever does comes here afterwards; one after the other, so the last one finds them free.
+        Every thread calls this after it has used them. The calls are serialised, so the last one
+        succeeds.
         """
         with self._closing:
             self._writing.try_to(self._release_unless_read)
@@ -207,12 +214,12 @@ class Connection(ABC):
         self._reading.try_to(self._release)
 
     def _end(self, reason: str) -> None:
-        """The connection is over: nobody waits for it any longer."""
+        """Mark the connection as lost and wake all waiting threads."""
         self.core.fail(reason)
         with self._closing:
             self._hang_up()
 
-    # -- for the protocol backends -----------------------------------------------------------------
+    # -- for subclasses ----------------------------------------------------------------------------
 
     def _send_all(self, deadline: float | None) -> None:
         self.core.check()
@@ -233,7 +240,9 @@ class Connection(ABC):
                 self._read()
 
     def _read_unless_full(self, do: Callable[[], None]) -> bool:
-        """`do`, which may read, if nobody else reads and there is space; whether it was called."""
+        """Call `operation` under the read lock and return True, unless it is busy or the inbox
+        full.
+        """
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX:
             return False
         try:
@@ -243,37 +252,37 @@ class Connection(ABC):
                 self._let_go()
 
     def _read(self) -> None:
-        """Take what came."""
+        """Read once, and end the connection on any error."""
         try:
             self._receive()
         except (OSError, ConnectionLost) as reason:
             self._end(str(reason))
         except WireError as reason:
-            self._end(f"the daemon broke the protocol: {reason}")
+            self._end(f"the daemon violated the protocol: {reason}")
 
     @abstractmethod
     def _send(self, deadline: float | None) -> None:
-        """Send everything."""
+        """Send all queued output, blocking as necessary."""
 
     @abstractmethod
     def _wait(self, seconds: float | None) -> bool:
-        """Wait until something may be read; False after `seconds`."""
+        """Wait until there is something to read. Return False if `seconds` pass first."""
 
     @abstractmethod
     def _receive(self) -> None:
-        """Read once, and let the core have it."""
+        """Read once without blocking, and pass the data to the core."""
 
     @abstractmethod
     def _hang_up(self) -> None:
-        """Shut the connection down: whoever waits for it wakes. Twice is harmless."""
+        """Shut the connection down, which wakes all waiting threads. This must be idempotent."""
 
     @abstractmethod
     def _disown(self) -> None:
-        """Close the descriptors of a forked child, and leave the connection as it is."""
+        """Close a forked child's descriptors without affecting the connection."""
 
     @abstractmethod
     def _release(self) -> None:
-        """Close the descriptors, which nobody uses. Twice is harmless."""
+        """Close the descriptors, which no thread is using any more. This must be idempotent."""
 
 
 class StreamConnection(Connection, SocketDriver[StreamCore]):
@@ -306,7 +315,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
             self._wait_for_room(deadline)
 
     def _wait_for_room(self, deadline: float | None) -> None:
-        """Until the daemon takes more; reads meanwhile, unless that is for another thread."""
+        """Wait until the socket is writable, reading in the meantime unless another thread does."""
         left = None if deadline is None else deadline - now()
         if left is not None and left <= 0:
             raise ClusterTimeout
@@ -320,7 +329,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
             self._poll(select.POLLOUT, seconds)
 
     def _read_rest(self) -> None:
-        """Receive what the daemon wrote before its end."""
+        """Read whatever the daemon wrote before it disconnected."""
         while self.core.state is not State.LOST and self._wait(0):
             self._read()
 
@@ -337,7 +346,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
 
 
 class QbConnection(Connection):
-    """libqb's CPG service."""
+    """A blocking connection to the libqb CPG service."""
 
     __slots__ = ("_answering", "_client", "core")
     core: CpgCore
@@ -363,7 +372,7 @@ class QbConnection(Connection):
             pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
     def _step(self, patience: float) -> bool:
-        """One step with the front of the output; False when there is nothing to do but wait."""
+        """Send the first request or read its reply. Return False if the caller has to wait."""
         core, client = self.core, self._client
         request = core.output[0]
         if self._answering:
@@ -372,10 +381,10 @@ class QbConnection(Connection):
             except (UnisonoError, OSError):
                 raise
             except BaseException:
-                # Nobody knows whether the answer was taken: better no connection than a wrong one.
-                self._end("interrupted while it waited for an answer")
+                # The reply may or may not have been consumed, so later replies could be mismatched.
+                self._end("interrupted while waiting for a reply")
                 raise
-        if client.sent == core.sent_count:  # else an interrupted step has sent it
+        if client.sent == core.sent_count:  # otherwise an interrupted call has already sent it
             held = client.flow_control
             if held == 1 or (held and request.multicast) or not client.try_send(request.pieces):
                 return False
@@ -427,11 +436,11 @@ class QbConnection(Connection):
 
 
 def open_stream(endpoint: Endpoint) -> Connection:
-    """Connect to our daemon's stream protocol. Errors of `connect_stream`."""
+    """Open a stream-protocol connection. The exceptions are those of `connect_stream`."""
     return StreamConnection(connect_stream(endpoint))
 
 
 def open_qb(endpoint: Endpoint, deadline: float) -> Connection:
-    """Connect to the CPG service of our daemon or of Corosync."""
+    """Open a libqb CPG connection to unisonod or Corosync."""
     timeout = max(deadline - now(), 0.001)
     return QbConnection(qb_client.connect(endpoint, timeout_seconds=timeout))

@@ -1,7 +1,4 @@
-"""Deadline: until when the calls of a block may wait.
-
-Interface:   `timeout` for programs, `find_deadline` for what waits.
-"""
+"""Timeouts for blocking calls on replicated objects, similar to `asyncio.timeout`."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,10 +11,26 @@ _deadline: Final[ContextVar[float | None]] = ContextVar("unisono_deadline", defa
 
 @contextmanager
 def timeout(seconds: float) -> Iterator[None]:
-    """`with timeout(5):` ends what waits in the block with TimeoutError, after 5 seconds in all.
+    """Limit the total time that the calls in a `with` block may wait.
 
-    It counts for replicated objects, locks, leaders and barriers. As with `asyncio.timeout`, a
-    command that was on its way can be carried out nevertheless.
+    The limit applies to the calling thread's operations on replicated objects, locks, leader
+    elections and barriers. It does not apply to groups. In nested blocks the earliest deadline
+    wins. A command that has already been sent may take effect despite the timeout.
+
+    Args:
+        seconds: The time limit for the whole block, in seconds.
+
+    Raises:
+        ClusterTimeout: From the call that is waiting when the time expires. This is also a
+            `TimeoutError`.
+
+    Example:
+        >>> try:
+        ...     with blocking.timeout(0.01):
+        ...         node.barrier("nobody else", 2).wait()
+        ... except TimeoutError:
+        ...     print("timed out")
+        timed out
     """
     outer, own = _deadline.get(), monotonic() + seconds
     token = _deadline.set(own if outer is None else min(outer, own))
@@ -28,5 +41,5 @@ def timeout(seconds: float) -> Iterator[None]:
 
 
 def find_deadline() -> float | None:
-    """Of the calling thread, by the monotonic clock."""
+    """Return the calling thread's deadline on the monotonic clock, or None if it has none."""
     return _deadline.get()

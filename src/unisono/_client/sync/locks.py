@@ -1,9 +1,7 @@
-"""Locks, leaders and barriers of a cluster, for programs without an event loop.
+"""Blocking wrappers around the locks and barriers of `unisono.replicated._aio.locks`.
 
-Interface:   `Lock`, `Barrier`; `Node.lock` and `Node.barrier` make them.
-Invariants:  no thread can be stopped from outside: whoever has lost a lock hears of it when he
-             asks, and at the end of the block.
-See also:    `unisono.replicated._aio.locks` has and loses them.
+A thread cannot be cancelled, so the holder of a lock learns that it was lost only by calling
+`check` or at the end of the `with` block.
 """
 
 from __future__ import annotations
@@ -20,15 +18,23 @@ if TYPE_CHECKING:
 
 
 class Lock:
-    """A lock that one thread of the whole cluster has at a time; made by `Node.lock`.
+    """A cluster-wide mutual exclusion lock, created by `Node.lock`.
 
-    `with node.lock("report") as lock:` waits for it. It ends when its process dies or leaves the
-    cluster, and then the next one gets it. A process that is cut off from most of the nodes loses
-    it, too. Its block goes on, because nothing can stop a thread: call `lock.check()` before each
-    step that must not be done by two. A block that has lost its lock ends with `LockLost`.
+    Acquire the lock with `with` or `acquire`. It passes to the next waiter if the holder's process
+    exits, leaves the cluster or is partitioned from the majority. The holder's thread cannot be
+    interrupted when that happens, so call `check` before each critical step. A `with` block that
+    has lost its lock raises `LockLost` when it ends.
 
-    Give `lock.token` to what the lock protects, and let it refuse tokens smaller than the largest
-    that it has seen: a process can be suspended after it has checked.
+    A process can also be suspended just after `check`. To be safe against that, pass `token` to the
+    protected resource, and have it reject any token lower than the highest it has seen.
+
+    Each thread should create its own `Lock` object.
+
+    Example:
+        >>> with node.lock("report") as lock:
+        ...     lock.check()
+        ...     print(lock.token > 0)
+        True
     """
 
     def __init__(self, loop: LoopThread, lock: locks.Lock) -> None:
@@ -38,19 +44,35 @@ class Lock:
 
     @property
     def token(self) -> int:
-        """Larger than that of everybody who had this lock before; 0 while it is not held."""
+        """The fencing token, which is greater than that of any earlier holder. 0 if not held."""
         return self._lock.token
 
     def acquire(self, *, wait: bool = True) -> bool:
-        """Get the lock, and wait for it if `wait`; whether it is held. `release` it afterwards."""
+        """Acquire the lock.
+
+        Args:
+            wait: Whether to wait if another holder has the lock.
+
+        Returns:
+            True if the lock was acquired. The caller must then call `release`.
+
+        Raises:
+            ClusterTimeout: If an enclosing `timeout` block expires.
+            ConnectionLost: If the node is closed.
+            UsageError: If this object is already holding or waiting for the lock.
+        """
         return self._loop.run(self._acquire, wait)
 
     def release(self) -> None:
-        """Give it back: the next one gets it soon. Harmless if it is lost."""
+        """Release the lock without waiting for the cluster. This is harmless if it was lost."""
         self._loop.run(self._release)
 
     def check(self) -> None:
-        """Ask the cluster; LockLost if the lock is somebody else's by now."""
+        """Confirm with the cluster that the lock is still held.
+
+        Raises:
+            LockLost: If the lock has been lost.
+        """
         self._loop.run(self._lock.check)
 
     def __enter__(self) -> Self:
@@ -74,7 +96,7 @@ class Lock:
         return is_held
 
     async def _release(self) -> str:
-        """Why it was lost before, if it was."""
+        """Release the lock. Return the reason if it had already been lost, or "" otherwise."""
         watch, self._watch = self._watch, None
         self._lock.release()
         if watch is None:
@@ -86,12 +108,21 @@ class Lock:
 
 
 class Barrier:
-    """A place where threads of the cluster wait for each other; made by `Node.barrier`."""
+    """A cluster-wide barrier at which threads wait for each other, created by `Node.barrier`.
+
+    Example:
+        >>> node.barrier("loaded", parties=1).wait()
+    """
 
     def __init__(self, loop: LoopThread, barrier: locks.Barrier) -> None:
         self._loop = loop
         self._barrier = barrier
 
     def wait(self) -> None:
-        """Wait until as many threads wait here as there are parties; then all go on."""
+        """Block until the required number of parties are waiting at the barrier.
+
+        Raises:
+            ClusterTimeout: If an enclosing `timeout` block expires.
+            ConnectionLost: If the node is closed.
+        """
         self._loop.run(self._barrier.wait)

@@ -1,9 +1,9 @@
-"""Loop thread: an event loop in a thread of its own, for programs that have none.
+"""An event loop in a background thread, for blocking programs that use replicated objects.
 
-Interface:   `run` waits for what the loop does; in `alone` the loop stands still, so that what
-             belongs to it can be read.
-Invariants:  a thread that wants to read is next when the loop has finished its turn; the loop never
-             waits for a thread that waits for the loop.
+`LoopThread.run` executes a coroutine on the loop and waits for its result. `LoopThread.paused`
+suspends the loop, so that another thread can read the objects that belong to it. Such a reader runs
+as soon as the current loop iteration ends. The loop never waits for a thread that is waiting for
+the loop.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ Ts = TypeVarTuple("Ts")
 
 
 class _Turns:
-    """Whose turn it is. Who waits has it before the one who gives it away.
+    """A fair lock: a waiting thread acquires it before the releasing thread can do so again.
 
-    A signal handler can read in the middle of a call: what its thread has, it has as well.
+    It is reentrant, so that a signal handler can read an object in the middle of a call.
     """
 
     __slots__ = ("_next", "_now")
@@ -45,7 +45,7 @@ class _Turns:
 
 
 class _Selector(EpollSelector):
-    """Gives the turn away while the loop waits."""
+    """A selector that releases the loop's lock while it waits for I/O."""
 
     def __init__(self, turns: _Turns) -> None:
         super().__init__()
@@ -60,7 +60,7 @@ class _Selector(EpollSelector):
 
 
 class LoopThread:
-    """One loop, which runs until `close`."""
+    """A background thread that runs an event loop until `close` is called."""
 
     def __init__(self) -> None:
         self._turns = _Turns()
@@ -69,10 +69,10 @@ class LoopThread:
         self._is_forked = False
         self._has_ended = threading.Event()
         self._awaited: set[Future[Any]] = set()
-        """What threads wait for."""
+        """The futures on which other threads are blocked."""
         self._reader = 0
-        """The thread in `alone`."""
-        # A daemon thread: a program that ends without `close` does not wait for it.
+        """The ID of the thread that has paused the loop, or 0."""
+        # A daemon thread, so that the program can exit without calling `close`.
         self._thread = threading.Thread(target=self._work, name="unisono-loop", daemon=True)
         self._thread.start()
         forks.watch(self)
@@ -89,23 +89,25 @@ class LoopThread:
             self._turns.give()
 
     def run(self, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts) -> T:
-        """Let the loop do `work`, and wait for its result or its error."""
+        """Run `work(*arguments)` on the loop, and return its result or raise its exception."""
         self._check_process()
         if self._has_ended.is_set() or self._loop.is_closed():
             raise ConnectionLost("The node is closed")
         if self._is_own:
-            what = "the node waits for this function, which cannot wait for the node"
-            raise UsageError(f"{what}: let it only read, and do the rest afterwards")
+            what = "cannot wait for the node from a callback that the node is running"
+            raise UsageError(
+                f"{what}: only read in the callback, and make other calls after it has returned"
+            )
         doing = _within(find_deadline(), work, *arguments)
         future = asyncio.run_coroutine_threadsafe(doing, self._loop)
         self._awaited.add(future)
-        if self._has_ended.is_set():  # perhaps before it saw the future
+        if self._has_ended.is_set():  # the loop may have ended before it saw this future
             future.cancel()
         try:
             return future.result()
         except CancelledError:
-            raise ConnectionLost("The node was closed meanwhile") from None
-        except BaseException:  # a signal handler's, perhaps: then nobody waits any longer
+            raise ConnectionLost("The node was closed during the call") from None
+        except BaseException:  # possibly from a signal handler; the caller is no longer waiting
             future.cancel()
             raise
         finally:
@@ -113,7 +115,10 @@ class LoopThread:
 
     @contextmanager
     def alone(self) -> Iterator[None]:
-        """The loop does nothing meanwhile: be quick, and do not wait. It can have ended."""
+        """Suspend the loop for the duration of the block, which must be short and must not block.
+
+        This also works after the loop has ended.
+        """
         if self._is_own:
             yield
             return
@@ -127,7 +132,7 @@ class LoopThread:
             self._turns.give()
 
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
-        """What an asynchronous iterator gives."""
+        """Iterate over an asynchronous iterator by running each step on the loop."""
         try:
             while True:
                 try:
@@ -141,24 +146,24 @@ class LoopThread:
                     self.run(source.aclose)
 
     def close(self) -> None:
-        """End the loop and what runs in it. Twice is harmless."""
+        """Stop the loop, cancel its tasks and join the thread. This is idempotent."""
         if not self._is_forked and self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._end.set)
             self._thread.join()
 
     def disown(self) -> None:
-        """This process was forked: the thread exists in its parent only."""
+        """Record that this is a forked child, in which the thread does not exist."""
         self._is_forked = True
 
     @property
     def _is_own(self) -> bool:
-        """Whether the loop cannot go on before this thread does."""
+        """Whether the calling thread is running the loop or has paused it."""
         return threading.get_ident() in (self._thread.ident, self._reader)
 
     def _check_process(self) -> None:
         if self._is_forked:
-            what = "This process was forked from the one that opened the node"
-            raise ConnectionLost(f"{what}: open a node after the fork")
+            what = "The node belongs to the parent process"
+            raise ConnectionLost(f"{what}: open a new node after fork()")
 
 
 async def _within(

@@ -1,5 +1,5 @@
-# Generated from src/unisono/_client/aio/node.py by tools/generate_blocking.py: edit that file.
-"""The local daemon as a program sees it."""
+# Generated from src/unisono/_client/aio/node.py by tools/generate_blocking.py.
+"""`Node`, the application's handle on the local daemon."""
 
 from __future__ import annotations
 
@@ -28,7 +28,19 @@ Question: TypeAlias = Callable[[Core], int]
 
 
 class Node:
-    """A connection to the local daemon, and the groups opened through it."""
+    """A connection to the local daemon, through which groups and replicated objects are opened.
+
+    Create a node with `connect` or `embedded`, and open it with `with`. Leaving the block
+    closes everything that was opened through the node.
+
+    This class is thread-safe.
+
+    Example:
+        >>> with blocking.connect() as node, node.group("orders") as group:
+        ...     members = node.members("orders")
+        >>> members == (group.me,)
+        True
+    """
 
     __slots__ = (
         "_connection",
@@ -55,7 +67,7 @@ class Node:
         self._reconnect = reconnect
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
-        """Groups that are joined through this object, and not forgotten."""
+        """The groups that are joined through this node."""
 
     def __enter__(self) -> Self:
         self.open()
@@ -70,14 +82,22 @@ class Node:
         self.close()
 
     def open(self) -> None:
-        """Connect; ConnectionLost when there is no daemon, ClusterError when it refuses."""
+        """Connect to the daemon, waiting while it is starting up.
+
+        Raises:
+            ConnectionLost: If the daemon is not running.
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ClusterError: With code ACCESS, SECURITY or VERSION if the handshake fails, or TRY_AGAIN
+                if the daemon is still not ready when the timeout expires.
+            UsageError: If the node is already open.
+        """
         if self._connection is not None:
-            raise UsageError("open already")
+            raise UsageError("the node is already open")
         self._connection = self._open_connection(now() + self._timeout)
 
     def close(self) -> None:
-        """Close the connection, and each group that is still joined."""
-        # By name: the daemon hears of equal courses of events in equal order.
+        """Close the connection and every group that is still joined. This is idempotent."""
+        # Sort the set, so that simulations are deterministic.
         for group in sorted(self._groups, key=lambda group: group.name):
             group.close()
         connection, self._connection = self._connection, None
@@ -86,57 +106,85 @@ class Node:
 
     @property
     def node_id(self) -> NodeId:
-        """The id of the local node."""
+        """The ID of the local node. Raises `UsageError` if the node is not open."""
         return self._opened.core.me.node_id
 
     @property
     def protocol(self) -> str:
-        """How this object speaks to the daemon: "stream" or "qb" ("auto" before it is open)."""
+        """The IPC protocol in use, "stream" or "qb". It may be "auto" until the node is opened."""
         return self._protocol.value
 
     def group(self, name: str | bytes, *, rings: bool = False) -> Group:
-        """A group by name (text is UTF-8, at most 128 bytes), not joined yet.
+        """Create a handle on a process group, without joining it yet.
 
-        With `rings` its events include changes of the ring of daemons below.
+        Args:
+            name: The name of the group, at most 128 bytes long. A string is encoded as UTF-8.
+            rings: Whether the group also delivers a `Ring` event when the set of nodes changes.
+
+        Returns:
+            The group. Join it with `with` or `Group.join`.
         """
         return Group(self, name.encode() if isinstance(name, str) else name, rings=rings)
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     def members(self, group: str | bytes) -> tuple[Member, ...]:
-        """The members of any group, as the local daemon knows them now."""
+        """Return the current members of a group, as known to the local daemon.
+
+        Args:
+            group: The name of the group, which this process need not have joined.
+
+        Raises:
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ConnectionLost: If the daemon is lost and cannot be reached again.
+            UsageError: If the node is not open.
+        """
         name = group.encode() if isinstance(group, str) else group
         connection, answer = self._ask(lambda core: core.ask_members(name))
         return connection.core.read_members(answer.body)
 
     def status(self) -> dict[str, Any]:
-        """The status of the daemon, as `unisono status --json`; NOT_SUPPORTED over libqb."""
+        """Return the daemon's status, in the format of `unisono status --json`.
+
+        Raises:
+            ClusterError: With code NOT_SUPPORTED, if the node uses libqb.
+            ClusterTimeout: If the daemon does not respond within the node's timeout.
+            ConnectionLost: If the daemon is lost and cannot be reached again.
+            UsageError: If the node is not open.
+        """
         _, answer = self._ask(lambda core: core.ask_status())
         try:
             status = json.loads(answer.body)
         except ValueError as reason:
-            raise WireError(f"the daemon's status is not JSON: {reason}") from reason
+            raise WireError(f"the daemon's status is not valid JSON: {reason}") from reason
         return dict(status)
 
     def metrics(self) -> str:
-        """The numbers of `status` for Prometheus, as text; needs the package prometheus-client."""
+        """Return the daemon's metrics in the Prometheus text format.
+
+        Raises:
+            ClusterError: For the same reasons as `status`.
+            UsageError: If the node is not open, or the prometheus-client package is not installed.
+        """
         try:
             from unisono._client.metrics.exposition import expose
         except ImportError:
-            raise UsageError("metrics need one more package: prometheus-client") from None
+            raise UsageError(
+                "metrics() requires the prometheus-client package: install it with pip"
+            ) from None
         from unisono._client.metrics.metric_table import measure_status
 
         return expose(measure_status(self.status()))[0].decode()
 
     def _open_connection(self, deadline: float) -> Connection:
-        """A further connection to the same daemon, greeted: one for each group."""
+        """Open another connection to the daemon and complete the handshake. Each group has one."""
         connection, self._protocol = open_session(self._directory, self._protocol, deadline)
         return connection
 
     @property
     def _opened(self) -> Connection:
         if self._connection is None:
-            raise UsageError("not open: use it within `with node:`")
+            raise UsageError("the node is not open: use `with` or call open() first")
         return self._connection
 
     def _ask(self, question: Question) -> tuple[Connection, Answer]:
@@ -147,13 +195,13 @@ class Node:
         except ConnectionLost:
             if not self._reconnect:
                 raise
-        with self._reopening:  # one does it for all
+        with self._reopening:  # concurrent callers share one reconnect
             if self._connection is connection:
                 found = self._open_connection(deadline)
                 connection.close()
                 if self._connection is connection:
                     self._connection = found
-                else:  # closed meanwhile
+                else:  # the node was closed in the meantime
                     found.close()
         connection = self._opened
         return connection, _ask_once(connection, question, deadline)

@@ -1,7 +1,6 @@
-"""The local daemon, with replicated objects and locks, for programs without an event loop.
+"""The blocking `Node`, which adds replicated objects and locks to the generated base class.
 
-Interface:   `connect`, `Node`.
-Invariants:  a program that uses neither objects nor locks has neither thread nor event loop.
+The background thread and its event loop are started only when one of those is first used.
 """
 
 from __future__ import annotations
@@ -32,19 +31,43 @@ def connect(
     reconnect: bool = False,
     timeout: float = TIMEOUT_SECONDS,
 ) -> Node:
-    """The local daemon, to be opened by `with`.
+    """Create a node that connects to the local daemon when it is opened with `with`.
 
-    * `instance`: its directory; by default the environment variable UNISONO_INSTANCE, else the
-      daemon of this machine.
-    * `protocol`: `"stream"` (unisonod only), `"qb"` (also Corosync), or `"auto"`.
-    * `reconnect`: when the daemon is lost, connect again and report a `Gap`.
-    * `timeout`: seconds for connecting, joining, leaving and questions.
+    Args:
+        instance: The daemon's instance directory. Defaults to the environment variable
+            `UNISONO_INSTANCE`, or else to the system-wide daemon.
+        protocol: "stream" (unisonod only), "qb" (unisonod or Corosync), or "auto" to try them in
+            that order.
+        reconnect: Whether to reconnect automatically if the daemon is lost. Groups then rejoin and
+            deliver a `Gap` instead of raising `ConnectionLost`.
+        timeout: Maximum time for connecting, joining, leaving and queries, in seconds.
+
+    Returns:
+        A node that is not yet open.
+
+    Raises:
+        UsageError: If `protocol` is not one of the values above.
+
+    Example:
+        >>> with blocking.connect() as node:
+        ...     print(node.node_id, node.protocol)
+        1 stream
     """
     return Node(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
 
 
 class Node(node.Node):
-    """A connection to the local daemon, and what is opened through it; for any thread."""
+    """A connection to the local daemon, through which groups and replicated objects are opened.
+
+    Create a node with `connect` or `embedded`, and open it with `with`. Leaving the block closes
+    everything that was opened through the node. This class is thread-safe.
+
+    Example:
+        >>> with blocking.connect() as node, node.group("workers") as group:
+        ...     members = node.members("workers")
+        >>> members == (group.me,)
+        True
+    """
 
     __slots__ = ("_beginning", "_twin")
 
@@ -59,10 +82,10 @@ class Node(node.Node):
         super().__init__(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
         self._beginning = threading.Lock()
         self._twin: tuple[LoopThread, AsyncioNode] | None = None
-        """The same node in an event loop, once it is needed: it has the objects."""
+        """The background loop and the asyncio node that hosts the objects, created on first use."""
 
     def close(self) -> None:
-        """Close the connection, each group that is still joined, and each object."""
+        """Close the connection, all joined groups and all replicated objects. This is idempotent."""
         super().close()
         with self._beginning:
             twin, self._twin = self._twin, None
@@ -70,7 +93,7 @@ class Node(node.Node):
             loop, node = twin
             try:
                 loop.run(node.__aexit__, None, None, None)
-            except ConnectionLost:  # a forked process has nothing to close
+            except ConnectionLost:  # in a forked child there is nothing to close
                 return
             finally:
                 loop.close()
@@ -87,15 +110,31 @@ class Node(node.Node):
         file: str | os.PathLike[str] | None = None,
         watch: Watch | None = None,
     ) -> Any:
-        """An object with equal copies in all processes that open it under this name.
+        """Open an object that is replicated in every process that opens it under this name.
 
-        `carts = node.replicated("carts", Dict)` returns when it is in step, and keeps it open as
-        long as this node; with `with`, it is closed at the end of the block. Any thread may use it.
-        It has what `kind` has, but a command returns its result when that is confirmed, and what
-        you read is a copy.
+        This blocks until the local replica is in sync. The object stays open until the node is
+        closed or, if it is used as a context manager, until the end of the `with` block.
 
-        The parameters are those of `unisono.Node.replicated`. The node calls `watch` in a thread of
-        its own: return quickly.
+        Args:
+            name: The name of the object. A string is encoded as UTF-8.
+            kind: A class from `unisono.replicated`, or your own subclass of `Replicated`.
+            writes: With "majority", committed writes survive as long as a majority of the nodes
+                does. With "always", every partition accepts writes, and the class must define a
+                `merge` method.
+            nodes: The number of nodes that hold a replica. Defaults to all configured nodes. A new
+                object becomes available once all of them have opened it.
+            file: The file in which this process persists its replica.
+            watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event. It runs in
+                the node's background thread and must return quickly.
+
+        Returns:
+            A thread-safe proxy with the methods and attributes of the class. Commands block until
+            they are committed, and reads return copies.
+
+        Raises:
+            ClusterTimeout: If an enclosing `timeout` block expires.
+            UsageError: If an argument is invalid, the node is not open, the object is already open
+                on this node, or other replicas run a different version of the class.
         """
         from unisono._client.sync.objects import open_shared
 
@@ -107,9 +146,18 @@ class Node(node.Node):
         )
 
     def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
-        """A lock of the whole cluster: `with node.lock("report") as lock:`.
+        """Create a cluster-wide lock, to be acquired with `with`.
 
-        The parameters are those of `unisono.Node.lock`.
+        Args:
+            name: The name of the lock.
+            ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            The lock, not yet acquired.
+
+        Raises:
+            UsageError: If the node is not open.
         """
         from unisono._client.sync.locks import Lock
 
@@ -117,24 +165,47 @@ class Node(node.Node):
         return Lock(loop, node.lock(name, ttl=ttl, nodes=nodes))
 
     def leader(self, name: str, *, nodes: int | None = None) -> Iterator[Leadership]:
-        """Take part in an election: `for leader in node.leader("scheduler"):`."""
+        """Create a leader election, to be entered with a `for` loop.
+
+        Args:
+            name: The name of the election.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            An iterator that yields the current leader and then blocks until each change.
+
+        Raises:
+            UsageError: If the node is not open.
+        """
         loop, node = self._open_twin()
         return loop.iterate(aiter(node.leader(name, nodes=nodes)))
 
     def barrier(self, name: str, parties: int, *, nodes: int | None = None) -> Barrier:
-        """Wait for others: `node.barrier("loaded", 3).wait()` returns when three wait."""
+        """Create a cluster-wide barrier.
+
+        Args:
+            name: The name of the barrier.
+            parties: The number of callers that must be waiting before all of them proceed.
+            nodes: The number of participating nodes. Defaults to all configured nodes.
+
+        Returns:
+            The barrier. Call its `wait` method to wait for the other parties.
+
+        Raises:
+            UsageError: If the node is not open.
+        """
         from unisono._client.sync.locks import Barrier
 
         loop, node = self._open_twin()
         return Barrier(loop, node.barrier(name, parties, nodes=nodes))
 
-    # -- inside ------------------------------------------------------------------------------------
+    # -- the background node -----------------------------------------------------------------------
 
     def _make_twin(self) -> AsyncioNode:
-        """For asyncio, and not open yet."""
+        """Create an unopened asyncio node with the same settings."""
         from unisono._client.aio.node import connect
 
-        _ = self._opened  # UsageError if it is not
+        _ = self._opened  # raises UsageError if this node is not open
         return connect(
             self._directory,
             protocol=self.protocol,

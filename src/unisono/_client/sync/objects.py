@@ -1,9 +1,8 @@
-"""Replicated objects for programs without an event loop: the same object, seen from any thread.
+"""Thread-safe blocking proxies for replicated objects.
 
-Interface:   `SharedObject`; `Node.replicated` makes it.
-Invariants:  commands return when they are confirmed; what is read is of one moment, and a copy: the
-             object itself changes only in the loop of the node.
-See also:    `unisono.replicated._aio.objects` sends the commands.
+The object itself is only modified on the node's background loop, by
+`unisono.replicated._aio.objects`. Commands block until they are committed. Reads pause the loop and
+return a consistent copy.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ if TYPE_CHECKING:
 _OWN: Final = frozenset(
     {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
 )
-"""Methods that Python calls and that are not those of the object."""
+"""Special methods that belong to the proxy and are not forwarded to the object."""
 
 
 class SharedObject:
-    """A replicated object: it has the methods and attributes of its class, without `await`.
+    """A blocking proxy with the methods and attributes of a replicated object.
 
-    It stays open as long as its node; at the end of `with`, it is closed.
+    The object stays open until its node is closed or the proxy's `with` block ends.
     """
 
     __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_opening")
@@ -51,7 +50,8 @@ class SharedObject:
         self._unisono_loop.run(self._unisono_opening.close)
 
     def __getattr__(self, name: str) -> Any:
-        if name in SharedObject.__slots__:  # of an object that Python has made without us
+        # the proxy is uninitialised, for example during copy.copy()
+        if name in SharedObject.__slots__:
             raise AttributeError(name)
         with self._unisono_loop.alone():
             found = getattr(self._unisono_object, name)
@@ -68,7 +68,8 @@ class SharedObject:
 
     def __setattr__(self, name: str, value: object) -> None:
         with self._unisono_loop.alone():
-            setattr(self._unisono_object, name, value)  # says why not
+            # the object raises an error that explains the problem
+            setattr(self._unisono_object, name, value)
 
     def _unisono_call(self, method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
         async def call() -> Any:
@@ -81,7 +82,10 @@ class SharedObject:
             return self._unisono_detach(method(*arguments, **named))
 
     def _unisono_detach(self, value: Any) -> Any:
-        """An equal value that does not change with the object; to be called in its loop."""
+        """Return a copy of `value` that later commands cannot change.
+
+        The loop must not be running concurrently.
+        """
         if type(value) in ATOMS:
             return value
         if value is self._unisono_object:
@@ -92,7 +96,7 @@ class SharedObject:
 
 
 def _copy(value: Any) -> Any:
-    """Without what belongs to the object."""
+    """Copy a value recursively, replacing tracked containers and views with plain ones."""
     match value:
         case dict():
             return {key: _copy(each) for key, each in value.items()}
@@ -112,7 +116,7 @@ def _copy(value: Any) -> Any:
 
 
 def _type_of(kind: type[Replicated]) -> type[SharedObject]:
-    """With what Python looks for in types only, as `len(x)` and `x[key]` do."""
+    """Create a proxy class that forwards special methods, which Python looks up on the type."""
 
     def forward(name: str) -> Callable[..., Any]:
         return lambda self, *arguments: self.__getattr__(name)(*arguments)
@@ -133,7 +137,7 @@ def _type_of(kind: type[Replicated]) -> type[SharedObject]:
 async def open_shared(
     loop: LoopThread, node: Node, name: str | bytes, kind: type[Replicated], **options: Any
 ) -> SharedObject:
-    """What `node` opens in the loop, for threads."""
+    """Open a replicated object on the background loop and return its proxy."""
     opening = node.replicated(name, kind, **options)
     found = await opening
     shared = object.__new__(_type_of(kind))

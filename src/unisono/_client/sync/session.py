@@ -1,5 +1,5 @@
-# Generated from src/unisono/_client/aio/session.py by tools/generate_blocking.py: edit that file.
-"""Opening a connection to the local daemon, and insisting while it is busy."""
+# Generated from src/unisono/_client/aio/session.py by tools/generate_blocking.py.
+"""Connecting to the local daemon, and waiting for its replies."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +12,7 @@ from unisono._client.sync.backend import Connection, open_qb, open_stream
 from unisono._client.sync.retry import retry
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
-"""Refusals that pass by themselves: the ring is forming, or a queue is full."""
+"""Transient errors, which occur while the ring is forming or a queue is full."""
 
 
 def _is_busy(error: ClusterError) -> bool:
@@ -22,9 +22,14 @@ def _is_busy(error: ClusterError) -> bool:
 def open_session(
     directory: Path | None, protocol: Protocol, deadline: float
 ) -> tuple[Connection, Protocol]:
-    """A connection that was greeted, and the protocol that was found; waits for a busy daemon.
+    """Connect and complete the handshake, retrying until `deadline` while the daemon is busy.
 
-    ConnectionLost without a daemon; ClusterError ACCESS, SECURITY, VERSION, TIMEOUT, TRY_AGAIN.
+    Returns:
+        The connection and the protocol that it uses.
+
+    Raises:
+        ConnectionLost: If the daemon is not running.
+        ClusterError: With code ACCESS, SECURITY, VERSION, TIMEOUT or TRY_AGAIN.
     """
 
     def attempt() -> tuple[Connection, Protocol]:
@@ -48,7 +53,7 @@ def _open(
 
 
 def greet(connection: Connection, deadline: float) -> None:
-    """Say who we are; errors of `wait_until`."""
+    """Perform the handshake, and close the connection if it fails."""
     try:
         connection.order(connection.core.greet, deadline)
         connection.flush(deadline)
@@ -59,7 +64,11 @@ def greet(connection: Connection, deadline: float) -> None:
 
 
 def wait_until(connection: Connection, done: Callable[[], bool], deadline: float) -> None:
-    """Wait until `done()`; ClusterError if the daemon refuses, TIMEOUT, ConnectionLost."""
+    """Wait until `done()` returns True.
+
+    Raises:
+        ClusterError: If the daemon rejects the pending request, disconnects or times out.
+    """
     core = connection.core
     while True:
         seen = core.version
@@ -74,7 +83,7 @@ def wait_until(connection: Connection, done: Callable[[], bool], deadline: float
 def retry_while_busy(
     connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
-    """Give the order, again while the daemon is busy, until it is done."""
+    """Send `request` and wait until `done()`, repeating it while the daemon is busy."""
 
     def attempt() -> None:
         connection.order(order, deadline)

@@ -5,16 +5,17 @@ connects to it through a socket pair.
 """
 
 from __future__ import annotations
+
+import os
 from collections.abc import Iterable
 from contextlib import suppress
-from unisono._base.errors import ClusterError
-from unisono._base.errors import UsageError
+
+from unisono._base.errors import ClusterError, UsageError
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_node import Node
 from unisono._client.sync.session import greet
 from unisono._engine.embedded import node
-import os
 
 
 def embedded(
@@ -80,7 +81,9 @@ class EmbeddedNode(Node):
     __slots__ = ("_is_opening", "_async_node")
 
     def __init__(self, async_node: node.EmbeddedNode) -> None:
-        super().__init__(None, protocol="stream", reconnect=async_node._reconnect, timeout=async_node._timeout)
+        super().__init__(
+            None, protocol="stream", reconnect=async_node._reconnect, timeout=async_node._timeout
+        )
         self._async_node = async_node
         self._is_opening = False
 

@@ -1,33 +1,32 @@
 """The implementation of `unisono.embedded`."""
 
 from __future__ import annotations
+
+import asyncio
+import os
+import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from unisono._base.errors import ClusterError
-from unisono._base.errors import ConnectionLost
-from unisono._base.errors import UsageError
+
+from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._base.limits import NODES_MAX
-from unisono._client.aio.backend import Connection
-from unisono._client.aio.backend import now
-from unisono._client.aio.node import Node
-from unisono._client.aio.node import TIMEOUT_SECONDS
+from unisono._client.aio.backend import Connection, now
+from unisono._client.aio.node import TIMEOUT_SECONDS, Node
 from unisono._client.aio.session import greet
 from unisono._client.aio.stream import StreamConnection
-from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.addresses import parse_peers
+from unisono._engine.embedded.addresses import Peer, parse_peers
 from unisono._engine.embedded.dynamic_members import DynamicMembers
-from unisono._engine.embedded.running_member import MemberSpec
-from unisono._engine.embedded.running_member import NO_KEY_FILE
-from unisono._engine.embedded.running_member import RunningMember
-from unisono._engine.embedded.running_member import start_member
-from unisono._engine.embedded.running_member import starter
+from unisono._engine.embedded.running_member import (
+    NO_KEY_FILE,
+    MemberSpec,
+    RunningMember,
+    start_member,
+    starter,
+)
 from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.embedded.thread_socket import open_thread_socket
-import asyncio
-import os
-import socket
 
 
 def embedded(

@@ -7,30 +7,29 @@ client the first time that its requests may be read.
 """
 
 from __future__ import annotations
+
+import asyncio
+import os
 from collections import deque
-from collections.abc import Callable
-from collections.abc import Collection
-from collections.abc import Sequence
-from typing import Final
-from typing import TypeAlias
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, TypeAlias
+
 from unisono._base.errors import WireError
-from unisono._base.ids import ClientId
-from unisono._base.ids import Pid
-from unisono._base.ipc_interface import ClientConnected
-from unisono._base.ipc_interface import ClientGone
-from unisono._base.ipc_interface import ClientRequest
-from unisono._base.ipc_interface import Credentials
-from unisono._base.ipc_interface import Service
+from unisono._base.ids import ClientId, Pid
+from unisono._base.ipc_interface import (
+    ClientConnected,
+    ClientGone,
+    ClientRequest,
+    Credentials,
+    Service,
+)
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer
-from unisono._base.ring_interface import Log
+from unisono._base.ring_interface import Buffer, Log
 from unisono._base.wire.framing import FrameDecoder
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection
 from unisono._engine.ipc.handler import Handler
 from unisono._engine.limits import IN_PROCESS_BYTES_MAX
-import asyncio
-import os
 
 Watcher: TypeAlias = Callable[[], object] | None
 _LOW_WATER_BYTES: Final = IN_PROCESS_BYTES_MAX // 4
@@ -102,7 +101,9 @@ class InProcessConnection(Connection):
             raise BrokenPipeError("the embedded member has closed this connection")
         if self._unread_bytes >= IN_PROCESS_BYTES_MAX:
             raise BlockingIOError
-        frame = self._decoder.single_frame(data) if self._is_announced and self.may_serve() else None
+        frame = (
+            self._decoder.single_frame(data) if self._is_announced and self.may_serve() else None
+        )
         if frame is None:
             self._decoder.feed(data)
             self._unread_bytes += len(data)

@@ -5,33 +5,27 @@ to the handler whole and uninterpreted, and an invalid length closes the connect
 is the only back-pressure applied to a client.
 """
 
+import os
+import socket
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from errno import EACCES
-from errno import EAGAIN
-from errno import EMFILE
-from errno import ENOSYS
+from errno import EACCES, EAGAIN, EMFILE, ENOSYS
 from itertools import islice
 from struct import Struct
 from typing import Final
-from unisono._base.errors import CsError
-from unisono._base.errors import WireError
+
+from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import ClientRequest
-from unisono._base.ipc_interface import Credentials
+from unisono._base.ipc_interface import ClientRequest, Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.framing import FrameDecoder
-from unisono._engine.ipc.connection import ConnectionOwner
-from unisono._engine.ipc.connection import SocketConnection
-from unisono._engine.ipc.server import Handshake
-from unisono._engine.ipc.server import Server
+from unisono._engine.ipc.connection import ConnectionOwner, SocketConnection
+from unisono._engine.ipc.server import Handshake, Server
 from unisono._engine.limits import BUSY_READ_BYTES
 from unisono._linux.credentials import peer_credentials
-import os
-import socket
 
 FRAME: Final = Struct("<IBBH")
 """Frame header: total length, kind, flags and a zero field."""

@@ -6,32 +6,21 @@ where views carry no quorum state, that state is taken from the quorum service. 
 protocol is in `sealed_members`.
 """
 
-from collections.abc import AsyncGenerator
-from collections.abc import Callable
-from collections.abc import Sequence
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
-from typing import Any
-from typing import Final
-from typing import Self
-from unisono._base.errors import ClusterError
-from unisono._base.errors import UsageError
-from unisono._base.errors import WireError
-from unisono._base.ids import NodeId
-from unisono._base.ids import Pid
-from unisono._base.values import Batch
-from unisono._base.values import BatchEvent
-from unisono._base.values import Gap
-from unisono._base.values import Member
-from unisono._base.values import Ring
-from unisono._base.values import View
+from typing import Any, Final, Self
+
+import unisono
+from unisono._base.errors import ClusterError, UsageError, WireError
+from unisono._base.ids import NodeId, Pid
+from unisono._base.values import Batch, BatchEvent, Gap, Member, Ring, View
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._linux.entropy import random_bytes
 from unisono.ais._daemon.proven_members import ProvenView
 from unisono.ais._daemon.sealed_members import SealedMembers
 from unisono.ais._limits import AIS_AUTH_TIMEOUT_SECONDS
-import asyncio
-import unisono
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""

@@ -4,28 +4,25 @@
 """
 
 from __future__ import annotations
-from collections.abc import Awaitable
-from collections.abc import Callable
+
+import asyncio
+import weakref
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Final
-from typing import TypeVar
+from typing import Final, TypeVar
+
 from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._client.aio.clock import now
-from unisono._client.aio.clock import sleep
+from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.driver import SocketDriver
-from unisono._client.aio.retry import is_try_again
-from unisono._client.aio.retry import retry
+from unisono._client.aio.retry import is_try_again, retry
 from unisono._client.aio.waiters import resolve
 from unisono._client.aio.watch import call
-from unisono._client.aio.watched_socket import RawSocket
-from unisono._client.aio.watched_socket import WatchedSocket
+from unisono._client.aio.watched_socket import RawSocket, WatchedSocket
 from unisono._client.discovery import connect_ais
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
-import asyncio
-import weakref
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 

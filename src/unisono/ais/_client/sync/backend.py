@@ -6,25 +6,24 @@ no thread is polling it. `unisono.ais._client.aio.backend` provides the same nam
 """
 
 from __future__ import annotations
-from collections.abc import Callable
-from pathlib import Path
-from typing import Final
-from typing import TypeVar
-from unisono._base.errors import ClusterTimeout
-from unisono._client.discovery import connect_ais
-from unisono._client.sync.clock import now
-from unisono._client.sync.clock import sleep
-from unisono._client.sync.driver import SocketDriver
-from unisono._client.sync.retry import is_try_again
-from unisono._client.sync.retry import retry
-from unisono._linux import forks
-from unisono.ais._client.core import Core
-from unisono.ais._limits import AIS_REQUEST_WINDOW
+
 import os
 import select
 import socket
 import sys
 import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, TypeVar
+
+from unisono._base.errors import ClusterTimeout
+from unisono._client.discovery import connect_ais
+from unisono._client.sync.clock import now, sleep
+from unisono._client.sync.driver import SocketDriver
+from unisono._client.sync.retry import is_try_again, retry
+from unisono._linux import forks
+from unisono.ais._client.core import Core
+from unisono.ais._limits import AIS_REQUEST_WINDOW
 
 __all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
 

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/checkpoints.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/checkpoints.py by tools/generate_blocking.py.
 """The client side of the checkpoint service (CKPT)."""
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ class Checkpoint(Opening):
     on any node. All methods can raise the errors described in `Session`.
 
     Example:
-        >>> async with session.checkpoint("sessions") as sessions:
-        ...     await sessions.set("anna", b"logged in")
+        >>> with session.checkpoint("sessions") as sessions:
+        ...     sessions.set("anna", b"logged in")
         ...     await sessions["anna"]
         b'logged in'
     """

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/events.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/events.py by tools/generate_blocking.py.
 """The client side of the event service (EVT)."""
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ class Subscription(Notices[Event]):
     `is_lost` set means that other events may have been dropped.
 
     Example:
-        >>> async with session.channel("alarms") as alarms, alarms.subscribe("disk") as events:
-        ...     event_id = await alarms.publish(b"full", "disk")
-        ...     event = await events.next()
+        >>> with session.channel("alarms") as alarms, alarms.subscribe("disk") as events:
+        ...     event_id = alarms.publish(b"full", "disk")
+        ...     event = events.next()
         >>> event.data
         b'full'
     """
@@ -56,10 +56,10 @@ class Channel(Opening):
     closed it. All methods can raise the errors described in `Session`.
 
     Example:
-        >>> async with session.channel("deployments") as channel:
-        ...     event_id = await channel.publish(b"version 2", "web", keep=60)
-        ...     async with channel.subscribe("web") as events:
-        ...         event = await events.next()
+        >>> with session.channel("deployments") as channel:
+        ...     event_id = channel.publish(b"version 2", "web", keep=60)
+        ...     with channel.subscribe("web") as events:
+        ...         event = events.next()
         >>> event.data
         b'version 2'
     """

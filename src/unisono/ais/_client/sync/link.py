@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/link.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/link.py by tools/generate_blocking.py.
 """A program's way to the AIS daemon: one connection after the other, and each request done once.
 
 Interface:   `ask_once` and `next` go on through another connection when the daemon was lost.
@@ -8,32 +8,20 @@ See:         `unisono.ais._client.holdings` for what outlives a connection, and 
 """
 
 from __future__ import annotations
+
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any
-from typing import Final
-from unisono._base.errors import ClusterTimeout
-from unisono._base.errors import ConnectionLost
-from unisono._base.errors import UsageError
+from typing import Any, Final
+
+from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
 from unisono._client.sync.retry import retry
-from unisono.ais._client.core import Refusal
-from unisono.ais._client.core import WAITING
-from unisono.ais._client.core import is_busy
-from unisono.ais._client.core import may_wait
-from unisono.ais._client.core import read_answer
-from unisono.ais._client.core import result_of
+from unisono.ais._client.core import WAITING, Refusal, is_busy, may_wait, read_answer, result_of
 from unisono.ais._client.holdings import REPEATABLE
 from unisono.ais._client.inbox import Inbox
-from unisono.ais._client.sync.backend import Connection
-from unisono.ais._client.sync.backend import Turn
-from unisono.ais._client.sync.backend import now
-from unisono.ais._client.sync.backend import open_connection
-from unisono.ais._wire.msg import Received
-from unisono.ais._wire.msg import Send
-from unisono.ais._wire.objects import GetOutcome
-from unisono.ais._wire.objects import Outcome
-from unisono.ais._wire.objects import RequestState
+from unisono.ais._client.sync.backend import Connection, Turn, now, open_connection
+from unisono.ais._wire.msg import Received, Send
+from unisono.ais._wire.objects import GetOutcome, Outcome, RequestState
 
 TIMEOUT_SECONDS: Final = 15.0
 

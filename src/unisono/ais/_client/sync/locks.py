@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/locks.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/locks.py by tools/generate_blocking.py.
 """Locks: held within `with`, by one program or shared, and ended with it."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/notices.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/notices.py by tools/generate_blocking.py.
 """Streams of notifications from the daemon."""
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ class Notices(Generic[T]):
     the block, call `next` or iterate with `for`.
 
     Example:
-        >>> async with session.views() as views:
+        >>> with session.views() as views:
         ...     try:
-        ...         await views.next(timeout=0.01)
+        ...         views.next(timeout=0.01)
         ...     except TimeoutError:
         ...         print("no membership change")
         no membership change

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/opening.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/opening.py by tools/generate_blocking.py.
 """The base class of the AIS objects that a session can open."""
 
 from __future__ import annotations

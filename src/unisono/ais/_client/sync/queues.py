@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/queues.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/queues.py by tools/generate_blocking.py.
 """The client side of the message service (MSG): queues and queue groups."""
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ class Message:
     """A message that has been taken from a `Queue`.
 
     Example:
-        >>> async with session.queue("inbox") as inbox:
-        ...     await session.send("inbox", b"hello")
-        ...     message = await inbox.get()
+        >>> with session.queue("inbox") as inbox:
+        ...     session.send("inbox", b"hello")
+        ...     message = inbox.get()
         >>> message.data, message.sender.node, message.expects_reply
         (b'hello', 1, False)
     """
@@ -92,10 +92,10 @@ class Queue(Opening):
     priority. All methods can raise the errors described in `Session`.
 
     Example:
-        >>> async with session.queue("jobs") as jobs:
-        ...     await session.send("jobs", b"routine")
-        ...     await session.send("jobs", b"urgent", priority=0)
-        ...     message = await jobs.get()
+        >>> with session.queue("jobs") as jobs:
+        ...     session.send("jobs", b"routine")
+        ...     session.send("jobs", b"urgent", priority=0)
+        ...     message = jobs.get()
         >>> message.data
         b'urgent'
     """
@@ -200,11 +200,11 @@ class Group:
 
     Example:
         >>> workers = session.group("workers")
-        >>> await workers.create()
-        >>> async with session.queue("worker-1") as queue:
-        ...     await workers.insert("worker-1")
-        ...     await session.send("workers", b"job")
-        ...     message = await queue.get()
+        >>> workers.create()
+        >>> with session.queue("worker-1") as queue:
+        ...     workers.insert("worker-1")
+        ...     session.send("workers", b"job")
+        ...     message = queue.get()
         >>> message.data
         b'job'
     """

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/session.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/session.py by tools/generate_blocking.py.
 """What a program has of the AIS services, and everything that is opened through it."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Generated from src/unisono/ais/_client/aio/timers.py by tools/generate_blocking.py: edit that file.
+# Generated from src/unisono/ais/_client/aio/timers.py by tools/generate_blocking.py.
 """Process-local timers (TMR), which need no daemon."""
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Timer:
         ClusterError: With code INVALID_PARAM, if a time is negative.
 
     Example:
-        >>> async for expiration in ais.Timer(0.001):
+        >>> for expiration in ais.Timer(0.001):
         ...     print(expiration.missed)
         0
     """
