@@ -13,7 +13,8 @@ def _complete(*words: str) -> set[str]:
     """Return the completions that bash offers for the last word."""
     script = (
         f"cd {ROOT}; . {SCRIPTS}/{words[0]}; "
-        'COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); "_$1"; printf "%s\\n" "${COMPREPLY[@]}"'
+        'COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); "_shtab_$1"; '
+        'printf "%s\\n" "${COMPREPLY[@]}"'
     )
     result = subprocess.run(
         ["bash", "-c", script, "bash", *words], check=True, capture_output=True, text=True

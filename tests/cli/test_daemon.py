@@ -40,8 +40,6 @@ def test_status_shows_members_groups_and_rates(
     assert ["orders", "1", f"1:{os.getpid()}"] in rows
     assert any(row[:2] == ["ring", "token"] for row in rows)
 
-
-def test_json_status_matches_typed_model(instance: Path) -> None:
     result = _run(instance, "-m", "unisono._cli.main", "status", "--json", "--seconds", "0")
     document = json.loads(result.stdout)
     assert document["members"] == [1]

@@ -97,6 +97,7 @@ def test_counters_never_decrease_under_load(pair: Path) -> None:
     assert ("unisono_deliveries_total", "batches") in grew
 
 
+@pytest.mark.long
 def test_frequent_scrapes_are_rate_limited(instance: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status_cache, "METRICS_TIMEOUT_SECONDS", SECONDS_MAX)
     monkeypatch.setattr(http_server, "HTTP_REQUEST_SECONDS_MAX", SECONDS_MAX)
@@ -104,7 +105,7 @@ def test_frequent_scrapes_are_rate_limited(instance: Path, monkeypatch: pytest.M
         arguments = "unisono_log_events_total", "client_connected"
         start = time.monotonic()
         first = server.scrape()[arguments]
-        for _ in range(8):
+        for _ in range(60):
             last = server.scrape()[arguments]
         assert last - first <= (time.monotonic() - start) / 0.1 + 1
 

@@ -18,7 +18,8 @@ from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
 from unisono._cli.metrics import status_cache as cache_module
 from unisono._cli.metrics.scrape import serve_scrapes
 from unisono._cli.metrics.status_cache import StatusCache
-from unisono._client.metrics.metric_table import measure_down
+from unisono._client.metrics.metric_table import measure_down, measure_status
+from unisono._client.metrics.metrics import Measured
 from unisono._linux import acceptor
 from unisono._linux.listen_socket import Listener
 
@@ -212,20 +213,42 @@ async def test_server_resumes_accepting_after_emfile(
 
 
 async def test_cancelled_caller_does_not_cancel_shared_query(
-    instance: Path, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_module, "METRICS_QUERY_INTERVAL_SECONDS", math.inf)
-    monkeypatch.setattr(cache_module, "METRICS_TIMEOUT_SECONDS", SECONDS_MAX)
+    measured_up = measure_status({})
+
+    async def measure(_instance: Path | None) -> list[Measured]:
+        await asyncio.sleep(0)
+        return list(measured_up)
+
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
-        cache = StatusCache(instance, tasks, reported.append)
+        cache = StatusCache(None, tasks, reported.append, measure)
         first, second = (tasks.create_task(cache.get()) for _ in range(2))
         await asyncio.sleep(0)
         first.cancel()
         measured = await second
         assert await cache.get() is measured  # served from the cache
-    assert measured[0].samples == [((), 1.0)]
+    assert measured == measured_up
     assert reported == []
+
+
+async def test_queries_are_limited_to_ten_per_second() -> None:
+    queries = 0
+
+    async def measure(_instance: Path | None) -> list[Measured]:
+        nonlocal queries
+        queries += 1
+        return []
+
+    loop = asyncio.get_running_loop()
+    start = loop.time()
+    async with asyncio.TaskGroup() as tasks:
+        cache = StatusCache(None, tasks, print, measure)
+        for _ in range(60):
+            await cache.get()
+    assert 1 <= queries <= (loop.time() - start) * 10 + 1
 
 
 async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

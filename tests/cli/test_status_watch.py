@@ -5,6 +5,7 @@ import pty
 import signal
 import struct
 import subprocess
+from collections.abc import Iterator
 from fcntl import ioctl
 from pathlib import Path
 from termios import TIOCSWINSZ
@@ -13,6 +14,7 @@ import pytest
 from rich.console import Console
 
 from tests.cli.test_watch_history import history_of, peer, reply
+from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from unisono._cli.watch.terminal import render_plain
 
@@ -20,6 +22,13 @@ SECONDS_MAX = 60
 COLUMNS, ROWS = 80, 24
 WATCH = ["-m", "unisono._cli.main", "status", "--watch", "--seconds", "0.001"]
 HOSTILE_NAME = "[bold]a[/bold]\x1b[2J\n\u202e"
+
+
+@pytest.fixture
+def instance(tmp_path: Path) -> Iterator[Path]:
+    """The instance directory of a single-node daemon that runs in a thread."""
+    with daemon_in_thread(tmp_path):
+        yield tmp_path
 
 
 def rendered(*replies: "dict[str, object] | str", width: int = COLUMNS) -> str:
