@@ -83,7 +83,7 @@ def _greeted(directory: Path | None, deadline: float, tell: Tell) -> socket.sock
     except ClusterError as error:
         if not is_try_again(error):
             raise
-    tell("the daemons, which do not agree on their members yet")
+    tell("the daemons to agree on a membership")
     return retry(attempt, is_try_again, deadline)
 
 

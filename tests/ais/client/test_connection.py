@@ -65,7 +65,7 @@ def test_connection_when_the_program_forks_then_it_is_the_parents(tmp_path: Path
     with in_thread({tmp_path / "alice": (1, 1001)}):
         argv = [sys.executable, "-c", FORKING, tmp_path / "alice"]
         answer = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
-    lines = ["This process was forked: connect again", "1 True"]
+    lines = ["The AIS session belongs to the parent process: connect again after fork()", "1 True"]
     assert (answer.stdout.splitlines(), answer.stderr) == (lines, "")
 
 

@@ -493,7 +493,11 @@ class Group:
 
 
 class Rounds:
-    """A private group, joined when it is needed first."""
+    """Detects ring changes over libqb, which does not report transitional delivery.
+
+    The probe sends a message to a private single-member group and notes the ring on which it was
+    ordered. Anything ordered between two probes on the same ring was ordered on that ring too.
+    """
 
     __slots__ = ("_group", "_is_joined", "_ring", "_turn")
 
@@ -504,7 +508,7 @@ class Rounds:
         self._turn = Lock()
 
     async def find_ring(self) -> RingId | None:
-        """The ring on which a message that is sent now is ordered. Errors of `send` and `join`."""
+        """Return the ring on which a message sent now is ordered, joining the group on first use."""
         async with self._turn:
             if not self._is_joined:
                 await self._group.join()
@@ -522,7 +526,7 @@ class Rounds:
                         pass
 
     def close(self) -> None:
-        """End it."""
+        """Close the private group."""
         self._group.close()
 
 

@@ -1,9 +1,9 @@
-"""One connection to the AIS daemon, without I/O: requests out; results and notices in.
+"""The sans-I/O state machine of one connection to the AIS daemon.
 
-Interface:   `ask` numbers a request, `forget` takes its answer; `receive` has what was read,
-             `output` what is to be written. `inboxes` keep notices for those who registered.
-Invariants:  every inbox has a bound; who waits for an answer no more leaves nothing behind: what
-             was granted meanwhile is given back. `version` grows with whatever one can wait for.
+`send_request` queues a request and returns its number, and `pop_response` collects the result.
+Notifications go to bounded inboxes. If a caller abandons a request, anything that the request
+acquires afterwards is released again. `version` increases whenever something happens that a caller
+may be waiting for.
 """
 
 from collections import deque
@@ -46,7 +46,7 @@ from unisono.ais._wire.stream import (
 
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
 WAITING: Final = frozenset((Lock, Get, Send))
-"""Requests whose answers may take long; the daemon can be told to wait no more."""
+"""Request types that may block in the daemon, and that can be cancelled there."""
 _ENDING: Final = (Close, Unlock, Unsubscribe)
 _FINAL: Final = (
     CsError.ACCESS, CsError.SECURITY, CsError.VERSION, CsError.NO_RESOURCES, CsError.MESSAGE_ERROR,
@@ -54,7 +54,22 @@ _FINAL: Final = (
 
 
 class Refusal(ClusterError):
-    """The service refuses a request; nothing has changed. `part` is the wrong one of several."""
+    """An AIS service refused a request. The request had no effect.
+
+    A refusal with code TIMEOUT is also a `ClusterTimeout`.
+
+    Args:
+        code: The error code.
+        text: The error message. Defaults to a generic description of the code.
+        part: For a request with several elements, the index of the one that was refused.
+
+    Example:
+        >>> try:
+        ...     await session.node(99)
+        ... except ais.Refusal as error:
+        ...     print(error.code.name)
+        INVALID_PARAM
+    """
 
     def __init__(self, code: CsError, text: str = "", part: int = 0) -> None:
         super().__init__(code, text)
@@ -70,21 +85,21 @@ class TimeoutRefusal(Refusal, ClusterTimeout):
 
 
 class Core:
-    """What both drivers share."""
+    """The protocol state of an AIS connection. It implements `SocketCore`."""
 
     def __init__(self) -> None:
         self.version = 0
         self.welcome: Welcome | None = None
         self.lost: ClusterError | None = None
-        """Why the connection has ended."""
+        """The error with which the connection ended, or None while it is alive."""
         self.has_quorum = True
-        """As the daemon says; without it nothing but the membership is served."""
+        """The quorum state reported by the daemon. Without quorum, only CLM is available."""
         self.is_over = False
-        """Whether the program has ended it, so that no other one is to follow."""
+        """Whether the connection was ended on purpose, in which case it must not be replaced."""
         self.holdings = Holdings()
         self.inboxes: dict[Key, Inbox] = {}
         self.everything: Inbox | None = None
-        """Gets all notices, for programs that sort them themselves."""
+        """If set, receives all notifications, for clients that dispatch them on their own."""
         self.sent_counts: list[int] = []
         self.received_counts: list[int] = []
         self._output = bytearray()
@@ -94,28 +109,29 @@ class Core:
         self._last = 0
         self._confirmed = 0
         self._waiting: dict[int, Any] = {}
-        """Requests without an answer."""
+        """The requests that have no response yet, by number."""
         self._abandoned: set[int] = set()
-        """Of those: the ones whose answers nobody wants."""
+        """The numbers of pending requests for which no caller is waiting."""
         self.answered: list[int] = []
-        """New answers, for a driver that wakes who waits for each."""
+        """The numbers of newly completed requests. The driver wakes their waiters and clears this.
+        """
         self._answers: dict[int, tuple[Any, Any]] = {}
-        """Requests, and their results or refusals."""
+        """Completed requests and their results or refusals, by number."""
         self._owed: list[Any] = []
-        """Requests that end something, and that nobody could serve."""
+        """Release requests that the daemon could not serve, to be resent when it can."""
         self._returned: dict[int, deque[Received]] = {}
-        """By queue: messages that came when nobody waited for them any more."""
+        """Messages that arrived for an abandoned request, by queue handle."""
         self._output += encode_frame(FrameKind.HELLO, Hello())
 
-    # -- for programs ------------------------------------------------------------------------------
+    # -- requests and notifications ----------------------------------------------------------------
 
     @property
     def doubt(self) -> ClusterError | None:
-        """Why the program cannot rely on what it holds: it may be somebody else's by now."""
+        """The reason why the session may have lost its locks, or None if they are safe."""
         if self.lost is not None:
             return self.lost
         if not self.has_quorum:
-            text = "This node has no quorum: others may have what this program has locked"
+            text = "This node has lost quorum: other nodes may have acquired this session's locks"
             return ClusterError(CsError.TRY_AGAIN, text)
         try:
             self.holdings.check()
@@ -124,16 +140,16 @@ class Core:
         return None
 
     def check(self) -> None:
-        """Raise why the connection has ended, if it has."""
+        """Raise the error with which the connection ended, if any."""
         if self.lost is not None:
             raise self.lost
 
     def ask(self, request: Any) -> int:
-        """The request's number."""
+        """Queue a request and return its number."""
         self.check()
         number = self._last + 1
         theirs = self.holdings.to_daemon(request)
-        self._output += encode_frame(FrameKind.REQUEST, theirs, number)  # raises if it is wrong
+        self._output += encode_frame(FrameKind.REQUEST, theirs, number)  # may raise, so do it first
         if isinstance(request, Close | Unlock):
             self.holdings.forget(request[0])
         self._last = number
@@ -141,15 +157,15 @@ class Core:
         return number
 
     def has_answer(self, number: int) -> bool:
-        """Whether `forget` returns one."""
+        """Return True if the response to request `number` has arrived."""
         return number in self._answers
 
     def forget(self, number: int) -> Any:
-        """The result or `Refusal`; None: there is none."""
+        """Remove and return a request's result or `Refusal`, or None if it has not arrived."""
         return self._answers.pop(number, (None, None))[1]
 
     def abandon(self, number: int) -> None:
-        """Nobody waits for it any more: what it gives, if anything, goes back."""
+        """Stop waiting for a request, and release anything that it has acquired or will acquire."""
         request, result = self._answers.pop(number, (None, None))
         if self.lost is not None:
             return
@@ -161,7 +177,9 @@ class Core:
                 self._abandoned.add(self.ask(Cancel(number)))
 
     def owe(self, request: Any) -> None:
-        """End something as soon as the daemon can: else it would stay as long as the program."""
+        """Queue a release request until the daemon can serve it, so that the resource is not
+        leaked.
+        """
         self._owed.append(request)
 
     def _pay(self) -> None:
@@ -170,7 +188,7 @@ class Core:
             self._abandoned.add(self.ask(request))
 
     def take_returned(self, handle: int) -> Received | None:
-        """A message of this queue that came when nobody waited for it any more."""
+        """Return a message that arrived on this queue for an abandoned request, or None."""
         messages = self._returned.get(handle)
         if not messages:
             return None
@@ -180,19 +198,19 @@ class Core:
         return message
 
     def register(self, key: Key, events_max: int = 0) -> Inbox:
-        """From now on there is an inbox for this key."""
+        """Create and return the inbox for notifications with this key."""
         inbox = self.inboxes[key] = Inbox(events_max)
         return inbox
 
     def end_opening(self, handle: int) -> None:
-        """Nothing that belongs to it is wanted any more."""
+        """Discard a handle together with its inboxes and requeued messages."""
         self.holdings.forget(handle)
         self._returned.pop(handle, None)
         for key in [key for key in self.inboxes if handle_of(key) == handle]:
             del self.inboxes[key]
 
     def fail(self, reason: ClusterError, *, is_over: bool = False) -> None:
-        """The connection has ended."""
+        """Mark the connection as ended. Only the first reason is kept."""
         self.is_over |= is_over
         if self.lost is None:
             self.lost = reason
@@ -200,13 +218,14 @@ class Core:
             self.version += 1
             self._output.clear()
 
-    # -- after another connection ------------------------------------------------------------------
+    # -- reconnecting ------------------------------------------------------------------------------
 
     def follow(self, former: "Core") -> dict[int, int]:
-        """Take over what the program had.
+        """Take over the handles and inboxes of a lost connection.
 
-        Requests of `former` with which it may have got messages that nobody waited for any more:
-        their numbers, and the queues.
+        Returns:
+            The queue handle of each abandoned `Get` request, by request number. These requests may
+            have dequeued a message that has to be recovered.
         """
         self.inboxes, self._returned = former.inboxes, former._returned
         self.everything = former.everything
@@ -216,7 +235,7 @@ class Core:
         return {number: each.handle for number, each in waiting if isinstance(each, Get)}
 
     def renewed(self, number: int, opened: Any) -> None:
-        """An opening of the former connection is there again. Who waits for news looks himself."""
+        """Record that a handle has been reopened, and prompt its waiters to check for changes."""
         self.holdings.renew(number, opened.handle)
         if isinstance(opened, GroupMembers):
             self.inboxes.pop(opened.handle, None)
@@ -225,7 +244,7 @@ class Core:
             self._put(number, MessageArrived(number))
 
     def told_again(self, key: Key, result: Any) -> None:
-        """Notices come again: what was missed is told, or that something may have been."""
+        """Notify a renewed subscriber of the current state, or that it may have missed events."""
         if isinstance(result, ClusterView):
             self._put(key, result)
         elif isinstance(key, tuple):
@@ -235,7 +254,7 @@ class Core:
             self._put(key, SectionsChanged(key, ()))
 
     def end(self, key: Key, reason: ClusterError) -> None:
-        """It could not be had again."""
+        """Fail a handle or subscription that the daemon has closed or refused to restore."""
         for each, inbox in self.inboxes.items():
             if each == key or handle_of(each) == key:
                 inbox.ended = reason
@@ -243,7 +262,7 @@ class Core:
             self.holdings.end(key, reason)
 
     def give_back(self, handle: int, message: Received) -> None:
-        """A message that came when nobody waited for it any more."""
+        """Keep a message that arrived for an abandoned request, for the queue's next reader."""
         self._returned.setdefault(handle, deque()).append(message)
         self._put(handle, MessageArrived(handle))
 
@@ -298,11 +317,16 @@ class Core:
 
     def close(self) -> None:
         """Mark the connection as closed by the application."""
-        self.fail(ConnectionLost("This connection is closed"), is_over=True)
+        self.fail(ConnectionLost("The AIS session is closed"), is_over=True)
 
     def disown(self) -> None:
         """Mark the connection as belonging to the parent process. Called after a fork."""
-        self.fail(ConnectionLost("This process was forked: connect again"), is_over=True)
+        self.fail(
+            ConnectionLost(
+                "The AIS session belongs to the parent process: connect again after fork()"
+            ),
+            is_over=True,
+        )
 
     def _on_frame(self, frame: Frame) -> None:
         if self.lost is not None:
@@ -318,18 +342,18 @@ class Core:
             case FrameKind.GOODBYE:
                 self.fail(ended_by(value))
             case _:
-                raise WireError(f"the daemon sends a frame of kind {frame.kind}")
+                raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
 
     def _on_welcome(self, welcome: Welcome) -> None:
         if welcome.version != VERSION:
-            text = f"The daemon speaks version {welcome.version}, this library {VERSION}: install"
-            self.fail(ClusterError(CsError.VERSION, f"{text} the same version of both"))
+            text = f"AIS protocol version mismatch (daemon {welcome.version}, library {VERSION})"
+            self.fail(ClusterError(CsError.VERSION, f"{text}: install the same version of both"))
         self.welcome = welcome
 
     def _on_answer(self, number: int, answer: Response) -> None:
         request = self._waiting.pop(number, None)
         if request is None:
-            return  # after a change of the membership answers may come again
+            return  # responses may be repeated after a membership change
         result = read_answer(answer)
         if type(request) in LASTING and not isinstance(result, Refusal):
             result = self.holdings.heard(request, result)
@@ -341,19 +365,19 @@ class Core:
                 self.owe(request)
             self._give_back(request, result)
             return
-        if self.everything is None:  # notices may come before the program knows the number
+        if self.everything is None:  # notifications may arrive before the caller has the handle
             match result:
                 case Locked(key) | GroupMembers(key) if key:
                     self.register(key)
                 case Received():
                     inbox = self.inboxes.get(request.handle)
-                    if inbox is not None and inbox.readers > 1:  # the next one has to look, too
+                    if inbox is not None and inbox.readers > 1:  # wake the next reader as well
                         inbox.put(MessageArrived(request.handle))
         self._answers[number] = request, result
         self.answered.append(number)
 
     def _give_back(self, request: Any, result: Any) -> None:
-        """Nobody waits for this any more."""
+        """Undo the effect of a request whose caller is no longer waiting."""
         match result:
             case Locked(lock) if lock:
                 self._abandoned.add(self.ask(Unlock(lock)))
@@ -388,10 +412,11 @@ class Core:
             inbox.put(notice)
 
     def _confirm(self) -> None:
-        """The daemons forget the answers up to here.
+        """Acknowledge responses, so that the daemons can discard their copies.
 
-        A request that waits for long must not keep them for ever: when they are many, it is passed
-        over. Its own answer is then lost if this node misses it and copies the state of another.
+        The acknowledgement is cumulative. A long-running request must not hold it back
+        indefinitely, so it is skipped once too many responses are unacknowledged. Its own response
+        is then lost if this node misses it and receives a state transfer instead.
         """
         done = self._last if not self._waiting else min(self._waiting) - 1
         if self._last - done > _UNCONFIRMED_MAX:
@@ -408,13 +433,13 @@ def is_busy(error: ClusterError) -> bool:
 
 
 def may_wait(request: Any) -> bool:
-    """Whether the daemons may have this very request without an answer to it."""
+    """Return True if this request may remain pending in the daemons."""
     wants_reply = not isinstance(request, Send) or request.reply_bytes_max != NO_REPLY
     return type(request) in WAITING and request.timeout > 0 and wants_reply
 
 
 def read_answer(answer: Response) -> Any:
-    """The result, or `Refusal`."""
+    """Decode a response into its result or a `Refusal`."""
     if answer == DONE_RESPONSE:
         return DONE
     if answer.code == CsError.TIMEOUT:
@@ -425,14 +450,14 @@ def read_answer(answer: Response) -> Any:
 
 
 def result_of(found: Any) -> Any:
-    """What `Core.forget` gave; raised if it is a Refusal."""
+    """Return a value from `Core.pop_response`, or raise it if it is a `Refusal`."""
     if isinstance(found, Refusal):
         raise found
     return found
 
 
 def ended_by(goodbye: Goodbye) -> ClusterError:
-    """Why the daemon ends the connection. ConnectionLost: another one may be better."""
+    """Return the error for a GOODBYE frame: ConnectionLost if reconnecting may help."""
     code, text = cs_error(goodbye.code), _text(goodbye.reason)
     return ClusterError(code, text) if code in _FINAL else ConnectionLost(text)
 
