@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+import unisono._cli.main  # preloaded, so that forked programs need not import it
+import unisono._engine.daemon.main  # noqa: F401  likewise
 from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 from unisono._base.config.load import Loaded
@@ -39,6 +41,9 @@ SHORT = RingSettings(
     token_timeout_ns=1000 * MS,
     token_retransmit_ns=238 * MS,
     hold_ns=180 * MS,
+    start_delay_ns=MS,
+    join_ns=10 * MS,
+    merge_ns=20 * MS,
     consensus_ns=1200 * MS,
 )
 LONG_TIMEOUTS = replace(SHORT, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
@@ -179,9 +184,10 @@ def children(pid: int) -> list[int]:
 class Host:
     """A configuration file and an instance directory for running `unisonod` as a process."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, blackbox: bool = True) -> None:
         self.config = directory / "corosync.conf"
-        self.config.write_text(CONFIG)
+        off = "    to_syslog: no\n    blackbox: off\n"
+        self.config.write_text(CONFIG if blackbox else CONFIG.replace("    to_syslog: no\n", off))
         self.instance = directory / "instance"
         self.started: list[int] = []
 
@@ -219,6 +225,15 @@ class Host:
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
-    created = Host(tmp_path)
+    """Provide a host without a blackbox, whose crash dumper would cost an interpreter start."""
+    created = Host(tmp_path, blackbox=False)
     yield created
     created.stop()
+
+
+async def run_cli(*arguments: str) -> tuple[int, str, str]:
+    """Run the `unisono` command and return its exit status, stdout and stderr."""
+    result = await asyncio.to_thread(
+        forked.run, "-m", "unisono._cli.main", *arguments, timeout=SECONDS_MAX
+    )
+    return result.returncode, result.stdout, result.stderr

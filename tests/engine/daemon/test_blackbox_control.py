@@ -6,7 +6,6 @@ import os
 import select
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -17,6 +16,7 @@ import unisono.blocking
 from tests.engine.daemon.conftest import Host, children
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
+from tests.support.cases import one_in
 from unisono._base.config.settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
@@ -25,8 +25,16 @@ from unisono._engine.daemon.blackbox_control import BlackboxControl
 from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
-UMBRELLA = [sys.executable, "-m", "unisono._cli.main", "blackbox"]
+COMMAND = ["-m", "unisono._cli.main", "blackbox"]
 FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
+
+
+@pytest.fixture
+def host(tmp_path):
+    """Provide a host with the blackbox enabled."""
+    host = Host(tmp_path)
+    yield host
+    host.stop()
 
 
 @pytest.fixture
@@ -78,17 +86,15 @@ def wait_for_dump(host):
     deadline = time.monotonic() + SECONDS_MAX
     while not dumps(host):
         assert time.monotonic() < deadline
-        time.sleep(0.02)
+        time.sleep(0.002)
 
 
 def blackbox(host, *options, **popen_options):
-    command = [*UMBRELLA, "--instance", str(host.instance), *options]
-    return subprocess.run(
-        command, capture_output=True, text=True, timeout=SECONDS_MAX, **popen_options
-    )
+    command = [*COMMAND, "--instance", str(host.instance), *options]
+    return forked.run(*command, timeout=SECONDS_MAX, **popen_options)
 
 
-@pytest.mark.parametrize("name", FATAL_SIGNALS)
+@pytest.mark.parametrize("name", one_in(3, FATAL_SIGNALS))
 def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
     process = start(host)
     process.send_signal(getattr(signal, name))

@@ -26,11 +26,12 @@ class Daemon:
     def __init__(self, device: Path, load_max: float = 0) -> None:
         self.events: list[LogEvent] = []
         self.measured = 0
+        self.now_ns = time.monotonic_ns() + 3600 * SECOND  # so that no timer fires by itself
         self.watch = HostMonitorDriver(
             WatchdogSettings(device=str(device), timeout_ns=SECOND, load_max=load_max),
             on_log=self._on_log,
             on_measured=self._on_measured,
-            clock=time.monotonic_ns,
+            clock=lambda: self.now_ns,
             loop=asyncio.get_running_loop(),
             arm=partial(Watchdog, ioctl=accept),
         )
@@ -49,8 +50,13 @@ async def test_watchdog_is_fed_from_join_until_clean_shutdown(tmp_path: Path) ->
     daemon.watch.start()
     assert daemon.events == []
     daemon.watch.joined()
-    while len(device.read_bytes()) < 2:
-        await asyncio.sleep(0.05)
+    for feeds in (1, 2):
+        timer = daemon.watch._timer
+        assert timer is not None
+        daemon.now_ns += SECOND // 2
+        assert timer.when() == daemon.now_ns / SECOND
+        timer._run()
+        assert len(device.read_bytes()) == feeds
     daemon.watch.close(clean=True)
     assert device.read_bytes().lstrip(b"\0") == b"V"
     assert daemon.events == [LogEvent.WATCHDOG_ARMED, LogEvent.WATCHDOG_DISARMED]

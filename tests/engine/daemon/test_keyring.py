@@ -5,7 +5,6 @@ import json
 import os
 import socket
 import stat
-import sys
 import tempfile
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -14,9 +13,10 @@ from pathlib import Path
 import pytest
 
 import unisono._engine.driver.keyring_driver
-from tests.engine.daemon.conftest import LONG_TIMEOUTS
+from tests.engine.daemon.conftest import LONG_TIMEOUTS, run_cli
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.engine.daemon.test_node_secure import KEY, SecureRing
+from tests.support.cases import in_one_test
 from unisono import Message
 from unisono._base.config.settings import AccessSettings, SecureSettings
 from unisono._base.crypto.keys import derive
@@ -44,14 +44,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
 async def keyring(ring: SecureRing, node: int, *arguments: str) -> tuple[int, str, str]:
     """Run `unisono keyring` against a node and return its exit status, stdout and stderr."""
     verb, *rest = arguments
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "unisono._cli.main", "keyring", verb,
-        "--instance", str(ring.path(node)), *rest,
-        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    output, errors = await process.communicate()
-    assert process.returncode is not None
-    return process.returncode, output.decode(), errors.decode()
+    return await run_cli("keyring", verb, "--instance", str(ring.path(node)), *rest)
 
 
 def key_file(ring: SecureRing, node: int, suffix: str = "") -> Path:
@@ -253,13 +246,15 @@ class Crash(Exception):
     """A simulated power failure."""
 
 
-@pytest.mark.parametrize(("before", "after"), STEPS)
+@in_one_test(("before", "after"), STEPS)
 def test_crash_between_writes_leaves_the_old_or_new_key_active(
     tmp_path, monkeypatch, before, after
 ):
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
     module = unisono._engine.driver.keyring_driver
     left = [0]
+    monkeypatch.undo()  # the cases share the fixture
+    monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
 
     def failing(function):
         def call(*arguments, **options):

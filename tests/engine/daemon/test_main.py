@@ -38,14 +38,6 @@ def finish(process):
     return process.returncode, output
 
 
-def test_unauthenticated_transport_warns_once(host):
-    process, lines = start(host)
-    process.terminate()
-    status, rest = finish(process)
-    assert status == 0
-    assert "".join([*lines, rest]).count("has no authentication") == 1
-
-
 def test_version_option_has_no_side_effects(host):
     result = host.run("-v")
     assert (result.returncode, result.stderr) == (0, "")
@@ -53,17 +45,18 @@ def test_version_option_has_no_side_effects(host):
     assert not host.instance.exists()
 
 
-@pytest.mark.parametrize("is_secure", [False, True])
-def test_daemon_does_not_import_unneeded_heavy_modules(is_secure):
+def test_daemon_does_not_import_unneeded_heavy_modules():
     """`cryptography` bundles its own OpenSSL, and shutil loads three compression libraries."""
     load = "import sys; from unisono._engine.daemon.__main__ import run; sys.argv[1:] = ['-v']"
-    more = "import unisono._engine.driver.secure_network" if is_secure else "pass"
-    code = f"{load}; run(); {more}; print(*(name for name in sys.modules if sys.modules[name]))"
-    loaded = subprocess.run(
+    show = "print('loaded', *(name for name in sys.modules if sys.modules[name]))"
+    code = f"{load}; run(); {show}; import unisono._engine.driver.secure_network; {show}"
+    result = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
-    ).stdout.split()
-    assert ("cryptography" in loaded) is is_secure
-    assert not {"_ssl", "_hashlib", "shutil", "datetime"}.intersection(loaded)
+    )
+    _, plain, secure = (part.split() for part in result.stdout.split("loaded "))
+    assert "cryptography" not in plain
+    assert "cryptography" in secure
+    assert not {"_ssl", "_hashlib", "shutil", "datetime"}.intersection(secure)
 
 
 def test_config_check_succeeds_without_creating_files(host):
@@ -132,10 +125,12 @@ def test_address_in_use_exits_with_tempfail(host):
     assert not (host.instance / "unisonod.pid").exists()
 
 
-def test_startup_log_matches_corosync(host):
+def test_startup_log_matches_corosync_and_warns_once_about_udpu(host):
     process, lines = start(host)
     process.terminate()
-    finish(process)
+    status, rest = finish(process)
+    assert status == 0
+    assert "".join([*lines, rest]).count("has no authentication") == 1
     stamp = r"[A-Z][a-z]{2} [0-9]{2} [0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{3} "
     text = "".join(lines)
     for line in (
@@ -211,7 +206,7 @@ def test_missing_state_directory_parent_exits_16(host):
     command = [
         word for word in host.command("-f") if word not in ("--instance", str(host.instance))
     ]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+    result = forked.run(*command[1:], timeout=SECONDS_MAX)
     assert result.returncode == 16
     assert f"run `mkdir -p {directory}` as root" in result.stderr
 
@@ -262,11 +257,8 @@ def test_background_startup_error_reaches_the_parent(host):
 
 def test_module_and_script_print_the_same_version(host):
     command = Path(sys.executable).with_name("unisonod")
-    by_name, as_module = (
-        subprocess.run([*start, "-v"], capture_output=True, text=True, timeout=SECONDS_MAX)
-        for start in ([command], host.command())
-    )
-    assert by_name.stdout == as_module.stdout
+    script = subprocess.run([command, "-v"], capture_output=True, text=True, timeout=SECONDS_MAX)
+    assert script.stdout == host.run("-v").stdout
 
 
 @pytest.mark.parametrize("delay_ms", [0, 5, 20, 60, 150])
@@ -298,12 +290,12 @@ def test_parent_waits_for_the_first_membership(host):
 def test_parent_exits_1_if_daemon_stops_before_joining(host):
     late = "token: 20000\n    send_join: 4294967295"  # a random delay of up to several weeks
     host.config.write_text(host.config.read_text().replace("token: 1000", late))
-    starter = subprocess.Popen(host.command(), stderr=subprocess.PIPE, text=True)
+    starter = forked.start(*host.command()[1:], stderr=subprocess.PIPE, text=True)
     pid_file = host.instance / "unisonod.pid"
-    for _ in range(SECONDS_MAX * 20):
+    for _ in range(SECONDS_MAX * 200):
         if pid_file.exists() and (pid := pid_file.read_text().strip()):
             break
-        time.sleep(0.05)
+        time.sleep(0.005)
     host.started.append(int(pid))
     os.kill(int(pid), signal.SIGTERM)
     status, output = finish(starter)
@@ -319,8 +311,8 @@ def test_systemd_is_notified_of_readiness_liveness_and_shutdown(host):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(name)
         manager.settimeout(SECONDS_MAX)
-        environ = {**os.environ, "NOTIFY_SOCKET": name, "WATCHDOG_USEC": "200000"}
-        process = subprocess.Popen(host.command("-f"), stderr=subprocess.DEVNULL, env=environ)
+        environ = {**os.environ, "NOTIFY_SOCKET": name, "WATCHDOG_USEC": "10000"}
+        process = forked.start(*host.command("-f")[1:], stderr=subprocess.DEVNULL, env=environ)
         host.started.append(process.pid)
         notifications = []
         while "READY=1\nSTATUS=Members[1]: 1" not in notifications:

@@ -12,6 +12,7 @@ import pytest
 from unisono._base.config.settings import UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
+from unisono._engine.driver import peer_resolver
 from unisono._engine.driver.peer_resolver import PeerResolver, look_up
 from unisono._engine.limits import LOOK_UPS_MAX
 
@@ -130,7 +131,14 @@ async def test_lookup_failure_keeps_the_address_and_is_logged_once(answer, reaso
         assert watch.moves == []
 
 
-async def test_late_answer_is_discarded():
+async def test_late_answer_is_discarded(monkeypatch):
+    started, start = {}, peer_resolver._Lookup.start
+
+    def record_start(lookup):
+        started[lookup._entry.name] = lookup
+        start(lookup)
+
+    monkeypatch.setattr(peer_resolver._Lookup, "start", record_start)
     released = threading.Event()
     lookups = []
 
@@ -142,14 +150,17 @@ async def test_late_answer_is_discarded():
         return ["10.0.0.99"]
 
     nodes = (node(1, ""), node(2, "two"), node(3, "three"))
-    watch = Harness(*nodes, timeout_seconds=PERIOD_SECONDS, resolve=slow_resolve)
+    watch = Harness(*nodes, resolve=slow_resolve)
     with contextlib.closing(watch):
-        await watch.until(lambda: len(watch.log_events) == 2)
+        await watch.until(lambda: watch.moves)
+        started["two"]._timer._run()  # expire the lookup
         assert [
             entry.text for entry in watch.log_events if entry.event is LogEvent.NAME_UNRESOLVED
         ] == ["cannot resolve two: lookup timed out; still using 10.0.0.2"]
         async with asyncio.timeout(SECONDS_MAX):
-            while lookups.count("three") < 10:  # other names are still resolved in every round
+            while (
+                "two" not in lookups or lookups.count("three") < 10
+            ):  # other names are still resolved in every round
                 await asyncio.sleep(PERIOD_SECONDS)
             assert lookups.count("two") == 1
             released.set()

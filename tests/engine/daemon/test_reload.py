@@ -4,7 +4,6 @@ import asyncio
 import json
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import asynccontextmanager
@@ -13,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
+from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
 from unisono._base.config.diagnostics import ConfigErrors
@@ -25,7 +24,8 @@ from unisono._base.log_events import LogEvent
 from unisono._engine.driver.config_reloader import ConfigReloader
 from unisono._engine.limits import RELOADS_WAITING_MAX
 
-FASTER = RingSettings(
+FASTER = replace(
+    SHORT,
     token_timeout_ns=200 * MS,
     token_retransmit_ns=47 * MS,
     hold_ns=30 * MS,
@@ -86,18 +86,18 @@ async def test_reload_command_reports_each_node(ring):
     ring.start(1, 2)
     await ring.until_agreed(1, 2)
     ring.files = {1: with_ring(LONG_TIMEOUTS), 2: with_ring(LONG_TIMEOUTS)}
-    status, output, errors = await unisono("reload", "--instance", str(ring.path(2)))
+    status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
     assert (status, errors) == (0, "")
     assert "node 1: changed totem.token: 1000 ms -> 60000 ms" in output
     assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
     ring.files = {1: lambda settings: replace(settings, cluster_name="other"), 2: broken}
-    status, output, errors = await unisono("reload", "--instance", str(ring.path(2)))
+    status, output, errors = await run_cli("reload", "--instance", str(ring.path(2)))
     assert status == 1
     assert "node 1: needs a restart: totem.cluster_name: nothing -> other" in output
     assert "totem.cluster_name must be the same on all nodes: stop unisonod on all nodes" in output
     assert "node 2: invalid configuration: f:3: totem.token: found x" in output
     assert errors == "unisono reload: nothing was changed on any node\n"
-    status, output, _ = await unisono("reload", "--json", "--instance", str(ring.path(1)))
+    status, output, _ = await run_cli("reload", "--json", "--instance", str(ring.path(1)))
     assert status == 1
     assert json.loads(output)["nodes"]["2"]["problems"] == ["f:3: totem.token: found x"]
 
@@ -183,14 +183,14 @@ async def test_renumbering_running_nodes_is_refused(ring_class, tmp_path):
     async with two_node_ring(ring_class, tmp_path) as ring:
         ring.files = {1: renamed, 2: renamed}
         before = ring.nodes[1].status_report()["ring"]
-        status, output, errors = await unisono("reload", "--instance", str(ring.path(1)))
+        status, output, errors = await run_cli("reload", "--instance", str(ring.path(1)))
         assert (status, errors) == (1, "unisono reload: nothing was changed on any node\n")
         assert output.count("is running and would become node 7") == 4
         assert "needs a restart" not in output
         ring.files = dict.fromkeys(
             (1, 2), with_ring(LONG_TIMEOUTS)
         )  # a reload that both nodes accept
-        assert (await unisono("reload", "--instance", str(ring.path(1))))[0] == 0
+        assert (await run_cli("reload", "--instance", str(ring.path(1))))[0] == 0
         assert ring.nodes[1].status_report()["ring"] == before
 
 
@@ -206,7 +206,7 @@ def with_one_link(settings: Settings) -> Settings:
 async def test_removing_a_link_keeps_the_ring(tmp_path):
     async with two_node_ring(SecureRing, tmp_path) as ring:
         before = ring.nodes[1].status_report()["ring"]
-        for reloads, edit in enumerate((with_one_link, with_ring(FASTER)), 1):
+        for reloads, edit in enumerate((with_one_link, with_ring(LONG_TIMEOUTS)), 1):
             ring.files = dict.fromkeys((1, 2), edit)
             ring.nodes[1].on_sighup()  # the second reload shows that the ring still works
             node = ring.nodes[1]
@@ -278,17 +278,18 @@ async def test_excess_reload_requests_are_rejected_immediately(ring):
 
 
 async def test_blocked_reload_times_out_without_a_second_thread(ring):
-    reader = GatedReloader(ring.settings(1), 0.05)
+    reader = GatedReloader(ring.settings(1), 0.005)
     reader.reloader.read(ReadConfiguration(1))
     await reader.until(1)
-    assert reader.results[0].problems == ("reading the configuration timed out after 0.05 s",)
+    assert reader.results[0].problems == ("reading the configuration timed out after 0.005 s",)
     reader.reloader.read(ReadConfiguration(2))
     await reader.until(2)
-    assert reader.reads == 1
     reader.gate.set()
     async with asyncio.timeout(SECONDS_MAX):
         while reader.reloader._thread is not None:
             await asyncio.sleep(0)
+    assert reader.reads == 1
+    reader.reloader._timeout_seconds = SECONDS_MAX
     reader.reloader.read(ReadConfiguration(3))
     await reader.until(3)
     assert reader.results[2].changes is not None
@@ -342,16 +343,3 @@ def wait_for(process: subprocess.Popen, text: str) -> None:
         if text in line:
             return
     pytest.fail(f"the daemon ended before it said: {text}")
-
-
-async def unisono(*arguments: str) -> tuple[int, str, str]:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        "unisono._cli.main",
-        *arguments,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-    )
-    output, errors = await process.communicate()
-    return process.returncode, output.decode(), errors.decode()

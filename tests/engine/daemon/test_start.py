@@ -83,7 +83,7 @@ def test_stopping_a_waiting_daemon_exits_0(host: Host) -> None:
     read_until(process, "Waiting")
     pid_file = host.instance / "unisonod.pid"
     while not (pid_file.exists() and pid_file.read_text()):
-        time.sleep(0.01)
+        time.sleep(0.002)
     assert int(pid_file.read_text()) == process.pid
     assert host.run("-f").returncode == 18
     process.send_signal(signal.SIGTERM)
@@ -97,7 +97,7 @@ def test_parent_fails_if_the_waiting_daemon_is_stopped(host: Host) -> None:
     with forked.start(*host.command()[1:], stderr=subprocess.PIPE, text=True) as starter:
         pid_file = host.instance / "unisonod.pid"
         while not (pid_file.exists() and pid_file.read_text()):
-            time.sleep(0.01)
+            time.sleep(0.002)
         os.kill(int(pid_file.read_text()), signal.SIGTERM)
         assert starter.wait(SECONDS_MAX) == 1
         assert starter.stderr.read().endswith("unisonod: stopped while it waited\n")
@@ -167,7 +167,7 @@ def test_config_check_accepts_one_missing_state_directory_level(host: Host, tmp_
     command = [one for one in host.command("-t") if one not in ("--instance", str(host.instance))]
     for directory, expected in ((tmp_path / "state", ""), (tmp_path / "a" / "b", "mkdir -p")):
         add(host, f"system {{\n    state_dir: {directory}\n}}\nlogging {{\n")
-        result = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX)
+        result = forked.run(*command[1:], timeout=SECONDS_MAX)
         lines = [line for line in result.stderr.splitlines() if "state directory" in line]
         assert bool(lines) is bool(expected)
         assert expected in "".join(lines)

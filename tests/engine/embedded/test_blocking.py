@@ -144,7 +144,7 @@ def test_dict_and_queue_work_without_asyncio(node: blocking.Node) -> None:
 
 def test_timeout_interrupts_a_blocked_call(node: blocking.Node) -> None:
     queue = node.replicated("queue", Queue)
-    with pytest.raises(TimeoutError), blocking.timeout(0.05):
+    with pytest.raises(TimeoutError), blocking.timeout(0.01):
         queue.get()
     with blocking.timeout(SECONDS_MAX):
         queue.put("job")

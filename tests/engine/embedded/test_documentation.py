@@ -2,18 +2,17 @@
 
 import re
 import signal
-import subprocess
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from tests.support import forked
 from tests.system.examples.program import Program
 from unisono._cli.local_cluster import free_network
 
 ROOT = Path(__file__).resolve().parents[3]
-BATCH = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)
+CODE_BLOCK = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)
 
 
 @pytest.fixture
@@ -24,10 +23,10 @@ def network() -> str:
 
 def code_of(page: str, word: str, network: str) -> tuple[str, str]:
     """Return the example that contains `word`, and the output that the page shows for it."""
-    batches = [*BATCH.findall((ROOT / page).read_text()), ("text", "")]
+    blocks = [*CODE_BLOCK.findall((ROOT / page).read_text()), ("text", "")]
     ((code, (kind, expected)),) = (
-        (code, batches[position + 1])
-        for position, (kind, code) in enumerate(batches)
+        (code, blocks[position + 1])
+        for position, (kind, code) in enumerate(blocks)
         if kind == "python" and word in code
     )
     return code.replace("127.0.0.1", network), expected if kind == "text" else ""
@@ -37,9 +36,7 @@ def test_first_tutorial_program_prints_the_documented_output(tmp_path: Path, net
     code, expected = code_of("docs/tutorial/first-steps.md", "one coffee", network)
     script = tmp_path / "first.py"
     script.write_text(code)
-    answer = subprocess.run(
-        [sys.executable, script], cwd=tmp_path, check=False, capture_output=True, text=True
-    )
+    answer = forked.run(script, cwd=tmp_path)
     assert (answer.stderr, answer.stdout) == ("", expected)
 
 
@@ -47,9 +44,7 @@ def test_blocking_example_prints_members_and_message(tmp_path: Path, network: st
     code, _ = code_of("docs/how-to/embed-a-member.md", "blocking", network)
     script = tmp_path / "first.py"
     script.write_text(code)
-    answer = subprocess.run(
-        [sys.executable, script], cwd=tmp_path, check=False, capture_output=True, text=True
-    )
+    answer = forked.run(script, cwd=tmp_path)
     assert (answer.stderr, answer.stdout) == ("", "members: 1\nreceived: b'one coffee'\n")
 
 

@@ -8,11 +8,12 @@ from random import Random
 import pytest
 
 from tests.engine.services.quorum_world import Ring, World, settings
+from tests.support.cases import examples
 from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId
 from unisono._engine.services.votequorum.state import QuorumState
 
-WALKS, STEPS = 15, 60
+WALKS, STEPS = examples(20), 60
 
 
 def newcomers(size: int) -> World:

@@ -17,9 +17,10 @@ from tests.engine.embedded.cluster import (
     until,
     wait_for_view,
 )
+from tests.support import forked
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.values import Reason
-from unisono._engine.embedded import membership, names
+from unisono._engine.embedded import names
 from unisono._engine.embedded.node import EmbeddedNode
 from unisono.replicated import Dict
 
@@ -50,7 +51,7 @@ async def main(listen):
         assert sockets() > before
         child = os.fork()
         if not child:
-            sys.exit(7 if sockets() <= before else 1)  # the usual end: `with` blocks are left
+            sys.exit(7 if sockets() <= before else 1)  # exits through the `with` blocks
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
         await group.commit(b"the parent goes on")
 
@@ -199,7 +200,6 @@ async def test_peer_is_found_after_its_name_moves(
     here, there, elsewhere = (address.rpartition(":")[0] for address in unique_addresses(3))
     found = {"one.test": here, "two.test": there}
     monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
-    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.01)
     peers = [f"{name}:{PORT}" for name in found]
     one, two = (
         unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")
@@ -229,13 +229,12 @@ async def test_dynamic_members_discover_each_other_through_one_seed(tmp_path: Pa
             await until(second, lambda status: len(status["members"]) == 3 and status["quorate"])
 
 
-async def test_forked_child_closes_the_member_sockets() -> None:
+def test_forked_child_closes_the_member_sockets(tmp_path: Path) -> None:
     """Inherited sockets would keep the port bound and hide the parent's exit from its peers."""
-    program = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", FORKING, *unique_addresses(1), stderr=asyncio.subprocess.PIPE
-    )
-    _, errors = await program.communicate()
-    assert program.returncode == 0, errors.decode()
+    script = tmp_path / "forking.py"
+    script.write_text(FORKING)
+    result = forked.run(script, *unique_addresses(1), timeout=SECONDS_MAX)
+    assert result.returncode == 0, result.stderr
 
 
 async def test_normal_start_and_stop_log_no_warnings(

@@ -1,5 +1,6 @@
 """Tests of the warning about a blocked event loop."""
 
+import threading
 import time
 
 import pytest
@@ -12,20 +13,28 @@ TIMEOUT_SECONDS = 0.2
 """The warning is logged after a tenth of this time."""
 
 
-def compute_until(caplog: pytest.LogCaptureFixture, words: str) -> None:
+def compute_until(caplog: pytest.LogCaptureFixture, words: str, blocked: threading.Event) -> None:
     """Block the event loop until `words` has been logged."""
+    blocked.set()
     end = time.monotonic() + SECONDS_MAX
     while words not in caplog.text and time.monotonic() < end:
         sum(range(1000))
 
 
 async def test_blocking_line_is_reported_once(
-    caplog: pytest.LogCaptureFixture,
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    blocked, warn = threading.Event(), loop_monitor.LoopMonitor._warn
+
+    def warn_once_blocked(monitor: loop_monitor.LoopMonitor, seconds: float) -> None:
+        blocked.wait(SECONDS_MAX)  # a slow machine may stall before `compute_until`
+        warn(monitor, seconds)
+
+    monkeypatch.setattr(loop_monitor.LoopMonitor, "_warn", warn_once_blocked)
     watch_loop(TIMEOUT_SECONDS)
     watch_loop(TIMEOUT_SECONDS)
     try:
-        compute_until(caplog, "The event loop has been blocked")
+        compute_until(caplog, "The event loop has been blocked", blocked)
         unwatch_loop()
         assert loop_monitor._monitors, "the second reference keeps the monitor alive"
     finally:

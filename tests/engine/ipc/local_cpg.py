@@ -1,6 +1,7 @@
 """A single-node CPG server for testing the libqb server with real clients.
 
 It prints "ready", serves until its standard input is closed, and then prints a JSON report.
+SIGUSR1 pauses the CPG server and SIGUSR2 resumes it.
 """
 
 import argparse
@@ -8,6 +9,7 @@ import asyncio
 import itertools
 import json
 import os
+import signal
 import sys
 from collections import Counter
 from pathlib import Path
@@ -270,6 +272,9 @@ async def serve(options: argparse.Namespace) -> None:
     descriptors = len(os.listdir("/proc/self/fd"))
     end = asyncio.Event()
     asyncio.get_running_loop().add_reader(sys.stdin, end.set)
+    cpg_server = handler.servers[Service.CPG]
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, cpg_server.pause)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR2, cpg_server.resume)
     print("ready", flush=True)
     await end.wait()
     left = len(os.listdir("/proc/self/fd")) - descriptors

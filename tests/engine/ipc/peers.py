@@ -9,12 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.engine.ipc import local_cpg
 from tests.support import forked
 from unisono._base.wire.ipc import qb
 from unisono._client.qb_client import QbClient, connect
 from unisono._linux.qb.endpoint import instance_endpoint
 
-SERVER = Path(__file__).with_name("local_cpg.py")
+SERVER = local_cpg.__name__
 SECONDS_MAX = 40.0
 
 
@@ -64,7 +65,7 @@ def run_server(
     Without an instance directory it binds libqb's abstract names, which requires a private network
     namespace.
     """
-    command = [str(SERVER), kind, *options]
+    command = ["-m", SERVER, kind, *options]
     if instance is not None:
         command += ["--instance", str(instance)]
     process = forked.start(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

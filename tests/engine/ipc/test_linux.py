@@ -3,13 +3,13 @@
 import mmap
 import os
 import socket
-import subprocess
-import sys
 import threading
 import time
+from pathlib import Path
 
 import pytest
 
+from tests.support import forked
 from unisono._base.wire.ipc.shm import SEMAPHORE_BYTES
 from unisono._linux.credentials import (
     pass_credentials,
@@ -126,11 +126,13 @@ def test_futex_addition_is_exact_up_to_its_maximum(words: SharedWords) -> None:
     words.close()
 
 
-def test_futex_survives_a_truncated_mapping() -> None:
+def test_futex_survives_a_truncated_mapping(tmp_path: Path) -> None:
     """Touching the truncated page directly kills the process; accessing it by futex does not."""
     script = """
-import ctypes, mmap, os, sys
+import ctypes, faulthandler, mmap, os, sys
 from unisono._linux.futex import SharedWords
+from unisono._linux.syscalls import memfd_create
+faulthandler.disable()
 fd = memfd_create("page")
 os.ftruncate(fd, mmap.PAGESIZE)
 words = SharedWords(fd, mmap.PAGESIZE)
@@ -140,9 +142,8 @@ if sys.argv[1] == "futex":
 else:
     ctypes.c_int.from_address(words.address).value
 """
-    runs = {
-        way: subprocess.run([sys.executable, "-c", script, way], capture_output=True).returncode
-        for way in ("futex", "touch")
-    }
+    path = tmp_path / "truncate.py"
+    path.write_text(script)
+    runs = {way: forked.run(path, way).returncode for way in ("futex", "touch")}
     assert runs["futex"] == 0
     assert runs["touch"] < 0

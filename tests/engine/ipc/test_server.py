@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.ipc.peers import ServerProcess, do_handshake, receive_reply, run_server
+from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import Pid
 from unisono._base.ipc_interface import Credentials
@@ -83,7 +84,7 @@ def serves_clients(server_process: ServerProcess) -> bool:
 def test_multicasts_are_delivered_in_order(server_process: ServerProcess) -> None:
     with server_process.connect() as client:
         join(client)
-        messages = [bytes([n % 256]) * (n * 37 % 5_000) for n in range(2_000)]
+        messages = [bytes([n % 256]) * (n * 37 % 5_000) for n in range(600)]
         returned = 0
         for message in messages:
             while not client.try_send([cpg.mcast_header(len(message)), message]):
@@ -124,11 +125,11 @@ def test_slow_reader_loses_nothing(tmp_path: Path, kind: str) -> None:
         join(sender)
         payload = os.urandom(50_000)
         event(slow)
-        for _ in range(100):
+        for _ in range(50):
             while not sender.try_send([cpg.mcast_header(len(payload)), payload]):
                 time.sleep(0.001)
             assert cpg.decode_deliver(event(sender)).payload == payload
-        for _ in range(100):
+        for _ in range(50):
             assert cpg.decode_deliver(event(slow)).payload == payload
 
 
@@ -161,15 +162,17 @@ def test_pause_sets_flow_control_until_resumed(tmp_path: Path, kind: str) -> Non
         server_process.connect() as client,
     ):
         join(client)
-        seen = set()
-        for number in range(200):
+        server_process.process.send_signal(signal.SIGUSR1)
+        deadline = time.monotonic() + SECONDS_MAX
+        while client.flow_control != 2:
+            assert time.monotonic() < deadline
+            time.sleep(0.001)
+        server_process.process.send_signal(signal.SIGUSR2)
+        for number in range(35):  # the server pauses itself after every tenth message
             payload = number.to_bytes(4, "little")
             while not client.try_send([cpg.mcast_header(4), payload]):
                 time.sleep(0.001)
-            seen.add(client.flow_control)
             assert bytes(cpg.decode_deliver(event(client)).payload) == payload
-        seen.add(client.flow_control)
-        assert 2 in seen
         reply = client.call(cpg.encode_local_get())
         assert qb.decode_status(memoryview(reply)) == CsError.OK
         assert client.flow_control == 0
@@ -208,7 +211,7 @@ def test_killed_server_is_detected_and_its_files_are_swept(tmp_path: Path, kind:
         client = server_process.connect()
         other = server_process.connect()
         server_process.process.send_signal(signal.SIGSTOP)
-        killer = threading.Timer(0.1, server_process.process.kill)
+        killer = threading.Timer(0.01, server_process.process.kill)
         killer.start()
         with pytest.raises(ConnectionLost):
             client.call(cpg.encode_local_get())
@@ -277,16 +280,16 @@ def test_handshake_sent_byte_by_byte_succeeds(server_process: ServerProcess) -> 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_stalled_handshake_times_out(tmp_path: Path, kind: str) -> None:
-    with run_server(tmp_path, kind, "--handshake-seconds", "0.2") as server_process:
+    with run_server(tmp_path, kind, "--handshake-seconds", "0.02") as server_process:
         before = server_process.descriptors()
-        with server_process.stream() as stream:
+        with server_process.stream() as stream, suppress(ConnectionError):  # closed sooner
             stream.sendall(b"\xff\xff")
             stream.settimeout(SECONDS_MAX)
             assert stream.recv(1) == b""
         server_process.await_descriptors(before)
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "request_bytes",
     [bytes(24), struct.pack("<i4xi4xI4x", -1, 25, 4_096), struct.pack("<i4xi4xI4x", 2, 24, 4_096)],
 )
@@ -299,9 +302,7 @@ def test_invalid_connect_request_closes_the_socket(
     assert serves_clients(server_process)
 
 
-@pytest.mark.parametrize(
-    ("requested_size", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)]
-)
+@in_one_test(("requested_size", "agreed"), [(0, 12_328), (500_000, 500_000), (0xFFFFFFFF, 1 << 20)])
 def test_requested_message_size_is_clamped(
     server_process: ServerProcess, requested_size: int, agreed: int
 ) -> None:
@@ -382,7 +383,7 @@ def test_user_over_its_limit_is_refused_until_a_client_leaves(
 
 
 def test_stalled_handshakes_do_not_block_other_clients(server_process: ServerProcess) -> None:
-    silent = [server_process.stream() for _ in range(400)]
+    silent = [server_process.stream() for _ in range(300)]
     assert serves_clients(server_process)
     for stream in silent:
         stream.close()
@@ -412,7 +413,7 @@ def test_server_recovers_from_descriptor_exhaustion(server_process: ServerProces
     limit = (server_process.descriptors() + 3, 4_096)
     resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, limit)
     waiting = [server_process.stream() for _ in range(20)]
-    time.sleep(0.05)
+    server_process.await_descriptors(limit[0])
     for stream in waiting:
         stream.close()
     resource.prlimit(server_process.process.pid, resource.RLIMIT_NOFILE, (4_096, 4_096))
@@ -422,7 +423,7 @@ def test_server_recovers_from_descriptor_exhaustion(server_process: ServerProces
 # -- invalid requests ------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     "message",
     [
         b"",

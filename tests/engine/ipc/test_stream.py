@@ -84,7 +84,11 @@ async def echo(tmp_path: Path) -> AsyncIterator[Echo]:
     handler = Echo()
     endpoint = instance_endpoint(tmp_path, "unisono.sock")
     handler.server = StreamServer(
-        Service.STREAM, endpoint, handler, log_events=handler.on_log, handshake_seconds_max=0.3
+        Service.STREAM,
+        endpoint,
+        handler,
+        log_events=handler.on_log,
+        handshake_seconds_max=SECONDS_MAX,
     )
     handler.server.start()
     yield handler
@@ -152,7 +156,11 @@ async def test_invalid_frame_length_drops_only_that_client(
 async def test_stalled_handshake_times_out_unannounced(echo: Echo) -> None:
     async with await open_stream(echo) as stream:
         await stream.send(b"\x08\0\0")
-        with pytest.raises(anyio.EndOfStream):
+        await until(lambda: echo.server._handshakes)
+        (handshake,) = echo.server._handshakes
+        assert handshake.timer is not None
+        handshake.timer._run()  # expire the handshake timeout
+        with pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
             await read_exactly(stream, 1)
     assert echo.notifications == []
 
@@ -182,7 +190,8 @@ async def test_paused_server_submits_nothing_until_resumed(echo: Echo) -> None:
         await stream.send(b"".join(frames))
         assert await read_exactly(stream, 27) == b"".join(frames[:3])
         await stream.send(frame(b"later"))
-        await anyio.sleep(0.02)
+        for _ in range(10):
+            await anyio.lowlevel.checkpoint()
         assert len(echo.frames) == 3
         echo.server.resume()
         assert await read_exactly(stream, 9 * 5 + 13) == b"".join([*frames[3:], frame(b"later")])

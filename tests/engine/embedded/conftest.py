@@ -1,0 +1,31 @@
+"""Ring timing for the embedded members that tests start in this process."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from unisono._base.config.settings import Settings
+from unisono._base.ids import MS, SECOND
+from unisono._engine.embedded import membership, running_member
+from unisono._engine.embedded.settings import make_settings
+
+
+@pytest.fixture(autouse=True)
+def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the delays that tests wait for, and lengthen the timeouts that must not expire."""
+
+    def make_test_settings(*arguments: Any) -> Settings:
+        settings = make_settings(*arguments)
+        ring = replace(
+            settings.ring,
+            start_delay_ns=5 * MS,
+            join_ns=10 * MS,
+            merge_ns=20 * MS,
+            token_timeout_ns=30 * SECOND,
+        )
+        return replace(settings, ring=ring)
+
+    monkeypatch.setattr(running_member, "make_settings", make_test_settings)
+    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
+    monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)

@@ -1,0 +1,14 @@
+"""Short polling intervals for the IPC tests. Forked servers inherit them."""
+
+import pytest
+
+from unisono._client import qb_client
+from unisono._engine.ipc import connection
+from unisono._linux import acceptor
+
+
+@pytest.fixture(autouse=True)
+def short_polling_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(qb_client, "_SLICE_SECONDS", 0.002)
+    monkeypatch.setattr(connection, "HANGUP_POLL_SECONDS", 0.002)
+    monkeypatch.setattr(acceptor, "BACKOFF_SECONDS", 0.002)
