@@ -11,7 +11,7 @@ from tools.pages import REFERENCE, ROOT, finish
 from unisono.testing._simulator.checkers import Checker, all_checkers
 
 TARGET = REFERENCE / "properties.md"
-CAUGHT = ROOT / "tests" / "mutants" / "results.json"
+RESULTS = ROOT / "tests" / "mutants" / "results.json"
 
 HEAD = """\
 <!-- Written by tools/generate_properties.py from the checkers; do not edit. -->
@@ -21,8 +21,8 @@ The simulator checks these properties in every run. Each checker sees only the m
 nodes, not their internal state, and the first violation ends the run.
 
 P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar-Smith, Agarwal:
-*Extended Virtual Synchrony*, ICDCS 1994) and of the ring that implements it (Amir et al.: *The Totem
-Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
+*Extended Virtual Synchrony*, ICDCS 1994) and of the ring that implements it (Amir et al.: *The
+Totem Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
 services and the secure transport.
 
 The checkers are in `src/unisono/testing/_simulator/checkers`. A run also fails if a state machine
@@ -32,14 +32,14 @@ fast path behaves differently from its general path.
 """
 
 
-def caught() -> dict[str, list[str]]:
+def caught_mutants() -> dict[str, list[str]]:
     """Return the mutants that each checker caught, or an empty dict if there are no results."""
-    if not CAUGHT.exists():
+    if not RESULTS.exists():
         return {}
-    bugs: dict[str, list[str]] = {}
-    for entry in json.loads(CAUGHT.read_text()):
-        bugs.setdefault(entry["checker"], []).append(f"{entry['mutant']} ({entry['seed']})")
-    return bugs
+    mutants: dict[str, list[str]] = {}
+    for entry in json.loads(RESULTS.read_text()):
+        mutants.setdefault(entry["checker"], []).append(f"{entry['mutant']} ({entry['seed']})")
+    return mutants
 
 
 def rank(number: str) -> tuple[bool, int, str]:
@@ -50,15 +50,15 @@ def rank(number: str) -> tuple[bool, int, str]:
 
 def rows(checkers: list[Checker]) -> list[list[str]]:
     """Return one table row per property: ID, description, checker and mutants caught."""
-    bugs = caught()
+    mutants = caught_mutants()
     table = []
     for checker in checkers:
         file = type(checker).__module__.rpartition(".")[2]
-        place = f"{file}.{type(checker).__name__}"
+        qualified_name = f"{file}.{type(checker).__name__}"
         for number, text in checker.properties:
-            row = [number, text, f"`{place}`"]
-            if bugs:
-                row.append(", ".join(sorted(bugs.get(checker.name, []))))
+            row = [number, text, f"`{qualified_name}`"]
+            if mutants:
+                row.append(", ".join(sorted(mutants.get(checker.name, []))))
             table.append(row)
     return sorted(table, key=lambda row: rank(row[0]))
 
@@ -66,7 +66,7 @@ def rows(checkers: list[Checker]) -> list[list[str]]:
 def page() -> str:
     """Return the text of the page."""
     head = ["ID", "Property", "Checker"]
-    if caught():
+    if caught_mutants():
         head.append("Mutants caught (seed)")
     table = [head, ["---"] * len(head), *rows(all_checkers())]
     return HEAD + "".join(f"| {' | '.join(row)} |\n" for row in table)

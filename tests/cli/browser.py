@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
 from tests.testing.simulator.test_picture import BROWSER_OPTIONS
 
 SECONDS_MAX = 60.0

@@ -62,7 +62,7 @@ class SimulatedStage:
     def __init__(self, nodes: Iterable[int], *, all_unisono: bool) -> None:
         numbers = [NodeId(node) for node in nodes]
 
-        def make_group(node: NodeId, ring: RingSettings) -> ServiceManager:
+        def create_services(node: NodeId, ring: RingSettings) -> ServiceManager:
             settings = engine_settings(node, numbers, ring, votequorum=True)
             return ServiceManager(settings) if all_unisono else EngineBesideCorosync(settings)
 
@@ -74,7 +74,7 @@ class SimulatedStage:
             options=self._options,
             checkers=ring_checkers()
             + [c for c in group_checkers() if all_unisono or not _is_strict(c)],
-            make_group=make_group,
+            create_services=create_services,
         )
         self.cluster.ipc = {n: SimulatedIpc(machine) for n, machine in self.cluster.nodes.items()}
         self.cluster.trace.watch(self._take)
@@ -87,7 +87,7 @@ class SimulatedStage:
 
     def conclude(self) -> None:
         """End every fault, and let the simulator's own checkers judge. Raises Violation."""
-        deadline = self.cluster.calm(self._options)
+        deadline = self.cluster.clear_faults(self._options)
         self.cluster.run_until_settled(deadline)
         self.cluster.conclude()
 
@@ -96,11 +96,11 @@ class SimulatedStage:
     def _take(self, record: trace.Record) -> None:
         match record:
             case trace.Installed(regular=True):
-                self._installed[record.who.node] = record
+                self._installed[record.process.node] = record
             case trace.ClientStarted():
                 self._names[record.member] = self._opening
             case trace.Synced():
-                self._synced(record.who.node)
+                self._synced(record.process.node)
             case trace.GroupDelivered():
                 self._report(record.member, self._keys[record.key])
             case trace.GroupViewed():
@@ -185,7 +185,7 @@ class SimulatedStage:
         actor = self._actors[name]
         actor.is_gone = True
         assert actor.client is not None
-        self.cluster.ipc[actor.node].die(actor.client)
+        self.cluster.ipc[actor.node].kill(actor.client)
 
     def cut(self, sides: list[list[int]]) -> None:
         self.cluster.partition([[NodeId(node) for node in side] for side in sides])
@@ -198,7 +198,7 @@ class SimulatedStage:
         self.cluster.network.add_rule(rule)
 
     def hear(self) -> None:
-        self.cluster.network.calm(self._options)
+        self.cluster.network.clear_faults(self._options)
 
     def linger(self, ms: int) -> None:
         self.cluster.run_until(self.cluster.now + ms * MS)

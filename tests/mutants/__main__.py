@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from multiprocessing import get_context
 
 from tests.mutants.catalogue import MUTANTS
-from tests.mutants.hunt import SEEDS_MAX, Report, report
 from tests.mutants.results import Result, load, save
+from tests.mutants.search import SEEDS_MAX, Report, report
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -24,8 +24,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")
     tasks = [(name, options.seeds) for name in options.mutants or MUTANTS]
     with get_context("spawn").Pool(options.jobs) as pool:
-        reports = [_show(each) for each in pool.imap_unordered(report, tasks)]
-    survivors = sorted(each.mutant for each in reports if each.catch is None)
+        reports = [_show(entry) for entry in pool.imap_unordered(report, tasks)]
+    survivors = sorted(entry.mutant for entry in reports if entry.catch is None)
     if not options.dry:
         _write(reports)
     print(f"{len(reports)} mutants, {len(survivors)} survived", *survivors)
@@ -34,19 +34,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _show(result: Report) -> Report:
     catch = result.catch
-    fate = (
+    status = (
         f"caught by {catch.checker} at seed {catch.seed}" if catch else result.problem or "SURVIVED"
     )
-    print(f"{result.mutant}: {fate}, {result.seconds:.1f} s", flush=True)
+    print(f"{result.mutant}: {status}, {result.seconds:.1f} s", flush=True)
     return result
 
 
 def _write(reports: Sequence[Report]) -> None:
     known = {result.mutant: result for result in load()}
-    for each in reports:
-        known.pop(each.mutant, None)
-        if each.catch is not None:
-            known[each.mutant] = Result.of(each.mutant, each.catch)
+    for entry in reports:
+        known.pop(entry.mutant, None)
+        if entry.catch is not None:
+            known[entry.mutant] = Result.of(entry.mutant, entry.catch)
     results = [known[name] for name in MUTANTS if name in known]
     save(results)
 

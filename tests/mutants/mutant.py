@@ -12,13 +12,13 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 
-class LineGone(Exception):
+class SnippetMismatch(Exception):
     """Raised when a mutant's snippet does not occur exactly once in its method."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A bug that replaces the text `right` with `wrong` in `owner.method`.
+    """A bug that replaces the text `original` with `replacement` in `owner.method`.
 
     `what` describes the bug in one line. An inherited method is patched in the class that defines
     it, and the owner of a plain function is its module. The function object keeps its identity,
@@ -29,8 +29,8 @@ class Mutant:
     what: str
     owner: type | ModuleType
     method: str
-    right: str
-    wrong: str
+    original: str
+    replacement: str
     profile: str = ""
     """The fault profile to search with, or "" to let each seed decide."""
     _source: str = field(init=False, repr=False)
@@ -63,34 +63,38 @@ class Mutant:
         return owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
 
     @contextmanager
-    def planted(self) -> Iterator[None]:
+    def applied(self) -> Iterator[None]:
         """Apply the mutant for the duration of the block. Raises SnippetMismatch if it is stale."""
         function = self._function()
-        right, function.__code__ = function.__code__, self._wrong_code()
+        original, function.__code__ = function.__code__, self._mutated_code()
         try:
             yield
         finally:
-            function.__code__ = right
+            function.__code__ = original
 
     def _function(self) -> FunctionType:
         owners = [self.owner] if isinstance(self.owner, ModuleType) else self.owner.__mro__
-        home = next(each for each in owners if self.method in each.__dict__)
-        method = home.__dict__[self.method]
-        return _plain(method)
+        defining_class = next(
+            candidate for candidate in owners if self.method in candidate.__dict__
+        )
+        method = defining_class.__dict__[self.method]
+        return _unwrap(method)
 
-    def _wrong_code(self) -> CodeType:
-        if self._source.count(self.right) != 1:
+    def _mutated_code(self) -> CodeType:
+        if self._source.count(self.original) != 1:
             where = f"{self.owner.__name__}.{self.method}"
-            raise LineGone(
-                f"{self.name}: snippet must occur exactly once in {where}:\n{self.right}"
+            raise SnippetMismatch(
+                f"{self.name}: snippet must occur exactly once in {where}:\n{self.original}"
             )
-        code = compile(self._source.replace(self.right, self.wrong), f"<{self.name}>", "exec")
-        made: dict[str, Any] = {}
-        exec(code, self._function().__globals__, made)  # noqa: S102  # The code is the product's own source.
-        return _plain(made[self.method]).__code__
+        code = compile(
+            self._source.replace(self.original, self.replacement), f"<{self.name}>", "exec"
+        )
+        namespace: dict[str, Any] = {}
+        exec(code, self._function().__globals__, namespace)  # noqa: S102  # The code is the product's own source.
+        return _unwrap(namespace[self.method]).__code__
 
 
-def _plain(method: object) -> FunctionType:
+def _unwrap(method: object) -> FunctionType:
     """Return the function behind a method or property."""
     function = method.fget if isinstance(method, property) else method
     assert isinstance(function, FunctionType), f"expected a method or property, got {method!r}"

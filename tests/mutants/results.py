@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.mutants.catalogue import MUTANTS, PACKAGE_OF
-from tests.mutants.hunt import Catch
+from tests.mutants.search import Catch
 
 RESULTS: Final = Path(__file__).with_name("results.json")
 
@@ -37,4 +37,4 @@ def load() -> list[Result]:
 
 def save(results: Iterable[Result]) -> None:
     """Replace the recorded results."""
-    RESULTS.write_text(json.dumps([asdict(each) for each in results], indent=1) + "\n")
+    RESULTS.write_text(json.dumps([asdict(entry) for entry in results], indent=1) + "\n")

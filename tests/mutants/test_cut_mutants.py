@@ -9,14 +9,14 @@ from unisono.testing._simulator.checkers import Violation
 from unisono.testing._simulator.cuts import Cut, one_way_cuts, run_cuts
 
 
-def is_noticed(mutant: Mutant) -> bool:
+def is_caught(mutant: Mutant) -> bool:
     """Return True if any run fails. In the first, no node can detect both broken pairs alone."""
     two_pairs = ((NodeId(1), NodeId(2)), (NodeId(2), NodeId(3)))
     runs: list[tuple[int, tuple[Cut, ...], bool]] = [(4, two_pairs, True)]
     runs += [(3, cuts, is_secure) for is_secure in (False, True) for cuts in one_way_cuts(3, 1)]
     for count, cuts, is_secure in runs:
         try:
-            with mutant.planted():
+            with mutant.applied():
                 run_cuts(count, cuts, is_secure=is_secure)
         except Violation:
             return True
@@ -26,4 +26,4 @@ def is_noticed(mutant: Mutant) -> bool:
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", CUTS, ids=[mutant.name for mutant in CUTS])
 def test_mutant_is_caught_by_link_cuts(mutant: Mutant) -> None:
-    assert is_noticed(mutant)
+    assert is_caught(mutant)

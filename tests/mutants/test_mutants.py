@@ -4,8 +4,8 @@ import pytest
 
 from tests.mutants import results
 from tests.mutants.catalogue import MUTANTS, PACKAGES
-from tests.mutants.hunt import ACCIDENTS, judge
-from tests.mutants.mutant import LineGone, Mutant
+from tests.mutants.mutant import Mutant, SnippetMismatch
+from tests.mutants.search import CRASH_KINDS, run_with_mutant
 from unisono._engine.totem.timers import Timers
 
 RECORDED = {result.mutant: result for result in results.load()}
@@ -21,8 +21,8 @@ def test_every_mutant_has_a_recorded_result() -> None:
 
 
 def test_most_mutants_are_caught_by_a_checker() -> None:
-    accidents = [result.mutant for result in RECORDED.values() if result.checker in ACCIDENTS]
-    assert len(accidents) <= len(RECORDED) // 10
+    crashes = [result.mutant for result in RECORDED.values() if result.checker in CRASH_KINDS]
+    assert len(crashes) <= len(RECORDED) // 10
 
 
 @pytest.mark.long
@@ -30,7 +30,9 @@ def test_most_mutants_are_caught_by_a_checker() -> None:
 @pytest.mark.parametrize("name", MUTANTS)
 def test_mutant_is_caught_at_recorded_seed(name: str) -> None:
     seed = RECORDED[name].seed
-    assert judge(MUTANTS[name], seed), f"survived its seed {seed}: run make mutants MUTANTS={name}"
+    assert run_with_mutant(MUTANTS[name], seed), (
+        f"survived its seed {seed}: run make mutants MUTANTS={name}"
+    )
 
 
 EXPIRED = Mutant(
@@ -47,7 +49,7 @@ def test_mutant_applies_only_inside_its_block() -> None:
     timers = Timers()
     timers.row[0] = 10
     assert timers.take_expired(9) is None
-    with EXPIRED.planted():
+    with EXPIRED.applied():
         assert timers.take_expired(9) == 0
     timers.row[0] = 10
     assert timers.take_expired(9) is None
@@ -55,13 +57,13 @@ def test_mutant_applies_only_inside_its_block() -> None:
 
 def test_mutant_is_reverted_after_exception() -> None:
     right = Timers.take_expired
-    with pytest.raises(KeyError), EXPIRED.planted():
+    with pytest.raises(KeyError), EXPIRED.applied():
         raise KeyError
     assert Timers.take_expired is right
 
 
 @pytest.mark.parametrize("right", ["if earliest > then:", "earliest"])
 def test_missing_or_ambiguous_snippet_is_rejected(right: str) -> None:
-    mutant = Mutant("gone", "", Timers, "take_expired", right, "pass")
-    with pytest.raises(LineGone, match="gone"), mutant.planted():
+    mutant = Mutant("error", "", Timers, "take_expired", right, "pass")
+    with pytest.raises(SnippetMismatch, match="gone"), mutant.applied():
         pass

@@ -17,7 +17,7 @@ class Counter:
     """A client that repeatedly increments a shared counter under a lock."""
 
     def __init__(self) -> None:
-        self.certain = self.tried = 0
+        self.committed = self.attempted = 0
 
     async def run(self, instance: Process) -> None:
         async with ais.connect(instance, timeout=600) as session:
@@ -31,9 +31,9 @@ class Counter:
     async def step(self, session: ais.Session) -> None:
         async with session.lock("counter"), session.checkpoint("counter") as table:
             value = int(await table.get("value", b"0"))
-            self.tried += 1
+            self.attempted += 1
             await table.set("value", b"%d" % (value + 1))
-            self.certain += 1
+            self.committed += 1
 
 
 async def read(instance: Process) -> int:
@@ -71,11 +71,11 @@ def test_committed_increments_survive_partitions_and_crashes(
         return await read(c.process(3))
 
     value = c.run(main())
-    certain, tried = (
-        sum(getattr(each, name) for each in counters) for name in ("certain", "tried")
+    committed, attempted = (
+        sum(getattr(each, name) for each in counters) for name in ("committed", "attempted")
     )
-    assert certain > 15
-    assert certain <= value <= tried
+    assert committed > 15
+    assert committed <= value <= attempted
 
 
 def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
@@ -83,7 +83,7 @@ def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
 
     async def watch(instance: Process) -> list[float]:
         async with ais.connect(instance) as session, session.checkpoint("x") as table:
-            begun = c.now
+            start_time = c.now
             for key in "ab":
                 await table.set(key, b"", expires=10)
                 c.set_clock(1, 3600)
@@ -93,7 +93,7 @@ def test_section_expiry_ignores_wall_clock_jumps(cluster: MakeCluster) -> None:
             async with table.changes() as changes:
                 for _ in "ab":
                     await changes.next(timeout=60)
-                    gone.append(c.now - begun)
+                    gone.append(c.now - start_time)
             return gone
 
     async def main() -> list[float]:
@@ -157,7 +157,7 @@ def test_run_with_ais_daemons_is_deterministic(cluster: MakeCluster) -> None:
             await asyncio.sleep(10)
 
         c.run(main())
-        return f"{c.digest} {counter.certain}"
+        return f"{c.digest} {counter.committed}"
 
     assert digest() == digest()
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.testing.conversation import chatter, collect, contents, gaps, listen, views
+from tests.testing.programs import chatter, collect, contents, gaps, listen, views
 from unisono import ConnectionLost, Gap, Message, Reason, UsageError, View
 from unisono._base.errors import ClusterError, CsError
 from unisono._engine.services.readers import Bounds
@@ -197,7 +197,7 @@ def test_killed_process_is_reported_as_procdown(cluster: MakeCluster) -> None:
 
     async def main() -> None:
         victim = c.spawn(2, listen, [])
-        async with c.connect(1) as node, node.group("x") as group:
+        async with c.connect(1) as node, node.services("x") as group:
             await asyncio.sleep(1)
             victim.kill()
             assert await victim.wait() is None
@@ -239,13 +239,13 @@ def test_process_can_join_a_group_only_once_at_a_time(
 
     async def main() -> None:
         async with c.process(1).connect() as node:
-            async with node.group("x") as first:
+            async with node.services("x") as first:
                 with pytest.raises(ClusterError) as caught:
-                    await node.group("x").join()
+                    await node.services("x").join()
                 assert caught.value.code is CsError.EXIST
-                async with node.group("y") as other:
+                async with node.services("y") as other:
                     assert other.me == first.me
-            async with node.group("x") as again:
+            async with node.services("x") as again:
                 assert again.me == first.me
                 assert (await again.next(timeout=1)) == View(
                     (again.me,), {again.me: Reason.JOIN}, {}
@@ -314,7 +314,7 @@ def test_client_timeouts_use_virtual_time(cluster: MakeCluster) -> None:
     c.run(main())
 
 
-def course(seed: int) -> tuple[str, list[list[Any]]]:
+def run_workload(seed: int) -> tuple[str, list[list[Any]]]:
     """Run a workload with faults, and return the digest and the events of each client."""
     c = Cluster(3, seed=seed)
     seen: list[list[Any]] = [[], [], []]
@@ -337,7 +337,7 @@ def course(seed: int) -> tuple[str, list[list[Any]]]:
 
 
 def test_run_is_determined_by_its_seed() -> None:
-    first, second, other = course(1), course(1), course(2)
+    first, second, other = run_workload(1), run_workload(1), run_workload(2)
     assert first == second
     assert gaps(first[1][1]) == 1
     assert other[0] != first[0]
@@ -351,7 +351,7 @@ def test_daemon_disconnects_client_that_never_reads(
     c = cluster(2)
 
     async def main() -> None:
-        async with c.connect(1) as node, node.group("x") as group:
+        async with c.connect(1) as node, node.services("x") as group:
             with pytest.raises(ConnectionLost):
                 await group.send_many([bytes(100_000)] * 300)
 
@@ -499,28 +499,35 @@ def test_engine_bug_raises_property_broken(
     assert "client" in str(caught.value)
 
 
-async def replica(instance: Process, copies: dict[int, str], *, is_hasty: bool) -> None:
+async def replica(
+    instance: Process, replicas_by_node: dict[int, str], *, applies_early: bool
+) -> None:
     """Replicate one value. With `applies_early`, apply the local write before its delivery."""
-    async with unisono.connect(instance) as node, node.group("x") as group:
+    async with unisono.connect(instance) as node, node.services("x") as group:
         await asyncio.sleep(1)
         mine = f"from {instance.node}"
-        if is_hasty:
-            copies[instance.node] = mine
+        if applies_early:
+            replicas_by_node[instance.node] = mine
         await group.send(mine.encode())
         async for event in group:
-            if isinstance(event, Message) and not (is_hasty and event.sender == group.me):
-                copies[instance.node] = event.data.decode()
+            if isinstance(event, Message) and not (applies_early and event.sender == group.me):
+                replicas_by_node[instance.node] = event.data.decode()
 
 
-@pytest.mark.parametrize("is_hasty", [False, True])
-def test_replicas_diverge_if_applied_before_delivery(cluster: MakeCluster, is_hasty: bool) -> None:
+@pytest.mark.parametrize("applies_early", [False, True])
+def test_replicas_diverge_if_applied_before_delivery(
+    cluster: MakeCluster, applies_early: bool
+) -> None:
     c = cluster(3)
-    copies: dict[int, str] = {}
+    replicas_by_node: dict[int, str] = {}
 
     async def main() -> None:
         for node in c.nodes:
-            c.spawn(node, lambda instance: replica(instance, copies, is_hasty=is_hasty))
+            c.spawn(
+                node,
+                lambda instance: replica(instance, replicas_by_node, applies_early=applies_early),
+            )
         await asyncio.sleep(10)
 
     c.run(main())
-    assert (len(set(copies.values())) == 1) is not is_hasty
+    assert (len(set(replicas_by_node.values())) == 1) is not applies_early

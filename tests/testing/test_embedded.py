@@ -27,7 +27,7 @@ class Shop:
             unisono.embedded(
                 "shop", listen=PEERS[number - 1], peers=PEERS, key_file="shop.key"
             ) as node,
-            node.group("orders") as group,
+            node.services("orders") as group,
         ):
             assert node.node_id == number
             await group.send(b"%d" % number)
@@ -76,11 +76,11 @@ def test_commit_succeeds_only_in_majority_partition(
         node = unisono.embedded(
             "shop", listen=PEERS[instance.node - 1], peers=PEERS, key_file="shop.key"
         )
-        async with node, node.group("orders") as group:
+        async with node, node.services("orders") as group:
             await asyncio.sleep(20)
             try:
                 await group.commit(b"order")
-                outcomes[instance.node] = "certain"
+                outcomes[instance.node] = "committed"
             except CommitUnknown:
                 outcomes[instance.node] = "unknown"
             await asyncio.sleep(20)
@@ -94,7 +94,7 @@ def test_commit_succeeds_only_in_majority_partition(
         simulated.heal()
 
     simulated.run(main())
-    assert outcomes == {1: "unknown", 2: "certain", 3: "certain"}
+    assert outcomes == {1: "unknown", 2: "committed", 3: "committed"}
 
 
 def test_mismatched_embedded_member_raises_usage_error(cluster: MakeCluster) -> None:

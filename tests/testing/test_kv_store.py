@@ -13,7 +13,7 @@ from unisono.testing import Cluster, Process
 NODES = 3
 
 
-class Copy:
+class ReplicaRecord:
     """One replica and the keys of the writes that it has committed."""
 
     def __init__(self, replica: unisono.Replica, store: Store) -> None:
@@ -22,14 +22,16 @@ class Copy:
         self.done: set[str] = set()
 
 
-async def run(instance: Process, copies: dict[int, Copy], random: Random) -> None:
+async def run(
+    instance: Process, replicas_by_node: dict[int, ReplicaRecord], random: Random
+) -> None:
     """Run a replica and write to it. Every second key is unique to this node and written once."""
     store = Store()
     async with (
         unisono.connect(instance, reconnect=True) as node,
         unisono.replicate(node, "kv-store", store) as replica,
     ):
-        copy = copies[instance.node] = Copy(replica, store)
+        copy = replicas_by_node[instance.node] = ReplicaRecord(replica, store)
         for number in range(1, 61):
             await asyncio.sleep(random.random())
             key = f"{instance.node}, {number}" if number % 2 else str(random.randrange(9))
@@ -38,7 +40,7 @@ async def run(instance: Process, copies: dict[int, Copy], random: Random) -> Non
         await asyncio.sleep(1_000)
 
 
-async def disturb(c: Cluster, random: Random) -> None:
+async def inject_faults(c: Cluster, random: Random) -> None:
     """Inject random faults for about 30 seconds, then repair them all."""
     for _ in range(8):
         await asyncio.sleep(random.random() * 8)
@@ -71,21 +73,21 @@ async def disturb(c: Cluster, random: Random) -> None:
 )
 def test_replicas_converge_on_all_committed_writes_after_faults(seed: int) -> None:
     c, random = Cluster(NODES, seed=seed), Random(f"{seed}/kv-store")
-    copies: dict[int, Copy] = {}
+    replicas_by_node: dict[int, ReplicaRecord] = {}
 
     async def main() -> None:
         for node in c.nodes:
-            c.spawn(node, run, copies, Random(f"{seed}/{node}"))
+            c.spawn(node, run, replicas_by_node, Random(f"{seed}/{node}"))
             await asyncio.sleep(random.random())
-        await disturb(c, random)
+        await inject_faults(c, random)
         await asyncio.sleep(90)
 
     c.run(main())
-    assert len(copies) == NODES
-    assert all(copy.replica.is_synced for copy in copies.values())
-    assert len({copy.replica.order for copy in copies.values()}) == 1
-    data = [copy.store.data for copy in copies.values()]
+    assert len(replicas_by_node) == NODES
+    assert all(copy.replica.is_synced for copy in replicas_by_node.values())
+    assert len({copy.replica.order for copy in replicas_by_node.values()}) == 1
+    data = [copy.store.data for copy in replicas_by_node.values()]
     assert data[0] == data[1] == data[2]
-    done = set().union(*(copy.done for copy in copies.values()))
+    done = set().union(*(copy.done for copy in replicas_by_node.values()))
     assert len(done) > NODES * 30
     assert done <= data[0].keys()

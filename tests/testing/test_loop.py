@@ -111,7 +111,7 @@ def test_endless_wait_raises_deadlock(
     task = loop.create_task(main())
     with pytest.raises(Deadlock):
         loop.run_until_complete(task)
-    loop.is_over = True
+    loop.is_stopped = True
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         loop.run_until_complete(task)

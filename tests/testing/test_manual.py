@@ -65,7 +65,7 @@ def test_example_tests_pass() -> None:
 
 @pytest.mark.long
 def test_digest_is_independent_of_python_hash_seed() -> None:
-    program = "from tests.testing.test_cluster import course; print(course(3))"
+    program = "from tests.testing.test_cluster import run_workload; print(run_workload(3))"
     outputs = {
         subprocess.run(
             [sys.executable, "-c", program],

@@ -10,7 +10,7 @@ from unisono._base.wire import stream_protocol
 from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, SimulatedSocket
 
 
-class Wires:
+class SocketHarness:
     """A simulated socket and a record of its daemon's end. Nothing moves until `settle`."""
 
     def __init__(self) -> None:
@@ -52,101 +52,101 @@ SEND = stream_protocol.encode_send(bytes(100_000))
 
 
 def test_input_is_reported_only_while_watched() -> None:
-    wires = Wires()
-    wires.stream.send(b"early")
-    wires.settle()
-    assert wires.stream.unwanted_bytes == 5
-    seen = wires.watch()
+    harness = SocketHarness()
+    harness.stream.send(b"early")
+    harness.settle()
+    assert harness.stream.pending_read_bytes == 5
+    seen = harness.watch()
     assert seen == [], "told before the next turn"
-    wires.settle()
-    wires.stream.send(b"x" * 150)
-    wires.settle()
+    harness.settle()
+    harness.stream.send(b"x" * 150)
+    harness.settle()
     assert seen == [b"early", b"x" * 100, b"x" * 50]
-    assert wires.stream.unwanted_bytes == 0
+    assert harness.stream.pending_read_bytes == 0
     with pytest.raises(BlockingIOError):
-        wires.read()
-    wires.stream.watch_input(None)
-    wires.stream.send(b"late")
-    wires.settle()
+        harness.read()
+    harness.stream.watch_input(None)
+    harness.stream.send(b"late")
+    harness.settle()
     assert len(seen) == 3
 
 
 def test_full_socket_blocks_until_daemon_reads() -> None:
-    spaces: list[bool] = []
-    wires = Wires()
-    stream = wires.stream
+    wakeups: list[bool] = []
+    harness = SocketHarness()
+    stream = harness.stream
     sent = 0
     whole = memoryview(SEND * 5)
     with suppress(BlockingIOError):
         while sent < len(whole):
             sent += stream.sendmsg([whole[sent:]], (), 0)
     assert SOCKET_BYTES <= sent < len(whole)
-    stream.watch_room(lambda: spaces.append(True))
-    wires.settle()
-    assert wires.frames == [SEND] * (sent // len(SEND))
-    assert spaces == []
-    for _ in wires.frames:
-        stream.was_read(len(SEND))
-    wires.settle()
-    assert spaces
+    stream.watch_room(lambda: wakeups.append(True))
+    harness.settle()
+    assert harness.frames == [SEND] * (sent // len(SEND))
+    assert wakeups == []
+    for _ in harness.frames:
+        stream.release_space(len(SEND))
+    harness.settle()
+    assert wakeups
     stream.watch_room(None)
     while sent < len(whole):
         sent += stream.sendmsg([whole[sent:]], (), 0)
-    wires.settle()
-    assert wires.frames == [SEND] * 5
+    harness.settle()
+    assert harness.frames == [SEND] * 5
 
 
 def test_partial_writes_are_reassembled_into_frames() -> None:
-    wires = Wires()
-    assert wires.stream.sendmsg([SEND[:3], SEND[3:50]], (), 0) == 50
-    wires.settle()
-    assert wires.frames == []
-    wires.stream.sendmsg([SEND[50:], stream_protocol.encode_leave()], (), 0)
-    wires.settle()
-    assert wires.frames == [SEND, stream_protocol.encode_leave()]
+    harness = SocketHarness()
+    assert harness.stream.sendmsg([SEND[:3], SEND[3:50]], (), 0) == 50
+    harness.settle()
+    assert harness.frames == []
+    harness.stream.sendmsg([SEND[50:], stream_protocol.encode_leave()], (), 0)
+    harness.settle()
+    assert harness.frames == [SEND, stream_protocol.encode_leave()]
 
 
 def test_daemon_close_delivers_pending_data_and_fails_writes() -> None:
-    wires = Wires()
-    spaces: list[bool] = []
+    harness = SocketHarness()
+    wakeups: list[bool] = []
 
-    def on_room() -> None:
-        spaces.append(True)
-        wires.stream.watch_room(None)
+    def on_writable() -> None:
+        wakeups.append(True)
+        harness.stream.watch_room(None)
 
-    while wires.stream.sendmsg([SEND], (), 0) == len(SEND):
+    while harness.stream.sendmsg([SEND], (), 0) == len(SEND):
         pass
-    wires.stream.watch_room(on_room)
-    seen = wires.watch()
-    wires.settle()
-    assert spaces == []
-    wires.stream.send(b"last")
-    wires.stream.end()
-    wires.settle()
+    harness.stream.watch_room(on_writable)
+    seen = harness.watch()
+    harness.settle()
+    assert wakeups == []
+    harness.stream.send(b"last")
+    harness.stream.end()
+    harness.settle()
     assert seen == [b"last", b""]
     with pytest.raises(BrokenPipeError):
-        wires.stream.sendmsg([SEND], (), 0)
-    assert spaces == [True]
+        harness.stream.sendmsg([SEND], (), 0)
+    assert wakeups == [True]
 
 
 def test_client_close_reaches_daemon_after_pending_data() -> None:
-    wires = Wires()
-    wires.stream.sendmsg([SEND], (), 0)
-    wires.stream.close()
-    wires.stream.close()
-    assert (wires.frames, wires.hang_ups) == ([], 0)
-    wires.settle()
-    assert (wires.frames, wires.hang_ups) == ([SEND], 1)
-    wires.stream.send(b"nobody reads")
-    assert wires.stream.unwanted_bytes == 0
+    harness = SocketHarness()
+    harness.stream.sendmsg([SEND], (), 0)
+    harness.stream.close()
+    harness.stream.close()
+    assert (harness.frames, harness.hang_ups) == ([], 0)
+    harness.settle()
+    assert (harness.frames, harness.hang_ups) == ([SEND], 1)
+    harness.stream.send(b"nobody reads")
+    assert harness.stream.pending_read_bytes == 0
 
 
 def test_kill_signals_end_of_stream_immediately() -> None:
-    wires = Wires()
-    seen = wires.watch()
-    wires.stream.send(b"unread")
-    wires.stream.kill()
+    harness = SocketHarness()
+    seen = harness.watch()
+    harness.stream.send(b"unread")
+    harness.stream.kill()
     assert seen == [b""]
-    wires.settle()
-    assert seen == [b""] and wires.hang_ups == 1
-    assert wires.stream.unwanted_bytes == 0
+    harness.settle()
+    assert seen == [b""] and harness.hang_ups == 1
+    assert harness.stream.pending_read_bytes == 0

@@ -74,14 +74,14 @@ class AisDaemons:
         self,
         create_process: Callable[[int], ProcessState],
         clock: Callable[[], float],
-        make_direction: Callable[[], Direction],
+        create_direction: Callable[[], Direction],
         nodes: dict[int, ClusterNode],
         sections: str,
     ) -> None:
         """Prepare the daemons. `sections` is appended to each daemon's configuration."""
         self._create_process = create_process
         self._clock = clock
-        self._make_direction = make_direction
+        self._create_direction = create_direction
         self._nodes = nodes
         self._sections = sections
         self._daemons: dict[int, _Daemon] = {}
@@ -105,11 +105,11 @@ class AisDaemons:
             read_nodes=lambda _instance: self._nodes,
             has_quorum_provider=lambda _instance: True,
         )
-        tell = self._tell_of(daemon.process.node)
+        tell = self._logger_for(daemon.process.node)
         daemon.service = AisService(settings, [b"key"], Path("ais.sock"), tell, host)
         await daemon.service.serve()
 
-    def _tell_of(self, node: int) -> Callable[[Level, str, str], None]:
+    def _logger_for(self, node: int) -> Callable[[Level, str, str], None]:
         def tell(level: Level, subsystem: str, text: str) -> None:
             if level != Level.DEBUG:
                 self.lines.append(f"{self._clock():.6f} node {node} {subsystem}: {text}")
@@ -129,12 +129,12 @@ class AisDaemons:
             assert daemon.process.task is not None
             daemon.process.task.cancel()
 
-    async def until_served(self) -> None:
+    async def wait_until_serving(self) -> None:
         """Wait until every running daemon accepts client requests."""
         async with asyncio.timeout(START_SECONDS_MAX):
             while not all(
-                each.service and each.service.status()["ais"]["serves"]
-                for each in self._daemons.values()
+                entry.service and entry.service.status()["ais"]["serves"]
+                for entry in self._daemons.values()
             ):
                 await asyncio.sleep(0.01)
 
@@ -153,9 +153,9 @@ class AisDaemons:
                 f"unisono-aisd is not running on node {process.node}: call "
                 f"`start_ais({process.node})`"
             )
-        who = Credentials(process.pid, process.uid, process.gid)
-        client, stream = connect(who, DAEMON, self._make_direction)
-        daemon.streams = [each for each in daemon.streams if not each.is_closed]
+        credentials = Credentials(process.pid, process.uid, process.gid)
+        client, stream = connect(credentials, DAEMON, self._create_direction)
+        daemon.streams = [entry for entry in daemon.streams if not entry.is_closed]
         daemon.streams.append(stream)
         principal = Principal(
             process.node, process.uid, process.gid, pid=process.pid, process=process.pid
@@ -183,7 +183,7 @@ class AisDaemons:
 
     async def close(self) -> None:
         """Kill all daemons and wait for their tasks to finish."""
-        tasks = [each.process.task for each in self._daemons.values() if each.process.task]
+        tasks = [entry.process.task for entry in self._daemons.values() if entry.process.task]
         for node in tuple(self._daemons):
             self.kill(node)
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -34,7 +34,7 @@ from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.trace import format_record
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.labels import Labels
-from unisono.testing.loop import Deadlock, VirtualLoop, place_of, task_owner
+from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 FIRST_PID: Final = 1_001
-USER: Final = 1_000
+DEFAULT_UID: Final = 1_000
 """The default user ID and group ID of simulated processes."""
 EPOCH_NS: Final = 1_700_000_000 * SECOND
 """The wall-clock time at the start of a run."""
@@ -133,14 +133,14 @@ class Cluster:
             settings=settings or RingSettings(),
             options=QUIET,
             checkers=ring_checkers() + group_checkers(),
-            make_group=lambda node, ring: ServiceManager(
+            create_services=lambda node, ring: ServiceManager(
                 engine_settings(node, node_ids, ring, votequorum=True)
             ),
         )
         labels = Labels()
         self._ipc_servers = {
-            node: SimulatedIpcServer(machine, labels, self._draw_arrival_ns)
-            for node, machine in self._world.nodes.items()
+            node: SimulatedIpcServer(host, labels, self._draw_arrival_ns)
+            for node, host in self._world.nodes.items()
         }
         self._pids = {node: count(FIRST_PID) for node in node_ids}
         self._processes: dict[str, ProcessState] = {}
@@ -154,14 +154,14 @@ class Cluster:
             self._ais = AisDaemons(
                 lambda node: self._create_process(node, 0, 0),
                 lambda: self.now,
-                self._make_direction,
+                self._create_direction,
                 describe(node_ids),
                 "" if ais is True else str(ais),
             )
 
     # -- processes ---------------------------------------------------------------------------------
 
-    def process(self, node: int, *, uid: int = USER, gid: int = USER) -> Process:
+    def process(self, node: int, *, uid: int = DEFAULT_UID, gid: int = DEFAULT_UID) -> Process:
         """Create a process on a node without running anything in it.
 
         Pass the result as the `instance` argument of `unisono.connect` or `unisono.ais.connect` to
@@ -203,8 +203,8 @@ class Cluster:
         node: int,
         program: Callable[..., Coroutine[Any, Any, Any]],
         *arguments: Any,
-        uid: int = USER,
-        gid: int = USER,
+        uid: int = DEFAULT_UID,
+        gid: int = DEFAULT_UID,
     ) -> Process:
         """Run `program(instance, *arguments)` in a new process on a node.
 
@@ -246,7 +246,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.kill(self._check(node))
+        self._world.kill(self._validate_node(node))
 
     def stop(self, node: int) -> None:
         """Ask a node's daemon to leave the cluster and exit, as with SIGTERM.
@@ -259,7 +259,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.leave(self._check(node))
+        self._world.leave(self._validate_node(node))
 
     def power_off(self, node: int) -> None:
         """Power off a node, killing its daemons and all of its processes.
@@ -289,7 +289,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.start(self._check(node), keep_store=keep_store)
+        self._world.start(self._validate_node(node), keep_store=keep_store)
         if self._ais is not None:
             self._ais.start(node)
 
@@ -302,7 +302,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node, or the cluster was created without `ais`.
         """
-        self._ais_daemons.kill(self._check(node))
+        self._ais_daemons.kill(self._validate_node(node))
 
     def stop_ais(self, node: int) -> None:
         """Ask a node's AIS daemon to notify its clients and exit, as with SIGTERM.
@@ -313,7 +313,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node, or the cluster was created without `ais`.
         """
-        self._ais_daemons.stop(self._check(node))
+        self._ais_daemons.stop(self._validate_node(node))
 
     def start_ais(self, node: int) -> None:
         """Start a node's AIS daemon, unless it is already running.
@@ -324,7 +324,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node, or the cluster was created without `ais`.
         """
-        self._ais_daemons.start(self._check(node))
+        self._ais_daemons.start(self._validate_node(node))
 
     def set_clock(self, node: int, seconds: float) -> None:
         """Step a node's wall clock forward or backward.
@@ -339,7 +339,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._clocks[self._check(node)] += int(seconds * SECOND)
+        self._clocks[self._validate_node(node)] += int(seconds * SECOND)
 
     def pause(self, node: int) -> None:
         """Suspend a node's daemon, as with SIGSTOP.
@@ -350,7 +350,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.pause(self._check(node))
+        self._world.pause(self._validate_node(node))
 
     def resume(self, node: int) -> None:
         """Resume a daemon that was suspended by `pause`, as with SIGCONT.
@@ -361,7 +361,7 @@ class Cluster:
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.resume(self._check(node))
+        self._world.resume(self._validate_node(node))
 
     def partition(self, *sides: Sequence[int]) -> None:
         """Partition the network until `heal` is called.
@@ -375,7 +375,7 @@ class Cluster:
         Raises:
             UsageError: If a side contains an unknown node.
         """
-        self._world.partition([[self._check(node) for node in side] for side in sides])
+        self._world.partition([[self._validate_node(node) for node in side] for side in sides])
 
     def cut(self, source: int, target: int) -> None:
         """Drop all datagrams from one node to another until `heal` is called.
@@ -389,7 +389,7 @@ class Cluster:
         Raises:
             UsageError: If either node does not exist.
         """
-        self._world.cut_one_way(self._check(source), self._check(target))
+        self._world.cut_one_way(self._validate_node(source), self._validate_node(target))
 
     def heal(self) -> None:
         """Remove all partitions and cuts. Rates set by `network_faults` remain in effect."""
@@ -459,22 +459,22 @@ class Cluster:
         try:
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
                 try:
-                    self._form()
+                    self._form_ring()
                     loop.end_ns = self._world.now + int(hours * 3600 * SECOND)
                     result = runner.run(
                         self._run_with_ais(main, self._ais) if self._ais else main,
                         context=self._context(None),
                     )
                     self._check_programs(None)
-                    self._judge()
+                    self._run_final_checks()
                 except Violation as violation:
                     raise PropertyBroken(self._report(str(violation))) from violation
-                except Deadlock as stuck:
-                    stuck.add_note(self._waiting(loop))
-                    self._check_programs(stuck)
+                except Deadlock as deadlock:
+                    deadlock.add_note(self._describe_blocked_tasks(loop))
+                    self._check_programs(deadlock)
                     raise
                 finally:
-                    self._end(loop)
+                    self._shut_down(loop)
         except BaseException as error:
             error.add_note(f"at {self.now:.6f} virtual seconds of {self!r}")
             raise
@@ -486,10 +486,10 @@ class Cluster:
         for node in self.nodes:
             ais.start(node)
         try:
-            await ais.until_served()
+            await ais.wait_until_serving()
             result = await asyncio.get_running_loop().create_task(main)
-            if wrong := ais.check():
-                raise PropertyBroken("\n".join([wrong, *ais.lines]))
+            if problem := ais.check():
+                raise PropertyBroken("\n".join([problem, *ais.lines]))
             return result
         finally:
             await ais.close()
@@ -507,7 +507,7 @@ class Cluster:
         return self._ais
 
     def _create_process(self, node: int, uid: int, gid: int) -> ProcessState:
-        node_id = self._check(node)
+        node_id = self._validate_node(node)
         pid = Pid(next(self._pids[node_id]))
         process = ProcessState(self._ipc_servers[node_id], pid, uid, gid, self._context)
         self._processes[process.handle.__fspath__()] = process
@@ -561,30 +561,30 @@ class Cluster:
         context.run(task_owner.set, None if process is None else process.tasks)
         return context
 
-    def _make_direction(self) -> Direction:
+    def _create_direction(self) -> Direction:
         return Direction(self._world.scheduler.at, self._draw_arrival_ns)
 
     # -- phases of a run ---------------------------------------------------------------------------
 
-    def _form(self) -> None:
+    def _form_ring(self) -> None:
         world = self._world
         if not self._has_daemons:
             return
         for node in self._ipc_servers:
             world.scheduler.at(self._random.randrange(START_SPREAD_NS), world.start, node)
         world.run_until(START_SPREAD_NS)
-        if not world.run_until_together(FORM_NS_MAX):
+        if not world.run_until_converged(FORM_NS_MAX):
             raise Violation(
                 "liveness",
                 world.now,
                 f"the ring did not form within {FORM_NS_MAX // SECOND} virtual seconds",
             )
 
-    def _judge(self) -> None:
+    def _run_final_checks(self) -> None:
         """Repair all faults, wait for the cluster to settle, and run the final checks."""
         world = self._world
-        deadline = world.calm(QUIET)
-        world.run_until_together(deadline)
+        deadline = world.clear_faults(QUIET)
+        world.run_until_converged(deadline)
         world.run_until_settled(deadline + world.recovery_bound(QUIET))
         world.conclude()
 
@@ -596,22 +596,24 @@ class Cluster:
                 error.add_note(f"in process {process}")
                 raise error from cause
 
-    def _end(self, loop: VirtualLoop) -> None:
+    def _shut_down(self, loop: VirtualLoop) -> None:
         """Stop the simulation and kill the remaining processes."""
-        loop.is_over = True
+        loop.is_stopped = True
         for process in self._processes.values():
             process.kill()
 
     def _report(self, text: str) -> str:
         return "\n".join([text, *self.recent_events])
 
-    def _waiting(self, loop: VirtualLoop) -> str:
+    def _describe_blocked_tasks(self, loop: VirtualLoop) -> str:
         """Return the source location at which each of the user's tasks is blocked."""
         tasks = sorted(asyncio.all_tasks(loop), key=hash)
-        places = {task.get_name(): place_of(task) for task in tasks}
-        return "\n".join(f"{name} waits at {place}" for name, place in places.items() if place)
+        locations = {task.get_name(): waiting_location(task) for task in tasks}
+        return "\n".join(
+            f"{name} waits at {location}" for name, location in locations.items() if location
+        )
 
-    def _check(self, node: int) -> NodeId:
+    def _validate_node(self, node: int) -> NodeId:
         if node not in self._world.nodes:
             raise UsageError(f"unknown node {node}: expected a node ID from 1 to {len(self.nodes)}")
         return NodeId(node)

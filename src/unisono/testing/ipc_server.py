@@ -27,8 +27,8 @@ from unisono._engine.services.readers import BOUNDS, Queue
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.clients import Unread
 from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.node import SimulatedNode, Waiting
-from unisono.testing.labels import Labels, connection_pid, take, true_pid, true_view
+from unisono.testing._simulator.node import PendingRequest, SimulatedNode
+from unisono.testing.labels import Labels, connection_pid, strip_labels, visible_pid, visible_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
 
 
@@ -47,7 +47,7 @@ class Connection:
         self._is_quorate = False
         self._uncommitted: set[int] = set()
         """The keys of this client's safe messages that have not been delivered back to it."""
-        self._asked_members: set[int] = set()
+        self._member_queries: set[int] = set()
         """The IDs of pending membership queries, whose responses contain process IDs to translate.
         """
         self.stream: SimulatedSocket
@@ -57,15 +57,15 @@ class Connection:
     def request(self, frame: bytes) -> None:
         """Queue a frame from the client, for the daemon to read once it accepts requests."""
         server, size = self._server, len(frame)
-        if not server.knows(self):
+        if not server.is_open(self):
             return
         content = stream_protocol.decode_to_daemon(memoryview(frame))
         payloads: list[bytes] = []
         if isinstance(content, stream_protocol.Send):
-            frame, payloads = server.labels.put(content)
+            frame, payloads = server.labels.add_labels(content)
         elif isinstance(content, stream_protocol.Join):
-            if server.is_inside(self, content.name):
-                self.stream.was_read(size)
+            if server.has_joined_elsewhere(self, content.name):
+                self.stream.release_space(size)
                 self.stream.send(
                     stream_protocol.encode_reply(stream_protocol.Kind.JOIN, CsError.EXIST)
                 )
@@ -75,83 +75,93 @@ class Connection:
             isinstance(content, stream_protocol.Query)
             and content.what == stream_protocol.What.MEMBERS
         ):
-            self._asked_members.add(content.request)
+            self._member_queries.add(content.request)
 
-        def taken() -> None:
-            self.stream.was_read(size)
+        def on_read() -> None:
+            self.stream.release_space(size)
             if isinstance(content, stream_protocol.Join):
-                server.add(trace.ClientStarted(*server.moment, self.member, content.name, True))
+                server.add(
+                    trace.ClientStarted(*server.record_prefix, self.member, content.name, True)
+                )
             elif isinstance(content, stream_protocol.Send) and self.group is not None:
                 for payload in payloads:
                     key = key_of(self.group, payload)
                     server.add(
-                        trace.GroupSent(*server.moment, self.member, self.group, key, content.safe)
+                        trace.GroupSent(
+                            *server.record_prefix, self.member, self.group, key, content.safe
+                        )
                     )
                     if content.safe:
                         self._uncommitted.add(key)
 
-        server.node.offer(Waiting(ClientRequest(self.number, memoryview(frame)), taken))
+        server.node.offer(PendingRequest(ClientRequest(self.number, memoryview(frame)), on_read))
 
     def hang_up(self) -> None:
         """Handle the client closing its socket. The daemon reads any earlier frames first."""
-        if self._server.knows(self):
+        if self._server.is_open(self):
             self.has_hung_up = True
             gone = ClientGone(self.number)
-            self._server.node.offer(Waiting(gone, lambda: self._server.forget(self)))
+            self._server.node.offer(PendingRequest(gone, lambda: self._server.remove(self)))
 
     # -- from the daemon ---------------------------------------------------------------------------
 
-    def tell(self, frame: memoryview) -> None:
+    def post_notification(self, frame: memoryview) -> None:
         """Record a frame in the trace, strip its labels and send it to the client."""
         content = stream_protocol.decode_to_client(frame)
         data = bytes(frame)
         if isinstance(content, stream_protocol.Batch):
-            data = self._tell_batch(content)
+            data = self._process_batch(content)
         elif isinstance(content, stream_protocol.View):
-            data = self._tell_view(content)
+            data = self._process_view(content)
         elif isinstance(content, stream_protocol.Welcome):
-            pid = true_pid(content.pid)
+            pid = visible_pid(content.pid)
             data = stream_protocol.encode_welcome(
                 content.node_id, pid, content.ring, content.version
             )
-        elif isinstance(content, stream_protocol.Answer) and content.request in self._asked_members:
-            self._asked_members.remove(content.request)
-            view = true_view(stream_protocol.decode_view_body(content.body))
+        elif (
+            isinstance(content, stream_protocol.Answer) and content.request in self._member_queries
+        ):
+            self._member_queries.remove(content.request)
+            view = visible_view(stream_protocol.decode_view_body(content.body))
             body = stream_protocol.view_body(view.members, view.joined, view.left)
             data = stream_protocol.encode_answer(content.request, body, content.error)
         self.stream.send(data)
 
-    def _tell_batch(self, batch: stream_protocol.Batch) -> bytes:
+    def _process_batch(self, batch: stream_protocol.Batch) -> bytes:
         assert self.group is not None
         payloads = decode_batch(batch.batch)
         sender = trace.Member(batch.node_id, batch.pid)
         for payload in payloads:
             key = key_of(self.group, payload)
             self._server.add(
-                trace.GroupDelivered(*self._server.moment, self.member, self.group, sender, key)
+                trace.GroupDelivered(
+                    *self._server.record_prefix, self.member, self.group, sender, key
+                )
             )
             if key in self._uncommitted:
                 self._uncommitted.remove(key)
                 doubt = find_doubt(transitional=batch.transitional, quorate=self._is_quorate)
                 self._server.add(
-                    trace.GroupCommitted(*self._server.moment, self.member, self.group, key, doubt)
+                    trace.GroupCommitted(
+                        *self._server.record_prefix, self.member, self.group, key, doubt
+                    )
                 )
-        return take(batch, payloads)
+        return strip_labels(batch, payloads)
 
-    def _tell_view(self, view: stream_protocol.View) -> bytes:
+    def _process_view(self, view: stream_protocol.View) -> bytes:
         assert self.group is not None
         self._is_quorate = view.quorate
-        members = tuple(trace.Member(*each[:2]) for each in view.members)
+        members = tuple(trace.Member(*member[:2]) for member in view.members)
         joined, left = _with_reasons(view.joined), _with_reasons(view.left)
         server = self._server
         server.add(
-            trace.GroupViewed(*server.moment, self.member, self.group, members, joined, left)
+            trace.GroupViewed(*server.record_prefix, self.member, self.group, members, joined, left)
         )
         if self.member in members:
             self._is_member = True
         elif self._is_member:
             self.end(died=False)
-        plain = true_view(view)
+        plain = visible_view(view)
         return stream_protocol.encode_view(
             plain.members, plain.joined, plain.left, quorate=plain.quorate
         )
@@ -160,7 +170,7 @@ class Connection:
         """Record that the client is no longer a member of its group."""
         if self.group is not None:
             server, group, self.group = self._server, self.group, None
-            server.add(trace.ClientEnded(*server.moment, self.member, group, died))
+            server.add(trace.ClientEnded(*server.record_prefix, self.member, group, died))
 
 
 def _with_reasons(members: list[stream_protocol.Member]) -> tuple[tuple[trace.Member, int], ...]:
@@ -189,84 +199,86 @@ class SimulatedIpcServer:
         at = self.node.world.scheduler.at
         ordinal = self._ordinals[pid] = self._ordinals.get(pid, -1) + 1
         connection = Connection(self, ClientId(next(self._numbers)), connection_pid(pid, ordinal))
-        there, back = (Direction(at, self._draw_arrival_ns) for _ in range(2))
-        connection.stream = SimulatedSocket(there, back, connection.request, connection.hang_up)
+        to_daemon, to_client = (Direction(at, self._draw_arrival_ns) for _ in range(2))
+        connection.stream = SimulatedSocket(
+            to_daemon, to_client, connection.request, connection.hang_up
+        )
         self._connections[connection.number] = connection
         credentials = Credentials(connection.pid, 0, 0)
-        waiting = Waiting(ClientConnected(connection.number, Service.STREAM, credentials))
-        there.pass_on(self._offer_if_known, connection, waiting)
+        waiting = PendingRequest(ClientConnected(connection.number, Service.STREAM, credentials))
+        to_daemon.schedule(self._offer_if_known, connection, waiting)
         return connection.stream
 
-    def _offer_if_known(self, connection: Connection, waiting: Waiting) -> None:
-        if self.knows(connection):
+    def _offer_if_known(self, connection: Connection, waiting: PendingRequest) -> None:
+        if self.is_open(connection):
             self.node.offer(waiting)
 
     # -- for connections ---------------------------------------------------------------------------
 
     @property
-    def moment(self) -> tuple[int, trace.Process]:
+    def record_prefix(self) -> tuple[int, trace.Process]:
         """The current time and daemon incarnation, which are the first two fields of a record."""
-        return self.node.world.scheduler.now, self.node.who
+        return self.node.world.scheduler.now, self.node.process
 
     def add(self, record: trace.Record) -> None:
         """Append a record to the trace."""
         self.node.world.trace.add(record)
 
-    def knows(self, connection: Connection) -> bool:
+    def is_open(self, connection: Connection) -> bool:
         """Return True if the daemon that accepted the connection still has it open."""
         return connection.number in self._connections
 
-    def is_inside(self, connection: Connection, group: bytes) -> bool:
-        """Return True if the same process has joined, or is joining, `group` on another connection."""
-        pid = true_pid(connection.pid)
+    def has_joined_elsewhere(self, connection: Connection, group: bytes) -> bool:
+        """Return True if another connection of the same process is in or joining `group`."""
+        pid = visible_pid(connection.pid)
         return any(
             other is not connection
             and other.group == group
             and not other.has_hung_up
-            and true_pid(other.pid) == pid
+            and visible_pid(other.pid) == pid
             for other in self._connections.values()
         )
 
-    def forget(self, connection: Connection) -> None:
+    def remove(self, connection: Connection) -> None:
         """Remove a closed connection."""
         self._connections.pop(connection.number, None)
         connection.end(died=True)
 
     # -- for the daemon ----------------------------------------------------------------------------
 
-    def carry(self, effect: Reply | Notify | Disconnect) -> None:
+    def handle_effect(self, effect: Reply | Notify | Disconnect) -> None:
         """Deliver an effect to its client, or drop it if the client has disconnected."""
         connection = self._connections.get(effect.client)
         if connection is None:
             return
         match effect:
             case Reply():
-                connection.tell(memoryview(effect.message))
+                connection.post_notification(memoryview(effect.message))
             case Notify():
-                connection.tell(memoryview(b"".join(effect.pieces)))
-                unread = connection.stream.unwanted_bytes
+                connection.post_notification(memoryview(b"".join(effect.pieces)))
+                unread = connection.stream.pending_read_bytes
                 if unread > self.bounds.slow_bytes:
-                    self.node.tell(ClientBehind(connection.number, is_slow=True))
+                    self.node.post_notification(ClientBehind(connection.number, is_slow=True))
                 if unread > self.bounds.client_bytes:
                     self._disconnect(connection)
             case Disconnect():
                 self._disconnect(connection)
 
     def _disconnect(self, connection: Connection) -> None:
-        self.forget(connection)
+        self.remove(connection)
         connection.stream.end()
-        self.node.tell(ClientGone(connection.number))
+        self.node.post_notification(ClientGone(connection.number))
 
-    def daemon_gone(self) -> None:
+    def on_daemon_exit(self) -> None:
         """Close all connections because the daemon has exited."""
-        guests, self._connections = self._connections, {}
-        for connection in guests.values():
+        connections, self._connections = self._connections, {}
+        for connection in connections.values():
             connection.end(died=True)
             connection.stream.end()
 
     def queues(self) -> list[Queue]:
         """Return the read progress of each client."""
         return [
-            Unread(number, connection.stream.unwanted_bytes, connection.stream.read_bytes)
+            Unread(number, connection.stream.pending_read_bytes, connection.stream.read_bytes)
             for number, connection in self._connections.items()
         ]

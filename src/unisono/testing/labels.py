@@ -27,7 +27,7 @@ class Labels:
     def __init__(self) -> None:
         self._numbers = count(1)
 
-    def put(self, frame: stream_protocol.Send) -> tuple[bytes, list[bytes]]:
+    def add_labels(self, frame: stream_protocol.Send) -> tuple[bytes, list[bytes]]:
         """Label the messages in a SEND frame. Return the new frame and the labelled payloads."""
         payloads = [
             _NUMBER.pack(next(self._numbers)) + payload for payload in decode_batch(frame.batch)
@@ -35,11 +35,11 @@ class Labels:
         return stream_protocol.encode_send(encode_batch(payloads), safe=frame.safe), payloads
 
 
-def take(frame: stream_protocol.Batch, payloads: Sequence[memoryview]) -> bytes:
+def strip_labels(frame: stream_protocol.Batch, payloads: Sequence[memoryview]) -> bytes:
     """Return the BATCH frame with its labels removed."""
     batch = encode_batch([payload[_NUMBER.size :] for payload in payloads])
     return stream_protocol.encode_batch_frame(
-        frame.node_id, true_pid(frame.pid), batch, frame.transitional
+        frame.node_id, visible_pid(frame.pid), batch, frame.transitional
     )
 
 
@@ -49,19 +49,22 @@ def connection_pid(pid: int, ordinal: int) -> Pid:
     return Pid(ordinal * CONNECTION_STEP + pid)
 
 
-def true_pid(pid: int) -> Pid:
+def visible_pid(pid: int) -> Pid:
     """Return the process ID that applications see for a connection's process ID."""
     return Pid(pid % CONNECTION_STEP)
 
 
-def true_view(view: stream_protocol.View) -> stream_protocol.View:
+def visible_view(view: stream_protocol.View) -> stream_protocol.View:
     """Return the view with application-visible process IDs, sorted as the engine sorts them."""
     return stream_protocol.View(
-        _true(view.members), _true(view.joined), _true(view.left), view.quorate
+        _visible_members(view.members),
+        _visible_members(view.joined),
+        _visible_members(view.left),
+        view.quorate,
     )
 
 
-def _true(members: Sequence[stream_protocol.Member]) -> list[stream_protocol.Member]:
+def _visible_members(members: Sequence[stream_protocol.Member]) -> list[stream_protocol.Member]:
     return sorted(
-        stream_protocol.Member(node, true_pid(pid), reason) for node, pid, reason in members
+        stream_protocol.Member(node, visible_pid(pid), reason) for node, pid, reason in members
     )

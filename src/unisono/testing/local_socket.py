@@ -11,21 +11,21 @@ from typing import Any, Final
 
 from unisono._base.ipc_interface import Credentials
 from unisono._base.ring_interface import Buffer
-from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, Watched
+from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, WatchableSocket
 
 _UCRED: Final = Struct("=iII")
 DESCRIPTOR: Final = 1 << 20
 """A fake file descriptor. Only the virtual loop can watch these sockets."""
 
 
-class LocalSocket(Watched):
+class LocalSocket(WatchableSocket):
     """One end of a simulated socket pair."""
 
-    def __init__(self, out: Direction, who: Credentials) -> None:
+    def __init__(self, out: Direction, credentials: Credentials) -> None:
         super().__init__(out)
         self.peer: LocalSocket
         self._out = out
-        self._who = _UCRED.pack(who.pid, who.uid, who.gid)
+        self._credentials = _UCRED.pack(credentials.pid, credentials.uid, credentials.gid)
 
     # -- socket interface --------------------------------------------------------------------------
 
@@ -40,7 +40,7 @@ class LocalSocket(Watched):
         """Return up to `size` bytes of the peer's next write, or b"" at end of stream."""
         data = bytes(self._take(size))
         if data:
-            self.peer.was_read(len(data))
+            self.peer.release_space(len(data))
         return data
 
     def recv_into(self, buffer: memoryview, /) -> int:
@@ -52,19 +52,19 @@ class LocalSocket(Watched):
     def recvmsg(self, size: int, _ancillary: int, _flags: int = 0) -> tuple[Any, ...]:
         """Receive data as `recv` does, with the peer's credentials as ancillary data."""
         data = self.recv(size)
-        who = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, self.peer._who)
-        return data, [who] if data else [], 0, None
+        credentials = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, self.peer._credentials)
+        return data, [credentials] if data else [], 0, None
 
     def send(self, data: Buffer, _flags: int = 0) -> int:
         """Send as much of `data` as fits in the buffer, and return the number of bytes sent."""
-        if self._is_ended or self.is_closed:
+        if self._peer_closed or self.is_closed:
             raise BrokenPipeError("cannot send: the simulated socket or its peer is closed")
         space = SOCKET_BYTES - self._unread_bytes
         if space <= 0:
             raise BlockingIOError
         sent = bytes(data[:space])
         self._unread_bytes += len(sent)
-        self._out.pass_on(self.peer.arrive, sent)
+        self._out.schedule(self.peer.arrive, sent)
         return len(sent)
 
     def sendmsg(self, pieces: Iterable[Buffer], _ancillary: Any = (), _flags: int = 0) -> int:
@@ -73,17 +73,17 @@ class LocalSocket(Watched):
 
     def close(self) -> None:
         """Close the socket. Data that was already sent still reaches the peer."""
-        self._on_readable = self._on_room = None
+        self._on_readable = self._on_writable = None
         if not self.is_closed:
             self.is_closed = True
-            self._out.pass_on(self.peer.arrive, None)
+            self._out.schedule(self.peer.arrive, None)
 
     # -- for the process ---------------------------------------------------------------------------
 
     def kill(self) -> None:
         """Close the socket for a killed process, discarding unread data and waking its reader."""
         self._arrived.clear()
-        self._is_ended = True
+        self._peer_closed = True
         on_readable = self._on_readable
         self.close()
         if on_readable is not None:
@@ -91,9 +91,9 @@ class LocalSocket(Watched):
 
 
 def connect(
-    program: Credentials, daemon: Credentials, make_direction: Callable[[], Direction]
+    client: Credentials, daemon: Credentials, create_direction: Callable[[], Direction]
 ) -> tuple[LocalSocket, LocalSocket]:
     """Return a connected pair of sockets: the client's end and the daemon's end."""
-    ends = LocalSocket(make_direction(), program), LocalSocket(make_direction(), daemon)
+    ends = LocalSocket(create_direction(), client), LocalSocket(create_direction(), daemon)
     ends[0].peer, ends[1].peer = ends[1], ends[0]
     return ends

@@ -23,7 +23,7 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.embedded.loop_monitor import LIBRARY_PATHS
 from unisono.testing._simulator.scheduler import Scheduler
-from unisono.testing.simulated_socket import Watched
+from unisono.testing.simulated_socket import WatchableSocket
 
 if TYPE_CHECKING:
     from _typeshed import FileDescriptorLike
@@ -35,12 +35,12 @@ task_owner: Final[ContextVar[WeakSet[asyncio.Task[Any]] | None]] = ContextVar(
     "unisono_task_owner", default=None
 )
 """The task set of the current simulated process. Its tasks are cancelled when it is killed."""
-LEAP_NS_MAX: Final = SECOND
+JUMP_NS_MAX: Final = SECOND
 """The longest time jump before the loop checks for other work, such as a keyboard interrupt."""
-TURNS_PER_MS: Final = 100
+ITERATIONS_PER_MS: Final = 100
 """The number of busy loop iterations per virtual millisecond, so that spinning advances time."""
 
-PLEAS_MAX: Final = 3
+CANCEL_ATTEMPTS_MAX: Final = 3
 """The number of times that remaining tasks are cancelled after the run has ended."""
 _NO_DESCRIPTORS: Final = (
     "real sockets and pipes are not supported in virtual time: use a test double"
@@ -64,16 +64,16 @@ class Deadlock(Exception):
     """
 
 
-def place_of(task: asyncio.Task[Any]) -> str:
+def waiting_location(task: asyncio.Task[Any]) -> str:
     """Return the innermost "file:line" of user code at which `task` waits, or "" if none."""
-    place = ""
-    waiting: object = task.get_coro()
-    while isinstance(waiting, CoroutineType):
-        frame = waiting.cr_frame
+    location = ""
+    awaitable: object = task.get_coro()
+    while isinstance(awaitable, CoroutineType):
+        frame = awaitable.cr_frame
         if frame is not None and not frame.f_code.co_filename.startswith(LIBRARY_PATHS):
-            place = f"{frame.f_code.co_filename}:{frame.f_lineno}"
-        waiting = waiting.cr_await
-    return place
+            location = f"{frame.f_code.co_filename}:{frame.f_lineno}"
+        awaitable = awaitable.cr_await
+    return location
 
 
 class _Task(asyncio.Task[Any]):
@@ -84,10 +84,10 @@ class _Task(asyncio.Task[Any]):
         coroutine: Coroutine[Any, Any, Any] | Generator[Any, None, Any],
         *,
         ordinal: int,
-        **named: Any,
+        **kwargs: Any,
     ) -> None:
         self._ordinal = ordinal
-        super().__init__(coroutine, **named)
+        super().__init__(coroutine, **kwargs)
 
     def __hash__(self) -> int:
         return self._ordinal
@@ -107,9 +107,9 @@ class _Future(asyncio.Future[Any]):
 class _AutojumpSelector(SelectSelector):
     """A selector that advances virtual time instead of waiting for I/O."""
 
-    def __init__(self, leap: Callable[[float | None], None]) -> None:
+    def __init__(self, wait: Callable[[float | None], None]) -> None:
         super().__init__()
-        self._leap = leap
+        self._wait = wait
 
     def register(self, fileobj: Any, events: int, data: Any = None) -> SelectorKey:
         """Register the loop's self-pipe, which comes first, and reject any other descriptor."""
@@ -119,7 +119,7 @@ class _AutojumpSelector(SelectSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
         """Advance virtual time. No descriptor ever becomes ready."""
-        self._leap(timeout)
+        self._wait(timeout)
         return []
 
 
@@ -128,15 +128,15 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.end_ns = 0
-        self.is_over = False
+        self.is_stopped = False
         """Whether the simulation has stopped, leaving only the tasks' clean-up to run."""
         self._scheduler = scheduler
         self._woken = False
-        self._turns = 0
-        self._pleas = 0
+        self._busy_iterations = 0
+        self._cancel_attempts = 0
         self._ordinals = count(1)
-        super().__init__(_AutojumpSelector(self._leap))
-        self.set_task_factory(self._make_task)
+        super().__init__(_AutojumpSelector(self._wait))
+        self.set_task_factory(self._create_task)
 
     # -- event loop interface ----------------------------------------------------------------------
 
@@ -172,13 +172,13 @@ class VirtualLoop(asyncio.SelectorEventLoop):
             future.set_exception(error)
         return future
 
-    def _make_task(
+    def _create_task(
         self,
         loop: asyncio.AbstractEventLoop,
         coroutine: Coroutine[Any, Any, Any] | Generator[Any, None, Any],
-        **named: Any,
+        **kwargs: Any,
     ) -> _Task:
-        task = _Task(coroutine, ordinal=next(self._ordinals), loop=loop, **named)
+        task = _Task(coroutine, ordinal=next(self._ordinals), loop=loop, **kwargs)
         if (tasks := task_owner.get()) is not None:
             tasks.add(task)
         return task
@@ -207,38 +207,38 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     # -- time --------------------------------------------------------------------------------------
 
-    def _leap(self, timeout: float | None) -> None:
+    def _wait(self, timeout: float | None) -> None:
         """Advance virtual time by up to `timeout` seconds, in place of blocking in select."""
         scheduler = self._scheduler
         self._woken = False
         if timeout is not None and timeout <= 0:
-            self._turns += 1
-            self._pass(MS if self._turns % TURNS_PER_MS == 0 else 0)
+            self._busy_iterations += 1
+            self._advance(MS if self._busy_iterations % ITERATIONS_PER_MS == 0 else 0)
             return
-        self._turns = 0
-        if timeout is None and self.is_over and self._pleas < PLEAS_MAX:
-            self._plead()
+        self._busy_iterations = 0
+        if timeout is None and self.is_stopped and self._cancel_attempts < CANCEL_ATTEMPTS_MAX:
+            self._cancel_remaining()
             return
-        if timeout is None and (self.is_over or not scheduler.waiting):
+        if timeout is None and (self.is_stopped or not scheduler.waiting):
             raise Deadlock("deadlock: all tasks are blocked and no event is scheduled")
-        if scheduler.now >= self.end_ns and not self.is_over:
+        if scheduler.now >= self.end_ns and not self.is_stopped:
             seconds = self.end_ns // SECOND
             raise Deadlock(
                 f"the test is still running after {seconds} virtual seconds: raise the limit "
                 "with `run(..., hours=N)`"
             )
-        self._pass(LEAP_NS_MAX if timeout is None else min(ceil(timeout * SECOND), LEAP_NS_MAX))
+        self._advance(JUMP_NS_MAX if timeout is None else min(ceil(timeout * SECOND), JUMP_NS_MAX))
 
-    def _plead(self) -> None:
-        """Cancel the tasks that survived an earlier cancellation, since nothing else can wake them."""
-        self._pleas += 1
+    def _cancel_remaining(self) -> None:
+        """Cancel the remaining tasks again, since nothing else can wake them."""
+        self._cancel_attempts += 1
         for task in sorted(asyncio.all_tasks(self), key=hash):
             task.cancel()
 
-    def _pass(self, duration_ns: int) -> None:
+    def _advance(self, duration_ns: int) -> None:
         """Advance virtual time by `duration_ns`, stopping early if a callback becomes ready."""
         scheduler = self._scheduler
-        if self.is_over:
+        if self.is_stopped:
             scheduler.now = Nanos(scheduler.now + duration_ns)
             return
         # Reset the call counter, so that the scheduler's limit applies per jump, not per run.
@@ -246,7 +246,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         scheduler.run_until(scheduler.now + duration_ns, lambda: self._woken)
 
 
-def _simulated(fd: FileDescriptorLike) -> Watched:
-    if not isinstance(fd, Watched):
+def _simulated(fd: FileDescriptorLike) -> WatchableSocket:
+    if not isinstance(fd, WatchableSocket):
         raise UsageError(_NO_DESCRIPTORS)
     return fd

@@ -26,60 +26,60 @@ class Direction:
         self._draw_arrival_ns = draw_arrival_ns
         self._free_at = 0
 
-    def pass_on(self, call: Callable[..., None], *arguments: Any) -> None:
+    def schedule(self, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule `call(*arguments)` to run at the other end, after all earlier calls."""
         self._free_at = max(self._free_at, self._draw_arrival_ns())
         self._at(self._free_at, call, *arguments)
 
 
-class Watched:
+class WatchableSocket:
     """One end of a simulated stream, which the virtual loop can watch for readiness."""
 
-    def __init__(self, turns: Direction) -> None:
+    def __init__(self, events: Direction) -> None:
         """Create the socket. Readiness callbacks are queued on `events`, in order with its data."""
         self.is_closed = False
         """Whether this end has been closed, explicitly or because its process was killed."""
-        self._turns = turns
+        self._events = events
         self._arrived: deque[memoryview] = deque()
-        self._is_ended = False
+        self._peer_closed = False
         """Whether the peer has closed its end and all of its data has arrived."""
         self._unread_bytes = 0
         """The number of bytes sent that the peer has not read."""
         self._on_readable: Watcher = None
-        self._on_room: Watcher = None
+        self._on_writable: Watcher = None
 
     def watch_input(self, call: Watcher) -> None:
         """Set the callback to run while the socket is readable, or remove it if None."""
         self._on_readable = call
-        if call is not None and (self._arrived or self._is_ended):
-            self._turns.pass_on(self._look)
+        if call is not None and (self._arrived or self._peer_closed):
+            self._events.schedule(self._notify)
 
     def watch_room(self, call: Watcher) -> None:
         """Set the callback to run when the socket is writable, or remove it if None."""
-        self._on_room = call
-        if call is not None and self._has_room():
-            self._turns.pass_on(self._look)
+        self._on_writable = call
+        if call is not None and self._is_writable():
+            self._events.schedule(self._notify)
 
-    def was_read(self, size: int) -> None:
+    def release_space(self, size: int) -> None:
         """Free buffer space after the peer has read `size` bytes."""
         self._unread_bytes -= size
-        if self._on_room is not None and self._has_room():
-            self._turns.pass_on(self._look)
+        if self._on_writable is not None and self._is_writable():
+            self._events.schedule(self._notify)
 
     def arrive(self, data: bytes | None) -> None:
         """Receive data from the peer. None signals end of stream."""
         if self.is_closed:
             return
         if data is None:
-            self._is_ended = True
+            self._peer_closed = True
         elif data:
             self._arrived.append(memoryview(data))
-        self._look()
+        self._notify()
 
     def _take(self, size: int) -> memoryview:
         """Return up to `size` bytes of the peer's next write, or an empty view at end of stream."""
         if not self._arrived:
-            if self._is_ended:
+            if self._peer_closed:
                 return memoryview(b"")
             raise BlockingIOError
         data = self._arrived.popleft()
@@ -87,38 +87,38 @@ class Watched:
             self._arrived.appendleft(data[size:])
         return data[:size]
 
-    def _has_room(self) -> bool:
+    def _is_writable(self) -> bool:
         """Return True if three quarters of the buffer are free or the peer has closed."""
-        return self._is_ended or self._unread_bytes * 4 <= SOCKET_BYTES
+        return self._peer_closed or self._unread_bytes * 4 <= SOCKET_BYTES
 
-    def _look(self) -> None:
+    def _notify(self) -> None:
         """Run the readiness callbacks that are due."""
-        while self._on_readable is not None and (self._arrived or self._is_ended):
+        while self._on_readable is not None and (self._arrived or self._peer_closed):
             self._on_readable()
-        if self._on_room is not None and self._has_room():
-            self._on_room()
+        if self._on_writable is not None and self._is_writable():
+            self._on_writable()
 
 
-class SimulatedSocket(Watched):
+class SimulatedSocket(WatchableSocket):
     """A client's socket. `to_daemon(frame)` and `hang_up()` are called at the daemon's end."""
 
     def __init__(
         self,
-        there: Direction,
-        back: Direction,
+        outbound: Direction,
+        inbound: Direction,
         to_daemon: Callable[[bytes], None],
         hang_up: Callable[[], None],
     ) -> None:
-        super().__init__(back)
-        self.unwanted_bytes = 0
+        super().__init__(inbound)
+        self.pending_read_bytes = 0
         """The number of bytes that the daemon has written and the client has not read."""
         self.read_bytes = 0
         """The number of bytes that the client has read."""
-        self._there = there
-        self._back = back
+        self._there = outbound
+        self._back = inbound
         self._to_daemon = to_daemon
         self._hang_up = hang_up
-        self._rest = b""
+        self._partial_frame = b""
 
     # -- socket interface --------------------------------------------------------------------------
 
@@ -127,34 +127,34 @@ class SimulatedSocket(Watched):
         data = self._take(len(buffer))
         count = len(data)
         buffer[:count] = data
-        self.unwanted_bytes -= count
+        self.pending_read_bytes -= count
         self.read_bytes += count
         return count
 
     def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, _flags: int, /) -> int:
         """Send as much as fits in the buffer. Each frame is forwarded once it is complete."""
-        if self._is_ended:
+        if self._peer_closed:
             raise BrokenPipeError("the daemon has closed the connection")
         space = SOCKET_BYTES - self._unread_bytes
         if space <= 0:
             raise BlockingIOError
         data = b"".join(pieces)[:space]
-        stream = self._rest + data
+        stream = self._partial_frame + data
         frames, used = split_frames(memoryview(stream))
         # The daemon reads a partial frame immediately, so it occupies no buffer space.
-        self._rest = stream[used:]
+        self._partial_frame = stream[used:]
         for frame in frames:
             self._unread_bytes += len(frame)
-            self._there.pass_on(self._to_daemon, bytes(frame))
+            self._there.schedule(self._to_daemon, bytes(frame))
         return len(data)
 
     def close(self) -> None:
         """Close the socket. Data that was already sent still reaches the daemon."""
-        self._on_readable = self._on_room = None
+        self._on_readable = self._on_writable = None
         if not self.is_closed:
             self.is_closed = True
-            self.unwanted_bytes = 0
-            self._there.pass_on(self._hang_up)
+            self.pending_read_bytes = 0
+            self._there.schedule(self._hang_up)
 
     def disown(self) -> None:
         """Do nothing: a forked child has no real descriptor to release."""
@@ -164,20 +164,20 @@ class SimulatedSocket(Watched):
     def kill(self) -> None:
         """Close the socket for a killed process, whose reader sees end of stream immediately."""
         if not self.is_closed:
-            self.is_closed = self._is_ended = True
+            self.is_closed = self._peer_closed = True
             self._arrived.clear()
-            self.unwanted_bytes = 0
-            self._there.pass_on(self._hang_up)
-            self._look()
+            self.pending_read_bytes = 0
+            self._there.schedule(self._hang_up)
+            self._notify()
 
     # -- from the daemon ---------------------------------------------------------------------------
 
     def send(self, data: bytes) -> None:
         """Send data from the daemon to the client."""
         if not self.is_closed:
-            self.unwanted_bytes += len(data)
-            self._back.pass_on(self.arrive, data)
+            self.pending_read_bytes += len(data)
+            self._back.schedule(self.arrive, data)
 
     def end(self) -> None:
         """Close the daemon's end. Data that it already sent still reaches the client."""
-        self._back.pass_on(self.arrive, None)
+        self._back.schedule(self.arrive, None)

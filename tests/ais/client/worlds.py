@@ -252,7 +252,7 @@ class Simulated(World):
 
     def _until_served(self) -> None:
         self.sleep(self.rejoin)
-        self.call(self.cluster._ais_daemons.until_served)
+        self.call(self.cluster._ais_daemons.wait_until_serving)
 
     def sleep(self, units: float) -> None:
         self.call(partial(asyncio.sleep, units))

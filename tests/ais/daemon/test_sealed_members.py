@@ -193,5 +193,5 @@ def test_mutant_when_planted_then_it_is_noticed(mutant: Mutant) -> None:
                 seed
             )
 
-    with mutant.planted(), pytest.raises(AssertionError):
+    with mutant.applied(), pytest.raises(AssertionError):
         run_all()

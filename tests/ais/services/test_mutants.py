@@ -12,7 +12,7 @@ SEEDS = 200
 
 def is_noticed(mutant: Mutant) -> bool:
     """By any of the runs; an error of Python counts, too."""
-    with mutant.planted():
+    with mutant.applied():
         for seed in range(SEEDS):
             for run in (
                 runs.test_requests_when_random_then_states_are_equal_and_answers_foretold,

@@ -21,7 +21,7 @@ from unisono._base.ring_interface import (
 from unisono._engine.totem import Totem
 from unisono._engine.totem.totempg_send import packet_capacity
 from unisono._engine.totem.wire import srp
-from unisono.testing._simulator.short_way import compare_receiving, compare_sending
+from unisono.testing._simulator.fast_path import compare_receiving, compare_sending
 
 GROUP = b"g"
 LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)

@@ -117,7 +117,7 @@ PURE = [each for each in (*FENCING, *RULES) if each.owner in (decision, Host)]
 @pytest.mark.parametrize("mutant", PURE, ids=[each.name for each in PURE])
 def test_decision_when_a_rule_is_missing_then_some_combination_shows_it(mutant: Mutant) -> None:
     check_rule = test_decision_without_quorum_then_nobody_answers
-    with mutant.planted(), pytest.raises(AssertionError):
+    with mutant.applied(), pytest.raises(AssertionError):
         assert check_all(2) == check_rule()
 
 

@@ -78,7 +78,7 @@ async def inject_faults(cluster: Cluster, faults: list[Fault]) -> None:
         await asyncio.sleep(max(0, begin + fault.time - world.now) / SECOND)
         apply(fault, world)
     await asyncio.sleep(max(0, begin + WINDOW_NS - world.now) / SECOND)
-    world.calm(QUIET)
+    world.clear_faults(QUIET)
 
 
 async def call_register(carts: Dict, history: History, random: Random, value: int) -> None:

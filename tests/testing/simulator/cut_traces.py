@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p
 from unisono._base.ids import SECOND, NodeId
-from unisono.testing._simulator.checkers import Checker, SingleQuorum, StandingMajority
-from unisono.testing._simulator.trace import Claimed, Fact, Faulted, Record
+from unisono.testing._simulator.checkers import Checker, SingleQuorum, StableMajority
+from unisono.testing._simulator.trace import Fact, Faulted, QuorumReported, Record
 
 
-def says(node: int, quorate: bool, second: float = 0) -> Claimed:
-    return Claimed(int(second * SECOND), p(node), quorate)
+def reports(node: int, quorate: bool, second: float = 0) -> QuorumReported:
+    return QuorumReported(int(second * SECOND), p(node), quorate)
 
 
 def enters(node: int, second: float = 0) -> Record:
@@ -17,28 +17,36 @@ def enters(node: int, second: float = 0) -> Record:
     return entering(node, ring, members, members, time=int(second * SECOND))
 
 
-WHOLE = [
+CONNECTED = [
     *(boot(node) for node in (1, 2, 3)),
     *(enters(node) for node in (1, 2, 3)),
-    *(says(node, True) for node in (1, 2, 3)),
+    *(reports(node, True) for node in (1, 2, 3)),
 ]
-PARTED = [*WHOLE, Faulted(SECOND, "cut"), enters(2, 3), says(2, True, 3), enters(3, 3)]
+PARTITIONED = [*CONNECTED, Faulted(SECOND, "cut"), enters(2, 3), reports(2, True, 3), enters(3, 3)]
 CUT = [(NodeId(1), NodeId(2))]
 
-LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("all on one ring", SingleQuorum(), WHOLE),
-    ("one finds out in time", SingleQuorum(), [*PARTED, says(1, False, 5), says(2, True, 9)]),
-    ("one dies in time", SingleQuorum(), [*PARTED, crash(1), says(2, True, 9)]),
-    ("two serve", StandingMajority(cut=CUT), [*PARTED, says(3, True, 3), says(1, False, 5)]),
+VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+    ("all on one ring", SingleQuorum(), CONNECTED),
+    (
+        "one finds out in time",
+        SingleQuorum(),
+        [*PARTITIONED, reports(1, False, 5), reports(2, True, 9)],
+    ),
+    ("one dies in time", SingleQuorum(), [*PARTITIONED, crash(1), reports(2, True, 9)]),
+    (
+        "two serve",
+        StableMajority(cut=CUT),
+        [*PARTITIONED, reports(3, True, 3), reports(1, False, 5)],
+    ),
 ]
-BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
-    ("one never finds out", SingleQuorum(), [*PARTED, says(2, True, 5.3)]),
-    ("one of two is not ready", StandingMajority(cut=CUT), PARTED),
-    ("too late", StandingMajority(cut=CUT), [*PARTED, says(3, True, 8)]),
-    ("a pair on the ring is cut", StandingMajority(cut=CUT), [*WHOLE, Faulted(SECOND, "cut")]),
+INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+    ("one never finds out", SingleQuorum(), [*PARTITIONED, reports(2, True, 5.3)]),
+    ("one of two is not ready", StableMajority(cut=CUT), PARTITIONED),
+    ("too late", StableMajority(cut=CUT), [*PARTITIONED, reports(3, True, 8)]),
+    ("a pair on the ring is cut", StableMajority(cut=CUT), [*CONNECTED, Faulted(SECOND, "cut")]),
     (
         "it breaks again",
-        StandingMajority(cut=CUT),
-        [*PARTED, says(3, True, 3), enters(2, 9), enters(3, 9)],
+        StableMajority(cut=CUT),
+        [*PARTITIONED, reports(3, True, 3), enters(2, 9), enters(3, 9)],
     ),
 ]

@@ -75,10 +75,10 @@ def see(
 
 
 def ring(node: int, seq: int, members: Sequence[int]) -> list[Record]:
-    who = Process(NodeId(node), 1)
+    process = Process(NodeId(node), 1)
     nodes = tuple(map(NodeId, members))
-    regular = Installed(0, who, True, Ring(NodeId(1), seq, 0), nodes, (), ())
-    return [regular, Synced(0, who, True)]
+    regular = Installed(0, process, True, Ring(NodeId(1), seq, 0), nodes, (), ())
+    return [regular, Synced(0, process, True)]
 
 
 TOGETHER = [
@@ -96,7 +96,7 @@ def take(node: int, what: str) -> Reconfigured:
     return Reconfigured(0, Process(NodeId(node), 1), what)
 
 
-LEGAL: list[tuple[str, Checker, list[Record]]] = [
+VALID: list[tuple[str, Checker, list[Record]]] = [
     (
         "together, and one alone after they part",
         CommonSettings(),
@@ -175,7 +175,7 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
     ),
 ]
 
-BROKEN: list[tuple[str, Checker, list[Record]]] = [
+INVALID: list[tuple[str, Checker, list[Record]]] = [
     (
         "one of two who stay together",
         CommonSettings(),

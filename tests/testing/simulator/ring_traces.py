@@ -8,8 +8,8 @@ from tests.testing.simulator.traces import (
     R3,
     boot,
     crash,
+    delivered,
     entering,
-    got,
     leaving,
     p,
     sent,
@@ -28,14 +28,27 @@ from unisono.testing._simulator.checkers.delivery import (
 from unisono.testing._simulator.checkers.membership import Liveness, TransitionalViews, UniqueViews
 from unisono.testing._simulator.checkers.ordering import AgreedOrder, CausalOrder
 from unisono.testing._simulator.checkers.resources import BoundedQueues
-from unisono.testing._simulator.trace import Calmed, Installed, Measured, Record, Ring, Synced
+from unisono.testing._simulator.trace import (
+    FaultsCleared,
+    Installed,
+    Measured,
+    Record,
+    Ring,
+    Synced,
+)
 
-LEGAL: list[tuple[str, Checker, list[Record]]] = [
+VALID: list[tuple[str, Checker, list[Record]]] = [
     ("two agree", UniqueViews(), [boot(1), boot(2), *BOTH_IN_R1, *BOTH_TO_R2]),
     (
         "ids grow over a restart",
         UniqueViews(),
-        [boot(1), *view(1, R1, (1,), ()), crash(1), boot(1, 2, 5), *view(1, R2, (1,), (), life=2)],
+        [
+            boot(1),
+            *view(1, R1, (1,), ()),
+            crash(1),
+            boot(1, 2, 5),
+            *view(1, R2, (1,), (), incarnation=2),
+        ],
     ),
     (
         "a lost store may repeat an id",
@@ -45,7 +58,7 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
             *view(1, R1, (1, 2), ()),
             crash(1),
             boot(1, 2, 1, kept=False),
-            *view(1, Ring(NodeId(1), 4, 1), (1,), (), life=2),
+            *view(1, Ring(NodeId(1), 4, 1), (1,), (), incarnation=2),
         ],
     ),
     ("moving together", TransitionalViews(), [*BOTH_IN_R1, *BOTH_TO_R2]),
@@ -63,26 +76,35 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
     (
         "old ring's messages in the transitional view",
         DeliveryView(),
-        [*view(1, R1, (1,), ()), got(1, 7, R1, 1), leaving(1, R2, (1,), (1,)), got(1, 8, R1, 2)],
+        [
+            *view(1, R1, (1,), ()),
+            delivered(1, 7, R1, 1),
+            leaving(1, R2, (1,), (1,)),
+            delivered(1, 8, R1, 2),
+        ],
     ),
     (
         "sent twice, delivered twice",
         Integrity(),
-        [sent(1, 7), sent(1, 7), got(1, 7, R1, 1), got(1, 7, R1, 2)],
+        [sent(1, 7), sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 2)],
     ),
-    ("same place at two", Integrity(), [sent(1, 7), got(1, 7, R1, 1), got(2, 7, R1, 1)]),
+    (
+        "same place at two",
+        Integrity(),
+        [sent(1, 7), delivered(1, 7, R1, 1), delivered(2, 7, R1, 1)],
+    ),
     (
         "two equal in one packet",
         Integrity(),
-        [sent(1, 7), sent(1, 7), got(1, 7, R1, 1), got(1, 7, R1, 1)],
+        [sent(1, 7), sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 1)],
     ),
     (
         "one misses a message",
         AgreedOrder(),
         [
             *(sent(1, key) for key in (7, 8, 9)),
-            *(got(1, key, R1, key) for key in (7, 8, 9)),
-            *(got(2, key, R1, key) for key in (7, 9)),
+            *(delivered(1, key, R1, key) for key in (7, 8, 9)),
+            *(delivered(2, key, R1, key) for key in (7, 9)),
         ],
     ),
     (
@@ -90,10 +112,10 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
         GapFreedom(),
         [
             *BOTH_IN_R1,
-            got(1, 7, R1, 1),
-            got(1, 8, R1, 2),
+            delivered(1, 7, R1, 1),
+            delivered(1, 8, R1, 2),
             leaving(2, R2, (2,), (1, 2)),
-            got(2, 8, R1, 2),
+            delivered(2, 8, R1, 2),
         ],
     ),
     (
@@ -104,25 +126,31 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
             *view(1, R1, (1, 2), (1,), time=5),
             *view(2, R1, (1, 2), (2,), time=5),
             sent(1, 8, time=9),
-            got(1, 7, R1, 1),
-            got(1, 8, R1, 2),
-            got(2, 8, R1, 2),
+            delivered(1, 7, R1, 1),
+            delivered(1, 8, R1, 2),
+            delivered(2, 8, R1, 2),
         ],
     ),
     (
         "two queues",
         CausalOrder(),
-        [sent(1, 7), sent(1, 8, sync=True), got(2, 8, R1, 1), got(2, 7, R1, 2)],
+        [sent(1, 7), sent(1, 8, sync=True), delivered(2, 8, R1, 1), delivered(2, 7, R1, 2)],
     ),
     (
         "safe everywhere",
         SafeDelivery(),
-        [*BOTH_IN_R1, sent(1, 7, safe=True), got(1, 7, R1, 1), got(2, 7, R1, 1), *BOTH_TO_R2],
+        [
+            *BOTH_IN_R1,
+            sent(1, 7, safe=True),
+            delivered(1, 7, R1, 1),
+            delivered(2, 7, R1, 1),
+            *BOTH_TO_R2,
+        ],
     ),
     (
         "safe, but the other crashed",
         SafeDelivery(),
-        [*BOTH_IN_R1, sent(1, 7, safe=True), got(1, 7, R1, 1), crash(2)],
+        [*BOTH_IN_R1, sent(1, 7, safe=True), delivered(1, 7, R1, 1), crash(2)],
     ),
     (
         "not known stable: in the transitional view",
@@ -131,21 +159,21 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
             *BOTH_IN_R1,
             sent(1, 7, safe=True),
             leaving(1, R2, (1,), (1, 2)),
-            got(1, 7, R1, 1),
+            delivered(1, 7, R1, 1),
             *view(2, R2, (2,), (2,), (1, 2)),
         ],
     ),
     (
         "a member that never installed the ring",
         SafeDelivery(),
-        [*view(1, R1, (1, 2), ()), sent(1, 7, safe=True), got(1, 7, R1, 1)],
+        [*view(1, R1, (1, 2), ()), sent(1, 7, safe=True), delivered(1, 7, R1, 1)],
     ),
     (
         "those who part may differ",
         VirtualSynchrony(),
         [
             *BOTH_IN_R1,
-            got(1, 7, R1, 1),
+            delivered(1, 7, R1, 1),
             *view(1, R2, (1,), (1,), (1, 2)),
             *view(2, Ring(NodeId(2), 8, 0), (2,), (2,), (1, 2)),
         ],
@@ -155,10 +183,10 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
         VirtualSynchrony(),
         [
             *BOTH_IN_R1,
-            got(1, 7, R1, 1),
+            delivered(1, 7, R1, 1),
             *view(1, R2, (1, 2), (1, 2), (1, 2)),
             leaving(2, R2, (1, 2), (1, 2)),
-            got(2, 7, R1, 1),
+            delivered(2, 7, R1, 1),
             entering(2, R2, (1, 2), (1, 2)),
         ],
     ),
@@ -172,7 +200,7 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
             boot(1),
             boot(2),
             *BOTH_IN_R1,
-            Calmed(0, 9),
+            FaultsCleared(0, 9),
             Synced(0, p(1), False),
             Synced(0, p(2), False),
         ],
@@ -180,7 +208,7 @@ LEGAL: list[tuple[str, Checker, list[Record]]] = [
     ("no calm, nothing owed", Liveness(), [boot(1)]),
 ]
 
-BROKEN: list[tuple[str, Checker, list[Record]]] = [
+INVALID: list[tuple[str, Checker, list[Record]]] = [
     ("two member sets", UniqueViews(), [*view(1, R1, (1, 2), ()), *view(2, R1, (1, 2, 3), ())]),
     ("an id twice", UniqueViews(), [*view(1, R1, (1,), ()), *view(1, R1, (1,), (1,), (1,))]),
     (
@@ -217,20 +245,20 @@ BROKEN: list[tuple[str, Checker, list[Record]]] = [
     (
         "old ring after the regular view",
         DeliveryView(),
-        [*view(1, R1, (1,), ()), *view(1, R2, (1,), (1,), (1,)), got(1, 7, R1, 1)],
+        [*view(1, R1, (1,), ()), *view(1, R2, (1,), (1,), (1,)), delivered(1, 7, R1, 1)],
     ),
     (
         "new ring in the transitional view",
         DeliveryView(),
-        [*view(1, R1, (1,), ()), leaving(1, R2, (1,), (1,)), got(1, 7, R2, 1)],
+        [*view(1, R1, (1,), ()), leaving(1, R2, (1,), (1,)), delivered(1, 7, R2, 1)],
     ),
-    ("never sent", Integrity(), [got(1, 7, R1, 1)]),
-    ("twice", Integrity(), [sent(1, 7), got(1, 7, R1, 1), got(1, 7, R1, 1)]),
-    ("at two places", Integrity(), [sent(1, 7), got(1, 7, R1, 1), got(2, 7, R1, 2)]),
+    ("never sent", Integrity(), [delivered(1, 7, R1, 1)]),
+    ("twice", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(1, 7, R1, 1)]),
+    ("at two places", Integrity(), [sent(1, 7), delivered(1, 7, R1, 1), delivered(2, 7, R1, 2)]),
     (
         "one place, two origins",
         Integrity(),
-        [sent(1, 7), sent(2, 8), got(1, 7, R1, 1), got(2, 8, R1, 1, origin=2)],
+        [sent(1, 7), sent(2, 8), delivered(1, 7, R1, 1), delivered(2, 8, R1, 1, origin=2)],
     ),
     (
         "two orders within a packet",
@@ -238,29 +266,29 @@ BROKEN: list[tuple[str, Checker, list[Record]]] = [
         [
             sent(1, 7),
             sent(1, 8),
-            *(got(1, key, R1, 1) for key in (7, 8)),
-            *(got(2, key, R1, 1) for key in (8, 7)),
+            *(delivered(1, key, R1, 1) for key in (7, 8)),
+            *(delivered(2, key, R1, 1) for key in (8, 7)),
         ],
     ),
     (
         "back in the sequence",
         AgreedOrder(),
-        [sent(1, 7), got(1, 7, R1, 2), sent(1, 8), got(1, 8, R1, 1)],
+        [sent(1, 7), delivered(1, 7, R1, 2), sent(1, 8), delivered(1, 8, R1, 1)],
     ),
     (
         "a gap in the regular view",
         GapFreedom(),
-        [*BOTH_IN_R1, got(1, 7, R1, 1), got(1, 8, R1, 2), got(2, 8, R1, 2)],
+        [*BOTH_IN_R1, delivered(1, 7, R1, 1), delivered(1, 8, R1, 2), delivered(2, 8, R1, 2)],
     ),
     (
         "a sender's order",
         CausalOrder(),
-        [sent(1, 7), sent(1, 8), got(2, 8, R1, 1), got(2, 7, R1, 2)],
+        [sent(1, 7), sent(1, 8), delivered(2, 8, R1, 1), delivered(2, 7, R1, 2)],
     ),
     (
         "before what its sender knew",
         CausalOrder(),
-        [sent(2, 6), got(1, 6, R1, 5, origin=2), sent(1, 7), got(2, 7, R1, 4)],
+        [sent(2, 6), delivered(1, 6, R1, 5, origin=2), sent(1, 7), delivered(2, 7, R1, 4)],
     ),
     (
         "stable, and one goes on without it",
@@ -268,19 +296,19 @@ BROKEN: list[tuple[str, Checker, list[Record]]] = [
         [
             *BOTH_IN_R1,
             sent(1, 7, safe=True),
-            got(1, 7, R1, 1),
+            delivered(1, 7, R1, 1),
             *view(2, Ring(NodeId(2), 8, 0), (2,), (2,), (1, 2)),
         ],
     ),
     (
         "together, but not the same",
         VirtualSynchrony(),
-        [*BOTH_IN_R1, got(1, 7, R1, 1), *BOTH_TO_R2],
+        [*BOTH_IN_R1, delivered(1, 7, R1, 1), *BOTH_TO_R2],
     ),
-    ("not the same at the end", VirtualSynchrony(), [*BOTH_IN_R1, got(1, 7, R1, 1)]),
+    ("not the same at the end", VirtualSynchrony(), [*BOTH_IN_R1, delivered(1, 7, R1, 1)]),
     ("never back", SelfDelivery(), [sent(1, 7)]),
     ("beyond the bound", BoundedQueues(), [Measured(0, p(1), "queue", 6, 5)]),
-    ("not synced", Liveness(), [boot(1), *view(1, R1, (1,), ()), Calmed(0, 9)]),
+    ("not synced", Liveness(), [boot(1), *view(1, R1, (1,), ()), FaultsCleared(0, 9)]),
     (
         "apart for ever",
         Liveness(),
@@ -291,7 +319,7 @@ BROKEN: list[tuple[str, Checker, list[Record]]] = [
             *view(2, Ring(NodeId(2), 4, 0), (2,), ()),
             Synced(0, p(1), False),
             Synced(0, p(2), False),
-            Calmed(0, 9),
+            FaultsCleared(0, 9),
         ],
     ),
 ]

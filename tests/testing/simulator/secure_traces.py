@@ -16,9 +16,9 @@ from unisono.testing._simulator.checkers.secure_transport import (
     WireSecrecy,
 )
 from unisono.testing._simulator.trace import (
-    Accepted,
-    Entrusted,
     Fact,
+    FrameAccepted,
+    FrameSubmitted,
     KeysHeld,
     MessageSent,
     PacketSent,
@@ -50,16 +50,18 @@ def answer(node: int, ephemeral: bytes) -> PacketSent:
     return packet(node, (bytes(8) + ephemeral).ljust(ANSWER_BYTES - 24, b"\1"), PacketType.ANSWER)
 
 
-def given(node: int, frame: bytes, target: int = 0) -> Entrusted:
-    return Entrusted(0, p(node), NodeId(target), frame)
+def submitted(node: int, frame: bytes, target: int = 0) -> FrameSubmitted:
+    return FrameSubmitted(0, p(node), NodeId(target), frame)
 
 
-def taken(node: int, frame: bytes, seal: bytes = b"", origin: int = 1, life: int = 1) -> Accepted:
-    return Accepted(0, p(node, life), NodeId(origin), frame, seal)
+def accepted(
+    node: int, frame: bytes, seal: bytes = b"", origin: int = 1, incarnation: int = 1
+) -> FrameAccepted:
+    return FrameAccepted(0, p(node, incarnation), NodeId(origin), frame, seal)
 
 
-def held(node: int, *kids: bytes, life: int = 1) -> KeysHeld:
-    return KeysHeld(0, p(node, life), frozenset(kids))
+def held(node: int, *kids: bytes, incarnation: int = 1) -> KeysHeld:
+    return KeysHeld(0, p(node, incarnation), frozenset(kids))
 
 
 def synced(*nodes: int) -> list[Record]:
@@ -74,7 +76,7 @@ TOGETHER: list[Record] = [
     *synced(1, 2),
 ]
 
-LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
         "noise",
         WireSecrecy(),
@@ -116,41 +118,41 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         "as often as it was sent",
         SingleAcceptance(),
         [
-            given(1, TEXT),
-            given(1, TEXT),
-            taken(2, TEXT, SEAL),
-            taken(2, TEXT, SEAL[1:]),
-            taken(3, TEXT, SEAL),
-            taken(3, TEXT),
+            submitted(1, TEXT),
+            submitted(1, TEXT),
+            accepted(2, TEXT, SEAL),
+            accepted(2, TEXT, SEAL[1:]),
+            accepted(3, TEXT, SEAL),
+            accepted(3, TEXT),
         ],
     ),
     (
         "again in another life, and after a roll-back",
         SingleAcceptance(),
         [
-            given(1, TEXT),
-            taken(2, TEXT, SEAL),
-            taken(2, TEXT, SEAL, life=2),
+            submitted(1, TEXT),
+            accepted(2, TEXT, SEAL),
+            accepted(2, TEXT, SEAL, incarnation=2),
             RolledBack(0, p(2, 2), noticed=True),
-            taken(2, TEXT, SEAL, life=2),
+            accepted(2, TEXT, SEAL, incarnation=2),
         ],
     ),
     (
         "sealed when the receiver lived",
         SingleAcceptance(),
-        [boot(2), Sealed(5, p(1), KEY, NONCE), given(1, TEXT), taken(2, TEXT, SEAL)],
+        [boot(2), Sealed(5, p(1), KEY, NONCE), submitted(1, TEXT), accepted(2, TEXT, SEAL)],
     ),
     (
         "to all, and to one",
         Authenticity(),
         [
-            given(1, TEXT),
-            taken(2, TEXT),
-            given(1, KEY, 3),
-            taken(3, KEY),
-            given(1, OTHER, 3),
-            given(1, OTHER, 2),
-            taken(2, OTHER),
+            submitted(1, TEXT),
+            accepted(2, TEXT),
+            submitted(1, KEY, 3),
+            accepted(3, KEY),
+            submitted(1, OTHER, 3),
+            submitted(1, OTHER, 2),
+            accepted(2, OTHER),
         ],
     ),
     (
@@ -198,7 +200,7 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ),
 ]
 
-BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("a message", WireSecrecy(), [MessageSent(0, p(1), TEXT), packet(1, b"xyz" + TEXT)]),
     ("half a key", WireSecrecy(), [Secret(p(1), "psk", KEY), packet(1, b"1234567" + KEY[16:])]),
     ("no header", WireSecrecy(), [PacketSent(0, p(1), NodeId(2), 0, TEXT)]),
@@ -221,20 +223,20 @@ BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
         "one seal twice",
         SingleAcceptance(),
-        [given(1, TEXT), given(1, TEXT), taken(2, TEXT, SEAL), taken(2, TEXT, SEAL)],
+        [submitted(1, TEXT), submitted(1, TEXT), accepted(2, TEXT, SEAL), accepted(2, TEXT, SEAL)],
     ),
     (
         "oftener than it was sent",
         SingleAcceptance(),
-        [given(1, TEXT), taken(2, TEXT), taken(2, TEXT)],
+        [submitted(1, TEXT), accepted(2, TEXT), accepted(2, TEXT)],
     ),
     (
         "of a former life",
         SingleAcceptance(),
-        [Sealed(-1, p(1), KEY, NONCE), given(1, TEXT), boot(2), taken(2, TEXT, SEAL)],
+        [Sealed(-1, p(1), KEY, NONCE), submitted(1, TEXT), boot(2), accepted(2, TEXT, SEAL)],
     ),
-    ("never sent", Authenticity(), [given(2, TEXT), taken(2, TEXT)]),
-    ("sent to another", Authenticity(), [given(1, TEXT, 3), taken(2, TEXT)]),
+    ("never sent", Authenticity(), [submitted(2, TEXT), accepted(2, TEXT)]),
+    ("sent to another", Authenticity(), [submitted(1, TEXT, 3), accepted(2, TEXT)]),
     (
         "no key in common",
         CommonKey(),

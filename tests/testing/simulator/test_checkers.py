@@ -12,7 +12,7 @@ from tests.testing.simulator import (
     secure_traces,
     wire_traces,
 )
-from tests.testing.simulator.traces import judge
+from tests.testing.simulator.traces import run_checker
 from unisono.testing._simulator.checkers import (
     Checker,
     Violation,
@@ -22,26 +22,26 @@ from unisono.testing._simulator.checkers import (
 from unisono.testing._simulator.trace import Fact, Record
 
 TABLES = (ring_traces, group_traces, wire_traces, secure_traces, cut_traces)
-LEGAL = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.LEGAL}
-BROKEN = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.BROKEN}
+VALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.VALID}
+INVALID = {f"{c.name}: {text}": (c, records) for t in TABLES for text, c, records in t.INVALID}
 
 
-@in_one_test("checker, records", LEGAL.values())
+@in_one_test("checker, records", VALID.values())
 def test_checkers_accept_valid_traces(checker: Checker, records: Sequence[Record | Fact]) -> None:
-    judge(checker, records)
+    run_checker(checker, records)
 
 
-@in_one_test("checker, records", BROKEN.values())
+@in_one_test("checker, records", INVALID.values())
 def test_checkers_reject_invalid_traces(checker: Checker, records: Sequence[Record | Fact]) -> None:
     with pytest.raises(Violation) as caught:
-        judge(checker, records)
+        run_checker(checker, records)
     assert caught.value.name == checker.name
 
 
 def test_every_checker_has_a_valid_and_an_invalid_trace() -> None:
     names = {checker.name for checker in all_checkers()}
-    assert {checker.name for checker, _ in LEGAL.values()} == names
-    assert {checker.name for checker, _ in BROKEN.values()} == names
+    assert {checker.name for checker, _ in VALID.values()} == names
+    assert {checker.name for checker, _ in INVALID.values()} == names
 
 
 def test_all_checkers_lists_every_checker_class() -> None:

@@ -16,9 +16,9 @@ CUTS_PER_TEST = 10
 STACKS = pytest.mark.parametrize("is_secure", [False, True], ids=["udpu", "ust"])
 
 
-def parts(count: int, most: int) -> Iterator[object]:
+def parts(count: int, maximum: int) -> Iterator[object]:
     """Yield all combinations of up to `maximum` cuts, in batches of pytest parameters."""
-    cuts = list(one_way_cuts(count, most))
+    cuts = list(one_way_cuts(count, maximum))
     for start in range(0, len(cuts), CUTS_PER_TEST):
         part = cuts[start : start + CUTS_PER_TEST]
         yield pytest.param(count, part, id=f"{count}-nodes-from-cut-{start}")

@@ -34,12 +34,12 @@ doze = 1
 
 
 def test_every_fault_generator_is_used_by_a_profile() -> None:
-    kinds = load_fault_profiles()
-    assert [kind.name for kind in kinds] == sorted(kind.name for kind in kinds)
-    assert len(kinds) >= 10
-    used = {name for kind in kinds for name, _ in kind.generators}
+    profiles = load_fault_profiles()
+    assert [profile.name for profile in profiles] == sorted(profile.name for profile in profiles)
+    assert len(profiles) >= 10
+    used = {name for profile in profiles for name, _ in profile.generators}
     assert used == set(GENERATORS)
-    large = next(kind for kind in kinds if kind.name == "large")
+    large = next(profile for profile in profiles if profile.name == "large")
     assert large.nodes == (16, 64)
     assert large.weight == 0
 
@@ -49,10 +49,12 @@ def test_profile_selection_is_weighted_and_deterministic() -> None:
     drawn = [draw_fault_profile(random).name for _ in range(2_000)]
     random = Random(1)
     assert drawn == [draw_fault_profile(random).name for _ in range(2_000)]
-    weights = {kind.name: kind.weight for kind in load_fault_profiles() if not kind.stack}
+    weights = {
+        profile.name: profile.weight for profile in load_fault_profiles() if not profile.stack
+    }
     assert set(drawn) == {name for name, weight in weights.items() if weight}
-    share = drawn.count("crashes") / drawn.count("calm")
-    assert share == pytest.approx(weights["crashes"] / weights["calm"], rel=0.5)
+    fraction = drawn.count("crashes") / drawn.count("calm")
+    assert fraction == pytest.approx(weights["crashes"] / weights["calm"], rel=0.5)
 
 
 def test_naming_a_profile_consumes_the_same_randomness() -> None:
@@ -67,7 +69,7 @@ def test_naming_a_profile_consumes_the_same_randomness() -> None:
 
 
 def test_stack_specific_profiles_are_selected_for_their_stack() -> None:
-    own = {kind.name for kind in load_fault_profiles() if kind.stack == "secure"}
+    own = {profile.name for profile in load_fault_profiles() if profile.stack == "secure"}
     assert own == {"assault", "endurance", "keys", "links", "secure_attacks"}
     random = Random(1)
     drawn = [draw_fault_profile(random, stack="secure").name for _ in range(4_000)]
@@ -76,12 +78,12 @@ def test_stack_specific_profiles_are_selected_for_their_stack() -> None:
 
 
 def test_profile_is_parsed_with_defaults_for_missing_keys() -> None:
-    kind = read_fault_profile("test", GOOD)
-    assert (kind.nodes, kind.token_ms, kind.faults) == ((1, 3), (200,), (0, 5))
-    assert kind.generators == (("crash", 3), ("rain", 1))
-    assert kind.workload.safe_shares == (1,)
-    assert kind.workload.verbs == (("doze", 1),)
-    assert kind.workload.bursts == Workload().bursts
+    profile = read_fault_profile("test", GOOD)
+    assert (profile.nodes, profile.token_ms, profile.faults) == ((1, 3), (200,), (0, 5))
+    assert profile.generators == (("crash", 3), ("rain", 1))
+    assert profile.workload.safe_shares == (1,)
+    assert profile.workload.verbs == (("doze", 1),)
+    assert profile.workload.bursts == Workload().bursts
 
 
 @in_one_test(

@@ -37,7 +37,7 @@ from unisono.testing._simulator.knet_faults import KNET_FAULTS
 from unisono.testing._simulator.knet_node import KnetOptions
 from unisono.testing._simulator.network import Inlet, NetworkOptions
 from unisono.testing._simulator.node import SYNC
-from unisono.testing._simulator.process_faults import LIES
+from unisono.testing._simulator.process_faults import BYZANTINE_FAULTS
 from unisono.testing._simulator.secure_cluster import SecureCluster
 from unisono.testing._simulator.secure_options import SecureOptions
 from unisono.testing._simulator.workload import (
@@ -52,17 +52,17 @@ ONE, TWO, THREE, FOUR = (NodeId(number) for number in range(1, 5))
 QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 
 
-def build(*nodes: NodeId, honest: bool = True) -> Cluster:
+def build(*nodes: NodeId, strict: bool = True) -> Cluster:
     cluster = Cluster(
         nodes or (ONE, TWO, THREE),
         seed="faults",
         settings=ring_settings(200),
         options=QUIET,
-        checkers=ring_checkers() if honest else [Liveness(), BoundedQueues()],
+        checkers=ring_checkers() if strict else [Liveness(), BoundedQueues()],
     )
     for node in cluster.nodes:
         cluster.start(node)
-    assert cluster.run_until_together(2 * SECOND)
+    assert cluster.run_until_converged(2 * SECOND)
     return cluster
 
 
@@ -77,7 +77,7 @@ def build_knet() -> Cluster:
     )
     for node in cluster.nodes:
         cluster.start(node)
-    assert cluster.run_until_together(2 * SECOND)
+    assert cluster.run_until_converged(2 * SECOND)
     return cluster
 
 
@@ -92,7 +92,7 @@ def build_secure() -> Cluster:
     )
     for node in cluster.nodes:
         cluster.start(node)
-    assert cluster.run_until_together(2 * SECOND)
+    assert cluster.run_until_converged(2 * SECOND)
     return cluster
 
 
@@ -102,12 +102,12 @@ def records(cluster: Cluster, kind: type) -> list[Any]:
     return kept
 
 
-def be_well(cluster: Cluster, sends: bool = True) -> None:
+def assert_recovers(cluster: Cluster, sends: bool = True) -> None:
     """Clear all faults and check that the cluster converges and delivers new messages."""
-    deadline = cluster.calm(QUIET)
-    assert cluster.run_until_together(deadline)
+    deadline = cluster.clear_faults(QUIET)
+    assert cluster.run_until_converged(deadline)
     if cluster.is_byzantine:
-        cluster.judge_delivery_from_now()
+        cluster.enable_self_delivery_check()
     for node in cluster.nodes if sends else ():
         cluster.send(node, 100, safe=True)
     assert cluster.run_until_settled(deadline + cluster.recovery_bound(QUIET))
@@ -117,8 +117,8 @@ def be_well(cluster: Cluster, sends: bool = True) -> None:
 # -- crashes ---------------------------------------------------------------------------------------
 
 
-def ear(node: NodeId, heard: list[tuple[NodeId, bytes]]) -> Inlet:
-    return lambda data, source: heard.append((node, data))
+def recording_inlet(node: NodeId, received: list[tuple[NodeId, bytes]]) -> Inlet:
+    return lambda data, source: received.append((node, data))
 
 
 def test_kill_in_send_transmits_only_a_prefix_of_the_multicast() -> None:
@@ -127,7 +127,7 @@ def test_kill_in_send_transmits_only_a_prefix_of_the_multicast() -> None:
         cluster = build()
         sent: list[tuple[NodeId, bytes]] = []
         for node in (ONE, THREE):
-            cluster.network.attach(node, ear(node, sent))
+            cluster.network.attach(node, recording_inlet(node, sent))
         cluster.kill_in_send(TWO, 1, choice)
         cluster.nodes[TWO]._send_all(SendAll([b"whole"]))
         cluster.nodes[TWO]._send_all(SendAll([b"first", b"second"]))
@@ -153,7 +153,7 @@ def test_survivors_agree_on_partially_sent_multicast() -> None:
             cluster.send(ONE, 5_000, safe=False)
         cluster.run_until(cluster.now + 300 * MS)
         assert not cluster.nodes[ONE].running
-        be_well(cluster)
+        assert_recovers(cluster)
 
 
 @pytest.mark.parametrize("state", ["gather", "commit", "recovery", SYNC])
@@ -165,20 +165,20 @@ def test_kill_in_state_crashes_node_in_that_state(state: str) -> None:
     assert not crashed
     seen: list[str] = []
     node = cluster.nodes[TWO]
-    look = node._look_at_trap
+    check_trap = node._check_trap
 
     def watch(trap: Any) -> None:
         assert node.totem is not None
-        look(trap)
+        check_trap(trap)
         if node.crash_after is not None:
             seen.append(node.totem.state.value)
 
-    node._look_at_trap = watch  # type: ignore[method-assign]  # Spy on the method.
+    node._check_trap = watch  # type: ignore[method-assign]  # Spy on the method.
     cluster.kill(THREE)
     cluster.run_until(cluster.now + 3 * SECOND)
-    assert [record.who.node for record in crashed] == [THREE, TWO]
+    assert [record.process.node for record in crashed] == [THREE, TWO]
     assert seen == ["operational" if state == SYNC else state]
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_kill_in_state_expires() -> None:
@@ -192,12 +192,12 @@ def test_kill_in_state_expires() -> None:
 
 def test_start_cancels_pending_crash() -> None:
     cluster = build()
-    for threaten in (
+    for schedule_crash in (
         lambda: cluster.kill_within(TWO, 0),
         lambda: cluster.kill_in_send(TWO, 0, 3),
         lambda: cluster.kill_in_state(TWO, "operational", 0, SECOND),
     ):
-        threaten()
+        schedule_crash()
         cluster.start(TWO)
         cluster.send(TWO, 2_000, safe=False)
         cluster.run_until(cluster.now + SECOND)
@@ -228,7 +228,7 @@ def test_old_store_yields_earlier_ring_sequence() -> None:
     cluster.start(ONE, stores_back=2)
     assert not booted[0].kept
     assert 1 < booted[0].ring_seq < last
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_store_is_kept_while_replays_are_in_flight() -> None:
@@ -238,7 +238,7 @@ def test_store_is_kept_while_replays_are_in_flight() -> None:
     cluster.run_until(cluster.now + 100 * MS)
     cluster.start(ONE, stores_back=2)
     assert booted[0].kept
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_losing_store_of_an_active_ring_requires_force() -> None:
@@ -249,7 +249,7 @@ def test_losing_store_of_an_active_ring_requires_force() -> None:
     cluster.kill(ONE)
     assert booted[-1].kept
     assert not cluster.is_byzantine
-    cluster.start(ONE, keep_store=False, at_any_price=True)
+    cluster.start(ONE, keep_store=False, force=True)
     assert booted[-1].ring_seq == 1
     assert cluster.is_byzantine
 
@@ -257,23 +257,25 @@ def test_losing_store_of_an_active_ring_requires_force() -> None:
 # -- time -----------------------------------------------------------------------------------------
 
 
-def token_lost(cluster: Cluster, node: NodeId, most: int) -> int:
+def token_lost(cluster: Cluster, node: NodeId, maximum: int) -> int:
     """Kill all other nodes and return the nanoseconds until `node` detects token loss."""
     begin = cluster.now
     cluster.world.log_events.clear()
     for other in cluster.nodes:
         if other != node:
             cluster.kill(other)
-    while LogEvent.TOKEN_LOST not in cluster.world.log_events and cluster.now < begin + most:
+    while LogEvent.TOKEN_LOST not in cluster.world.log_events and cluster.now < begin + maximum:
         cluster.run_until(cluster.now + MS)
     return cluster.now - begin
 
 
-@pytest.mark.parametrize(("rate", "least", "most"), [(100_000, 130, 184), (-100_000, 180, 224)])
-def test_clock_drift_scales_timeouts(rate: int, least: int, most: int) -> None:
+@pytest.mark.parametrize(
+    ("rate", "minimum", "maximum"), [(100_000, 130, 184), (-100_000, 180, 224)]
+)
+def test_clock_drift_scales_timeouts(rate: int, minimum: int, maximum: int) -> None:
     cluster = build()
     cluster.drift(TWO, rate)
-    assert least * MS < token_lost(cluster, TWO, SECOND) < most * MS
+    assert minimum * MS < token_lost(cluster, TWO, SECOND) < maximum * MS
 
 
 def test_clock_leap_expires_timers_early() -> None:
@@ -292,7 +294,7 @@ def test_frozen_node_does_not_detect_its_pause() -> None:
         cluster.nodes[TWO].arrive(forge("join", {"sender": THREE, "ring_seq": 1}), THREE)
         cluster.resume(TWO)
         assert (LogEvent.PAUSE_DETECTED in log_events) is noticed
-        be_well(cluster)
+        assert_recovers(cluster)
 
 
 def test_slow_node_processes_datagrams_serially() -> None:
@@ -303,11 +305,11 @@ def test_slow_node_processes_datagrams_serially() -> None:
     for _ in range(30):
         cluster.send(ONE, 1_300, safe=False)
     cluster.run_until(begin + 500 * MS)
-    last = {node: max(r.time for r in delivered if r.who.node == node) for node in (TWO, THREE)}
+    last = {node: max(r.time for r in delivered if r.process.node == node) for node in (TWO, THREE)}
     assert last[THREE] - begin < 20 * MS
     assert last[TWO] - begin > 30 * 5 * MS / 2
     cluster.slow(TWO, 1)
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_backlog_is_read_immediately_after_slowdown_ends() -> None:
@@ -318,7 +320,7 @@ def test_backlog_is_read_immediately_after_slowdown_ends() -> None:
     cluster.run_until(cluster.now + 10 * MS)
     delivered = records(cluster, trace.Delivered)
     cluster.slow(TWO, 1)
-    assert {record.time for record in delivered if record.who.node == TWO} == {cluster.now}
+    assert {record.time for record in delivered if record.process.node == TWO} == {cluster.now}
 
 
 # -- configuration --------------------------------------------------------------------------------
@@ -335,7 +337,7 @@ def test_nodelist_change_takes_effect_at_next_start() -> None:
     cluster.run_until(cluster.now + 2 * SECOND)
     assert not cluster.liveness.settled
     assert LogEvent.NODE_UNKNOWN in cluster.world.log_events
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_node_uses_its_own_configured_token_timeout() -> None:
@@ -344,7 +346,7 @@ def test_node_uses_its_own_configured_token_timeout() -> None:
     cluster.configure(TWO, 2_000, ())
     cluster.run_until(cluster.now + SECOND)
     cluster.start(TWO)
-    assert cluster.run_until_together(cluster.now + 5 * SECOND)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
     assert token_lost(cluster, TWO, 3 * SECOND) > SECOND
 
 
@@ -356,23 +358,23 @@ def test_clear_faults_restarts_daemon_with_stale_configuration() -> None:
     cluster.pause(THREE)
     cluster.leave(THREE)  # Ignored, because the daemon is paused.
     cluster.configure(THREE, 0, ())
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 # -- Byzantine faults ------------------------------------------------------------------------------
 
 
 def test_twin_shares_node_id_until_faults_are_cleared() -> None:
-    cluster = build(honest=False)
+    cluster = build(strict=False)
     booted, crashed = records(cluster, trace.Booted), records(cluster, trace.Crashed)
     cluster.twin(TWO)
     cluster.run_until(cluster.now + 300 * MS)
-    assert [record.who.node for record in booted] == [TWO]
-    assert booted[0].who != cluster.nodes[TWO].who
+    assert [record.process.node for record in booted] == [TWO]
+    assert booted[0].process != cluster.nodes[TWO].process
     assert cluster.is_byzantine
-    cluster.calm(QUIET)
-    assert [record.who for record in crashed] == [booted[0].who]
-    be_well(cluster)
+    cluster.clear_faults(QUIET)
+    assert [record.process for record in crashed] == [booted[0].process]
+    assert_recovers(cluster)
 
 
 def test_byzantine_datagrams_raise_no_exception() -> None:
@@ -383,13 +385,13 @@ def test_byzantine_datagrams_raise_no_exception() -> None:
     for node in cluster.nodes:
         cluster.start(node)
     window = FaultWindow((ONE, TWO, THREE), SECOND, 200 * MS, 240 * MS, QUIET)
-    heard: set[str] = set()
+    received: set[str] = set()
     for name in ("forge", "tamper", "echo"):
         for fault in GENERATORS[name](random, window, 0):
             cluster.run_until(cluster.now + MS)
             apply(fault, cluster)
-            heard.add(fault.verb)
-    assert heard == {"forge", "eavesdrop", "tamper", "echo"}
+            received.add(fault.verb)
+    assert received == {"forge", "eavesdrop", "tamper", "echo"}
     assert cluster.is_byzantine
 
 
@@ -404,34 +406,36 @@ def build_with_clients() -> Cluster:
         settings=ring_settings(200),
         options=QUIET,
         checkers=ring_checkers() + group_checkers(),
-        make_group=lambda node, ring: ServiceManager(
+        create_services=lambda node, ring: ServiceManager(
             engine_settings(node, nodes, ring, votequorum=False)
         ),
     )
     cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
     for node in nodes:
         cluster.start(node)
-    assert cluster.run_until_together(2 * SECOND)
+    assert cluster.run_until_converged(2 * SECOND)
     for node in nodes:
-        do(cluster, node, "open")
+        perform_action(cluster, node, "open")
     cluster.run_until(cluster.now + 200 * MS)
     return cluster
 
 
-def do(cluster: Cluster, node: NodeId, verb: str, *sizes: int, doze_ns: int = 0) -> None:
-    action = ClientAction(cluster.now, node, verb, 0, b"red", True, sizes, False, doze_ns)
-    cluster.ipc[node].do(action, cluster.mint)
+def perform_action(
+    cluster: Cluster, node: NodeId, verb: str, *sizes: int, stall_ns: int = 0
+) -> None:
+    action = ClientAction(cluster.now, node, verb, 0, b"red", True, sizes, False, stall_ns)
+    cluster.ipc[node].perform_action(action, cluster.payload_generator)
 
 
 def test_lagging_client_throttles_its_daemon_until_it_reads() -> None:
     cluster = build_with_clients()
     core = cluster.nodes[TWO].core
     assert core is not None
-    do(cluster, TWO, "doze", doze_ns=500 * MS)
-    do(cluster, ONE, "send", 1_000)
+    perform_action(cluster, TWO, "doze", stall_ns=500 * MS)
+    perform_action(cluster, ONE, "send", 1_000)
     cluster.run_until(cluster.now + 100 * MS)
     assert core.readers.level == 0
-    do(cluster, ONE, "send", *[10_000] * 20)
+    perform_action(cluster, ONE, "send", *[10_000] * 20)
     cluster.run_until(cluster.now + 300 * MS)
     assert core.readers.level > 0
     cluster.run_until(cluster.now + 200 * MS)
@@ -443,11 +447,11 @@ def test_lagging_client_throttles_its_daemon_until_it_reads() -> None:
 def test_stalled_client_is_disconnected_without_blocking_the_ring() -> None:
     cluster = build_with_clients()
     ended = records(cluster, trace.ClientEnded)
-    do(cluster, TWO, "doze", doze_ns=10 * SECOND)
+    perform_action(cluster, TWO, "doze", stall_ns=10 * SECOND)
     for _ in range(60):
-        do(cluster, ONE, "send", *[10_000] * 2)
+        perform_action(cluster, ONE, "send", *[10_000] * 2)
         cluster.run_until(cluster.now + 50 * MS)
-    assert [(end.who.node, end.died) for end in ended] == [(TWO, True)]
+    assert [(end.process.node, end.died) for end in ended] == [(TWO, True)]
     assert cluster.run_until_settled(cluster.now + SECOND)
     cluster.conclude()
 
@@ -455,9 +459,9 @@ def test_stalled_client_is_disconnected_without_blocking_the_ring() -> None:
 def test_client_killed_while_stalled_sends_nothing() -> None:
     cluster = build_with_clients()
     sent = records(cluster, trace.GroupSent)
-    do(cluster, TWO, "doze", doze_ns=50 * MS)
-    do(cluster, TWO, "send", 100)
-    do(cluster, TWO, "die")
+    perform_action(cluster, TWO, "doze", stall_ns=50 * MS)
+    perform_action(cluster, TWO, "send", 100)
+    perform_action(cluster, TWO, "die")
     cluster.run_until(cluster.now + 200 * MS)
     assert sent == []
 
@@ -465,11 +469,11 @@ def test_client_killed_while_stalled_sends_nothing() -> None:
 def test_clear_faults_wakes_stalled_clients() -> None:
     cluster = build_with_clients()
     sent = records(cluster, trace.GroupSent)
-    do(cluster, TWO, "doze", doze_ns=3_000 * SECOND)
-    do(cluster, TWO, "send", 100)
+    perform_action(cluster, TWO, "doze", stall_ns=3_000 * SECOND)
+    perform_action(cluster, TWO, "send", 100)
     assert sent == []
-    deadline = cluster.calm(QUIET)
-    assert [record.who.node for record in sent] == [TWO]
+    deadline = cluster.clear_faults(QUIET)
+    assert [record.process.node for record in sent] == [TWO]
     assert cluster.run_until_settled(deadline)
     cluster.conclude()
 
@@ -478,13 +482,13 @@ def test_unread_requests_of_killed_client_are_discarded() -> None:
     cluster = build_with_clients()
     sent, ended = records(cluster, trace.GroupSent), records(cluster, trace.ClientEnded)
     cluster.pause(TWO)
-    do(cluster, TWO, "die_sending", 100, 100)
+    perform_action(cluster, TWO, "die_sending", 100, 100)
     cluster.resume(TWO)
-    do(cluster, ONE, "die_sending", 100, 100)
+    perform_action(cluster, ONE, "die_sending", 100, 100)
     cluster.run_until(cluster.now + SECOND)
-    assert [record.who.node for record in sent] == [ONE, ONE]
-    assert [(record.who.node, record.died) for record in ended] == [(TWO, True), (ONE, True)]
-    be_well(cluster, sends=False)
+    assert [record.process.node for record in sent] == [ONE, ONE]
+    assert [(record.process.node, record.died) for record in ended] == [(TWO, True), (ONE, True)]
+    assert_recovers(cluster, sends=False)
 
 
 # -- plans ----------------------------------------------------------------------------------------
@@ -492,18 +496,18 @@ def test_unread_requests_of_killed_client_are_discarded() -> None:
 WINDOW = FaultWindow((ONE, TWO, THREE, FOUR), 5 * SECOND, 200 * MS, 240 * MS, QUIET)
 
 
-@in_one_test("maker", GENERATORS.values())
-def test_generated_faults_are_plain_data_with_known_verbs(maker: FaultGenerator) -> None:
+@in_one_test("generator", GENERATORS.values())
+def test_generated_faults_are_plain_data_with_known_verbs(generator: FaultGenerator) -> None:
     def is_plain(value: object) -> bool:
         if isinstance(value, tuple):
             return all(map(is_plain, value))
         return isinstance(value, int | float | str)
 
     for seed in range(20):
-        faults = maker(Random(seed), WINDOW, 7)
+        faults = generator(Random(seed), WINDOW, 7)
         assert min(fault.time for fault in faults) == 7
         for fault in faults:
-            kind = KnetCluster if maker in KNET_FAULTS.values() else SecureCluster
+            kind = KnetCluster if generator in KNET_FAULTS.values() else SecureCluster
             assert fault.verb in _VERBS or callable(getattr(kind, fault.verb))
             assert is_plain(fault.arguments), fault
 
@@ -515,7 +519,7 @@ def test_cluster_recovers_from_each_fault(name: str) -> None:
     elif name in KNET_FAULTS:
         cluster = build_knet()
     else:
-        cluster = build(ONE, TWO, THREE, FOUR, honest=name not in LIES)
+        cluster = build(ONE, TWO, THREE, FOUR, strict=name not in BYZANTINE_FAULTS)
     begin = cluster.now
     for fault in GENERATORS[name](Random(3), WINDOW, 0):
         if fault.time < SECOND:
@@ -526,7 +530,7 @@ def test_cluster_recovers_from_each_fault(name: str) -> None:
             if node.running:
                 cluster.send(node.node, 500, safe=step % 2 == 0)
     cluster.run_until(begin + SECOND)
-    be_well(cluster)
+    assert_recovers(cluster)
 
 
 def test_plan_faults_uses_only_the_profiles_generators() -> None:
@@ -558,10 +562,10 @@ def test_related_faults_share_a_pair_number() -> None:
 
 def test_is_byzantine_classifies_faults() -> None:
     assert not is_byzantine([Fault(0, "kill", (ONE,)), Fault(0, "network", (("replay", 0.1),))])
-    for verb in ("echo", "tamper", "forge", "corrupt", "twin", "start_anyway"):
+    for verb in ("echo", "tamper", "forge", "corrupt", "twin", "force_start"):
         assert is_byzantine([Fault(0, "kill", (ONE,)), Fault(1, verb)])
-    honest = [kind for kind in load_fault_profiles() if kind.name != "byzantine"]
-    for kind in honest:
+    strict = [kind for kind in load_fault_profiles() if kind.name != "byzantine"]
+    for kind in strict:
         for name, _ in kind.generators:
             faults = GENERATORS[name](Random(1), WINDOW, 0)
             is_secure, is_sealed = kind.stack == "secure", kind.stack == "knet"
@@ -572,14 +576,18 @@ def test_is_byzantine_classifies_faults() -> None:
 def test_only_twin_and_lost_store_are_byzantine_on_secure_transport() -> None:
     for verb in ("echo", "tamper", "forge", "corrupt", "replay", "redirect"):
         assert not is_byzantine([Fault(0, verb)], is_secure=True)
-    for verb in ("twin", "start_anyway"):
+    for verb in ("twin", "force_start"):
         assert is_byzantine([Fault(0, verb)], is_secure=True)
 
 
 def test_plan_messages_respects_workload_bounds() -> None:
-    (calm,) = (kind for kind in load_fault_profiles() if kind.name == "calm")
+    (clear_faults,) = (kind for kind in load_fault_profiles() if kind.name == "calm")
     work = replace(
-        calm.workload, bursts=(2, 2), burst_messages=(3, 3), sizes=("word",), largest_share=0.0
+        clear_faults.workload,
+        bursts=(2, 2),
+        burst_messages=(3, 3),
+        sizes=("word",),
+        largest_share=0.0,
     )
     messages = plan_messages(Random(1), WINDOW.nodes, SECOND, [], replace(work, safe_shares=(1.0,)))
     assert len(messages) == 6
@@ -593,5 +601,5 @@ def test_plan_clients_generates_every_action() -> None:
         for a in plan_clients(Random(seed), WINDOW.nodes, SECOND, [], Workload())
     ]
     assert {action.verb for action in actions} == set(CLIENT_VERBS)
-    assert all((action.doze_ns > 0) == (action.verb == "doze") for action in actions)
+    assert all((action.stall_ns > 0) == (action.verb == "doze") for action in actions)
     assert all(action.sizes for action in actions if action.verb == "die_sending")

@@ -17,44 +17,44 @@ from unisono.testing._simulator.report import explain
 from unisono.testing._simulator.run import Request, run_seed
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
-CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
+QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 
 
-def formed(options: KnetOptions) -> KnetCluster:
+def formed_cluster(options: KnetOptions) -> KnetCluster:
     """Return a three-node knet cluster that has formed a ring."""
-    made = KnetCluster(
+    cluster = KnetCluster(
         (ONE, TWO, THREE),
         seed="test",
         settings=ring_settings(500),
-        options=CALM,
-        checkers=[*ring_checkers(), *knet_checkers(is_calm=True, has_clear=options.is_clear)],
+        options=QUIET_NETWORK,
+        checkers=[*ring_checkers(), *knet_checkers(is_fault_free=True, has_clear=options.is_clear)],
         knet_options=options,
     )
-    for node in made.nodes:
-        made.start(node)
-    assert made.run_until_together(made.now + 5 * SECOND)
-    return made
+    for node in cluster.nodes:
+        cluster.start(node)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    return cluster
 
 
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
 @pytest.mark.parametrize("hash_name", ["none", "sha256"])
 def test_ring_forms_within_a_second_and_delivers_once(mode: str, hash_name: str) -> None:
     cipher = "none" if hash_name == "none" else "aes256"
-    made = formed(KnetOptions(links=2, link_mode=mode, cipher=cipher, hash=hash_name))
-    assert made.now < SECOND
-    for node in made.nodes:
-        made.send(node, 5_000, safe=True)
-        made.send(node, 50, safe=False)
-    assert made.run_until_settled(made.now + 5 * SECOND)
-    made.conclude()
+    cluster = formed_cluster(KnetOptions(links=2, link_mode=mode, cipher=cipher, hash=hash_name))
+    assert cluster.now < SECOND
+    for node in cluster.nodes:
+        cluster.send(node, 5_000, safe=True)
+        cluster.send(node, 50, safe=False)
+    assert cluster.run_until_settled(cluster.now + 5 * SECOND)
+    cluster.conclude()
 
 
 def test_killed_daemon_is_detected_before_token_timeout() -> None:
-    made = formed(KnetOptions())
-    killed_at = made.now
-    made.kill(THREE)
-    made.run_until_together(made.now + 5 * SECOND)
-    assert made.now - killed_at < 200 * MS
+    cluster = formed_cluster(KnetOptions())
+    killed_at = cluster.now
+    cluster.kill(THREE)
+    cluster.run_until_converged(cluster.now + 5 * SECOND)
+    assert cluster.now - killed_at < 200 * MS
 
 
 def run_seeds(seeds: Iterable[int], profile: str = "") -> None:

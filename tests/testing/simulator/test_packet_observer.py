@@ -14,7 +14,7 @@ from unisono.testing._simulator.checkers import Checker, Violation, ring_checker
 from unisono.testing._simulator.checkers.ordering import SequenceUniqueness
 from unisono.testing._simulator.clients import engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
-from unisono.testing._simulator.idle_check import check_idle, weight
+from unisono.testing._simulator.idle_check import check_idle, measure_memory
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.stub_services import StubServices
 
@@ -27,7 +27,7 @@ def engine(node: NodeId, ring: RingSettings) -> Services:
 
 
 def build(
-    make_group: Callable[[NodeId, RingSettings], Services] = StubServices,
+    create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
     checkers: Sequence[Checker] = (),
 ) -> Cluster:
     return Cluster(
@@ -36,7 +36,7 @@ def build(
         settings=ring_settings(300),
         options=OPTIONS,
         checkers=checkers,
-        make_group=make_group,
+        create_services=create_services,
     )
 
 
@@ -59,70 +59,79 @@ def test_tokens_are_reported_in_order() -> None:
     last = [fact for fact in tokens if isinstance(fact, trace.TokenPassed)][-9:]
     first = last[0].token_seq
     assert [fact.token_seq for fact in last] == list(range(first, first + 9))
-    assert {fact.who.node for fact in last} == set(NODES)
+    assert {fact.process.node for fact in last} == set(NODES)
     assert {fact.aru == fact.seq > 0 for fact in last} == {True}
 
 
 def test_multicast_is_reported_at_sender_and_all_receivers() -> None:
     cluster = build()
-    heard, numbered = collect(cluster, trace.Heard), collect(cluster, trace.Numbered)
+    received, numbered = collect(cluster, trace.McastsReceived), collect(cluster, trace.McastSent)
     collect(cluster, trace.TokenPassed)
     settle(cluster)
-    heard.clear()
+    received.clear()
     numbered.clear()
     cluster.send(NODES[0], 100, safe=False)
     cluster.run_until(2 * SECOND)
-    (sent,) = [fact for fact in numbered if isinstance(fact, trace.Numbered)]
+    (sent,) = [fact for fact in numbered if isinstance(fact, trace.McastSent)]
     listeners = [
-        fact.who.node for fact in heard if isinstance(fact, trace.Heard) and sent.seq in fact.seqs
+        fact.process.node
+        for fact in received
+        if isinstance(fact, trace.McastsReceived) and sent.seq in fact.seqs
     ]
-    assert sent.who.node == NODES[0]
+    assert sent.process.node == NODES[0]
     assert sorted(listeners) == NODES[1:]
 
 
-@pytest.mark.parametrize("make_group", [StubServices, engine])
+@pytest.mark.parametrize("create_services", [StubServices, engine])
 def test_sync_rounds_are_reported_for_all_members(
-    make_group: Callable[[NodeId, RingSettings], Services],
+    create_services: Callable[[NodeId, RingSettings], Services],
 ) -> None:
-    cluster = build(make_group)
-    sent, heard = collect(cluster, trace.RoundSent), collect(cluster, trace.RoundHeard)
+    cluster = build(create_services)
+    sent, received = collect(cluster, trace.RoundSent), collect(cluster, trace.RoundDelivered)
     settle(cluster)
     ring = [fact for fact in sent if isinstance(fact, trace.RoundSent)][-1].ring
-    rounds = [fact.who for fact in sent if isinstance(fact, trace.RoundSent) and fact.ring == ring]
-    pairs = [f for f in heard if isinstance(f, trace.RoundHeard) and f.ring == ring]
+    rounds = [
+        fact.process for fact in sent if isinstance(fact, trace.RoundSent) and fact.ring == ring
+    ]
+    pairs = [f for f in received if isinstance(f, trace.RoundDelivered) and f.ring == ring]
     assert len(rounds) % len(NODES) == 0
     assert len(pairs) == len(rounds) * len(NODES)
 
 
 def test_votes_and_quorum_decision_are_reported() -> None:
     cluster = build(engine)
-    votes, verdicts = collect(cluster, trace.Voted), collect(cluster, trace.Verdict)
+    votes, verdicts = (
+        collect(cluster, trace.VotesDelivered),
+        collect(cluster, trace.QuorumEvaluated),
+    )
     settle(cluster)
-    assert {fact.origin for fact in votes if isinstance(fact, trace.Voted)} == set(NODES)
+    assert {fact.origin for fact in votes if isinstance(fact, trace.VotesDelivered)} == set(NODES)
     last = verdicts[-1]
-    assert isinstance(last, trace.Verdict)
+    assert isinstance(last, trace.QuorumEvaluated)
     assert (last.quorate, last.total, last.expected, last.quorum) == (True, 3, 3, 2)
 
 
 def test_listeners_do_not_affect_trace_hash() -> None:
-    deaf, keen = build(), build(checkers=ring_checkers())
-    settle(deaf)
-    settle(keen)
-    assert deaf.trace.hexdigest() == keen.trace.hexdigest()
-    assert deaf.trace.counts == keen.trace.counts
+    unchecked, checked = build(), build(checkers=ring_checkers())
+    settle(unchecked)
+    settle(checked)
+    assert unchecked.trace.hexdigest() == checked.trace.hexdigest()
+    assert unchecked.trace.counts == checked.trace.counts
 
 
 def test_idle_check_reports_traffic_and_memory() -> None:
     cluster = build()
-    idled, weighed = collect(cluster, trace.Idled), collect(cluster, trace.MemoryMeasured)
+    idled, measured = collect(cluster, trace.IdleMeasured), collect(cluster, trace.MemoryMeasured)
     settle(cluster)
     check_idle(cluster)
     (fact,) = idled
-    assert isinstance(fact, trace.Idled)
+    assert isinstance(fact, trace.IdleMeasured)
     assert 0 < fact.datagrams < 100
     assert fact.time > fact.since > SECOND
     parts = {
-        (each.who.node, each.part) for each in weighed if isinstance(each, trace.MemoryMeasured)
+        (item.process.node, item.part)
+        for item in measured
+        if isinstance(item, trace.MemoryMeasured)
     }
     assert len(parts) == 3 * len(NODES)
 
@@ -136,33 +145,33 @@ def test_idle_check_is_skipped_without_listeners() -> None:
 
 def test_memory_scan_counts_shared_objects_once() -> None:
     text = b"x" * 100
-    assert weight([]) == (1, 0)
-    assert weight([text, [text], (text,)]) == (4, 100)
+    assert measure_memory([]) == (1, 0)
+    assert measure_memory([text, [text], (text,)]) == (4, 100)
 
 
 def test_sequence_uniqueness_detects_altered_retransmission(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    right = Retransmission.answer
+    original = Retransmission.answer
 
-    def wrong(self: Retransmission, *about: object, is_silent: bool) -> int:
+    def corrupting(self: Retransmission, *args: object, is_silent: bool) -> int:
         effects = self._context.effects
         before = len(effects)
-        number = right(self, *about, is_silent=is_silent)  # type: ignore[arg-type]  # Forwarded unchanged.
+        number = original(self, *args, is_silent=is_silent)  # type: ignore[arg-type]  # Forwarded unchanged.
         for effect in effects[before:]:
-            for place, datagram in enumerate(getattr(effect, "datagrams", ())):
-                effect.datagrams[place] = datagram + b"!"  # type: ignore[attr-defined]  # The effect is a SendAll.
+            for index, datagram in enumerate(getattr(effect, "datagrams", ())):
+                effect.datagrams[index] = datagram + b"!"  # type: ignore[attr-defined]  # The effect is a SendAll.
         return number
 
-    monkeypatch.setattr(Retransmission, "answer", wrong)
+    monkeypatch.setattr(Retransmission, "answer", corrupting)
     cluster = build(checkers=[SequenceUniqueness()])
     settle(cluster)
     cluster.set_network(loss=0.2)
 
-    def say(node: NodeId) -> None:
+    def send(node: NodeId) -> None:
         cluster.send(node, 500, safe=False)
 
-    for turn in range(200):
-        cluster.scheduler.after(turn * SECOND // 20, say, NODES[turn % 3])
+    for step in range(200):
+        cluster.scheduler.after(step * SECOND // 20, send, NODES[step % 3])
     with pytest.raises(Violation, match="sequence uniqueness"):
         cluster.run_until(cluster.now + 10 * SECOND)

@@ -11,13 +11,13 @@ import pytest
 
 from tests.support.cases import one_in
 from unisono._base.errors import ConfigError
-from unisono.testing._simulator.quorum_commands import QuorumCommands, Refused
+from unisono.testing._simulator.quorum_commands import CommandError, QuorumCommands
 
 
 def configuration(*votes: int) -> str:
     nodes = "".join(
-        f"node {{\nnodeid: {n}\nring0_addr: host{n}\nquorum_votes: {each}\n}}\n"
-        for n, each in enumerate(votes, 1)
+        f"node {{\nnodeid: {n}\nring0_addr: host{n}\nquorum_votes: {count}\n}}\n"
+        for n, count in enumerate(votes, 1)
     )
     totem = "totem {\nversion: 2\ntransport: knet\n}\n"
     return f"{totem}nodelist {{\n{nodes}}}\nquorum {{\nprovider: corosync_votequorum\n}}\n"
@@ -51,7 +51,7 @@ def test_quorum_matches_recorded_corosync_sequence(
     commands = QuorumCommands("\n".join([text, *sequence["options"], "}", ""]), "f")
     for step, quorate, others in sequence["steps"]:
         if step != "start all":
-            commands.do(step.removesuffix("s") if step.startswith("wait") else step)
+            commands.execute(step.removesuffix("s") if step.startswith("wait") else step)
         seen = commands.quorate()
         assert all(seen[node] for node in quorate), step
         assert not any(seen[node] for node in others), step
@@ -73,14 +73,16 @@ def test_majority_partition_is_quorate(
     commands = QuorumCommands(configuration(*votes), "f")
     assert all(commands.quorate().values())
     for step, quorate in steps:
-        commands.do(step)
-        assert [node for node, is_so in commands.quorate().items() if is_so] == quorate, step
+        commands.execute(step)
+        assert [node for node, is_quorate in commands.quorate().items() if is_quorate] == quorate, (
+            step
+        )
 
 
 def test_autofence_stops_inquorate_nodes() -> None:
     commands = QuorumCommands(configuration(1, 1, 1), "f")
-    assert commands.do("autofence on") == ["#autofence: on"]
-    gone, first, *_ = commands.do("split 1:3")
+    assert commands.execute("autofence on") == ["#autofence: on"]
+    gone, first, *_ = commands.execute("split 1:3")
     assert gone == "1:3: Quit (autofenced)"
     assert first.startswith("0:1: q=1 ring=[1.")
     assert first.endswith("nodes=[1 2]")
@@ -88,17 +90,17 @@ def test_autofence_stops_inquorate_nodes() -> None:
 
 def test_down_rejects_stopped_node() -> None:
     commands = QuorumCommands(configuration(1, 1, 1), "f")
-    commands.do("down 3")
-    with pytest.raises(Refused, match="node 3 is not running"):
-        commands.do("down 3")
+    commands.execute("down 3")
+    with pytest.raises(CommandError, match="node 3 is not running"):
+        commands.execute("down 3")
 
 
 @pytest.mark.parametrize("line", ["frobnicate", "up 9", "up 1", "split", "split x", "qdevice on 1"])
 def test_invalid_command_is_rejected_without_side_effects(line: str) -> None:
     commands = QuorumCommands(configuration(1, 1), "f")
     before = commands.show()
-    with pytest.raises(Refused):
-        commands.do(line)
+    with pytest.raises(CommandError):
+        commands.execute(line)
     assert commands.show() == before
 
 

@@ -18,7 +18,7 @@ from unisono.testing._simulator.plan import SECURE, draw_plan
 from unisono.testing._simulator.report import explain
 from unisono.testing._simulator.run import Request, run_seed
 
-WAYS_MAX = 12
+PATHS_MAX = 12
 """The limit on links times ordered node pairs, above which a seed is too slow for `make test`."""
 SEEDS = int(os.environ.get("UNISONO_SIM_SEEDS", "2000"))
 """The number of seeds in the slow test."""
@@ -76,7 +76,7 @@ def test_transport_fast_path_does_not_affect_trace(
     # Skip seed 4: a node crashes as it sends, and the path decides whether it delivers first.
     seeds = 0, 1, 2, 3, 5, 6
     for way in (True, False):
-        monkeypatch.setattr(run, "draw_way", lambda _seed, way=way: lambda: way)
+        monkeypatch.setattr(run, "choose_transport_fast_path", lambda _seed, way=way: lambda: way)
         found.add(tuple(run_seed(Request(seed, 3, stack="secure")).digest for seed in seeds))
     assert len(found) == 1
     assert min(taken["sent"], taken["received"]) > 100
@@ -99,11 +99,11 @@ def run_seeds(seeds: Iterable[int]) -> Counter[str]:
     return log_events
 
 
-def has_many_ways(seed: int) -> bool:
+def has_many_paths(seed: int) -> bool:
     """Return True if link heartbeats would make this seed take a second or more."""
     plan = draw_plan(Request(seed))
     nodes = len(plan.nodes)
-    return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > WAYS_MAX
+    return plan.stack == SECURE and plan.secure_options.links * nodes * (nodes - 1) > PATHS_MAX
 
 
 @pytest.mark.timeout(600)
@@ -115,13 +115,13 @@ def has_many_ways(seed: int) -> bool:
     ],
 )
 def test_first_hundred_seeds_violate_no_property(first: int) -> None:
-    run_seeds(seed for seed in range(first, first + 5) if not has_many_ways(seed))
+    run_seeds(seed for seed in range(first, first + 5) if not has_many_paths(seed))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_first_hundred_seeds_with_many_links_violate_no_property() -> None:
-    others = list(filter(has_many_ways, range(1, 101)))
+    others = list(filter(has_many_paths, range(1, 101)))
     assert others
     run_seeds(others)
 

@@ -10,10 +10,10 @@ from unisono.testing._simulator.network import (
     REPLAYS_MAX,
     DatagramKind,
     Inlet,
+    LossFilter,
     Network,
     NetworkOptions,
     Rule,
-    Sieve,
     kind_of,
 )
 from unisono.testing._simulator.scheduler import Livelock, Scheduler
@@ -21,17 +21,17 @@ from unisono.testing._simulator.scheduler import Livelock, Scheduler
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 
 
-def build(**named: float) -> tuple[Scheduler, Network, list[tuple[int, NodeId, bytes]]]:
+def build(**options: float) -> tuple[Scheduler, Network, list[tuple[int, NodeId, bytes]]]:
     scheduler = Scheduler()
-    network = Network(scheduler, Random(1), NetworkOptions(**named))  # type: ignore[arg-type]  # The caller supplies the field names.
-    heard: list[tuple[int, NodeId, bytes]] = []
+    network = Network(scheduler, Random(1), NetworkOptions(**options))  # type: ignore[arg-type]  # The caller supplies the field names.
+    received: list[tuple[int, NodeId, bytes]] = []
 
     def inlet(node: NodeId) -> Inlet:
-        return lambda data, source: heard.append((scheduler.now, node, data))
+        return lambda data, source: received.append((scheduler.now, node, data))
 
     for node in (ONE, TWO, THREE):
         network.attach(node, inlet(node))
-    return scheduler, network, heard
+    return scheduler, network, received
 
 
 def test_calls_run_in_time_then_scheduling_order() -> None:
@@ -65,37 +65,37 @@ def test_calls_without_time_advancing_raise_livelock() -> None:
 
 
 def test_send_all_preserves_order_and_skips_sender() -> None:
-    scheduler, network, heard = build(delay_min_ns=10, delay_mean_ns=1000)
+    scheduler, network, received = build(delay_min_ns=10, delay_mean_ns=1000)
     network.send_all(ONE, [bytes([number]) for number in range(50)])
     scheduler.run_until(MS)
     for node in (TWO, THREE):
-        assert [data[0] for _, target, data in heard if target == node] == list(range(50))
-    assert not any(target == ONE for _, target, _ in heard)
-    assert min(time for time, _, _ in heard) >= 10
+        assert [data[0] for _, target, data in received if target == node] == list(range(50))
+    assert not any(target == ONE for _, target, _ in received)
+    assert min(time for time, _, _ in received) >= 10
 
 
 def test_reorder_option_reorders_datagrams() -> None:
-    scheduler, network, heard = build(reorder=0.5)
+    scheduler, network, received = build(reorder=0.5)
     for number in range(50):
         network.send(ONE, TWO, bytes([number]))
     scheduler.run_until(100 * MS)
-    numbers = [data[0] for _, _, data in heard]
+    numbers = [data[0] for _, _, data in received]
     assert sorted(numbers) == list(range(50))
     assert numbers != sorted(numbers)
 
 
 def test_loss_and_duplicate_options_drop_and_repeat_datagrams() -> None:
-    scheduler, network, heard = build(loss=0.5, duplicate=0.5)
+    scheduler, network, received = build(loss=0.5, duplicate=0.5)
     for number in range(200):
         network.send(ONE, TWO, bytes([number]))
     scheduler.run_until(100 * MS)
-    numbers = [data[0] for _, _, data in heard]
+    numbers = [data[0] for _, _, data in received]
     assert 50 < len(set(numbers)) < 150
     assert len(numbers) > len(set(numbers))
 
 
 def test_partition_drops_datagrams_in_flight() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.send(ONE, TWO, b"on its way")
     network.partition([[ONE], [TWO, THREE]])
     network.send(THREE, TWO, b"same side")
@@ -104,20 +104,20 @@ def test_partition_drops_datagrams_in_flight() -> None:
     network.heal()
     network.send(ONE, TWO, b"healed")
     scheduler.run_until(MS * 200)
-    assert [data for _, _, data in heard] == [b"same side", b"healed"]
+    assert [data for _, _, data in received] == [b"same side", b"healed"]
 
 
 def test_one_way_cut_leaves_reverse_direction_open() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.cut_one_way(ONE, TWO)
     network.send(ONE, TWO, b"lost")
     network.send(TWO, ONE, b"heard")
     scheduler.run_until(MS * 100)
-    assert [data for _, _, data in heard] == [b"heard"]
+    assert [data for _, _, data in received] == [b"heard"]
 
 
 def test_rule_applies_count_times() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
     token = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
     network.add_rule(Rule(DatagramKind.JOIN, ONE, None, 2, "drop"))
@@ -125,7 +125,7 @@ def test_rule_applies_count_times() -> None:
         network.send(ONE, TWO, join)
     network.send(ONE, TWO, token)
     scheduler.run_until(MS * 100)
-    assert [kind_of(data) for _, _, data in heard] == [DatagramKind.JOIN, DatagramKind.CANCEL]
+    assert [kind_of(data) for _, _, data in received] == [DatagramKind.JOIN, DatagramKind.CANCEL]
 
 
 def test_join_without_node_id_is_classified_as_leave() -> None:
@@ -142,8 +142,8 @@ def test_exceeding_total_call_limit_raises_livelock() -> None:
         scheduler.run_until(20)
 
 
-def numbers(heard: list[tuple[int, NodeId, bytes]]) -> list[int]:
-    return [int.from_bytes(data, "big") for _, _, data in heard]
+def numbers(received: list[tuple[int, NodeId, bytes]]) -> list[int]:
+    return [int.from_bytes(data, "big") for _, _, data in received]
 
 
 def send_many(scheduler: Scheduler, network: Network, count: int, step_ns: int = 10) -> None:
@@ -153,10 +153,10 @@ def send_many(scheduler: Scheduler, network: Network, count: int, step_ns: int =
 
 
 def test_burst_loss_drops_consecutive_datagrams() -> None:
-    scheduler, network, heard = build(burst=0.01, burst_length=20, burst_loss=1.0)
+    scheduler, network, received = build(burst=0.01, burst_length=20, burst_loss=1.0)
     send_many(scheduler, network, 4_000)
     scheduler.run_until(SECOND)
-    got = set(numbers(heard))
+    got = set(numbers(received))
     lost = [number for number in range(4_000) if number not in got]
     begun = sum(1 for number in lost if number - 1 in got)
     assert 200 < len(lost) < 1_500
@@ -164,7 +164,7 @@ def test_burst_loss_drops_consecutive_datagrams() -> None:
 
 
 def test_heavy_tailed_delay_is_capped() -> None:
-    scheduler, network, heard = build(
+    scheduler, network, received = build(
         delay_min_ns=0, delay_mean_ns=MS, tail_shape=1.1, tail_ns_max=50 * MS, reorder=1.0
     )
     for number in range(4_000):
@@ -172,23 +172,23 @@ def test_heavy_tailed_delay_is_capped() -> None:
         if number % 1_000 == 0:
             scheduler.run_until(scheduler.now)
     scheduler.run_until(SECOND)
-    delays = sorted(time for time, _, _ in heard)
+    delays = sorted(time for time, _, _ in received)
     assert delays[len(delays) // 2] < 4 * MS
     assert 45 * MS < delays[-1] <= 52 * MS
 
 
 def test_replays_arrive_late_even_after_faults_are_cleared() -> None:
-    scheduler, network, heard = build(replay=1.0, replay_ns=60 * SECOND)
+    scheduler, network, received = build(replay=1.0, replay_ns=60 * SECOND)
     send_many(scheduler, network, 100)
-    network.calm(NetworkOptions())
+    network.clear_faults(NetworkOptions())
     scheduler.run_until(SECOND)
-    assert len(heard) == 100
-    assert network.holds_the_past
+    assert len(received) == 100
+    assert network.has_stale_datagrams
     assert SECOND < network.last_arrival <= 61 * SECOND
     scheduler.run_until(61 * SECOND)
-    assert sorted(numbers(heard)) == sorted([*range(100), *range(100)])
-    assert max(time for time, _, _ in heard) > 40 * SECOND
-    assert not network.holds_the_past
+    assert sorted(numbers(received)) == sorted([*range(100), *range(100)])
+    assert max(time for time, _, _ in received) > 40 * SECOND
+    assert not network.has_stale_datagrams
 
 
 def test_replays_in_flight_are_bounded() -> None:
@@ -198,71 +198,71 @@ def test_replays_in_flight_are_bounded() -> None:
 
 
 def test_bandwidth_limit_queues_in_order_and_drops_excess() -> None:
-    scheduler, network, heard = build(
+    scheduler, network, received = build(
         delay_min_ns=0, delay_mean_ns=0, capacity_bytes_s=1_000_000, backlog_bytes=10_000
     )
     for number in range(30):
         network.send(ONE, TWO, number.to_bytes(4, "big").ljust(1_000))
     network.send(ONE, THREE, b"a link of its own")
     scheduler.run_until(SECOND)
-    to_two = [(time, data) for time, node, data in heard if node == TWO]
+    to_two = [(time, data) for time, node, data in received if node == TWO]
     assert [time for time, _ in to_two] == [number * MS for number in range(1, 12)]
     assert network.lost == 19
 
 
 def test_clog_holds_datagrams_and_releases_them_in_order() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.send(ONE, TWO, b"\0")
     network.clog(network.links_of(TWO))
     network.clog([(ONE, TWO)])
     network.send(ONE, TWO, b"\1")
     network.send(THREE, ONE, b"\7")
     scheduler.run_until(100 * MS)
-    assert numbers(heard) == [7]
+    assert numbers(received) == [7]
     network.unclog(network.links_of(TWO))
     scheduler.run_until(200 * MS)
-    assert numbers(heard) == [7]
-    assert network.holds_the_past
+    assert numbers(received) == [7]
+    assert network.has_stale_datagrams
     network.unclog([(ONE, TWO)])
     scheduler.run_until(300 * MS)
-    assert numbers(heard) == [7, 0, 1]
-    assert heard[-1][0] == 200 * MS
+    assert numbers(received) == [7, 0, 1]
+    assert received[-1][0] == 200 * MS
 
 
 def test_clear_faults_ends_all_network_faults() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.clog(network.links_of(ONE))
     network.clog(network.links_of(TWO))
     network.send(ONE, TWO, b"\1")
     scheduler.run_until(10 * MS)
     network.flap([(ONE, TWO)], 7 * MS)
     network.cut([(ONE, TWO)])
-    network.add_sieve(Sieve(None, None, None, 1.0))
+    network.add_loss_filter(LossFilter(None, None, None, 1.0))
     network.change_link((ONE, TWO), loss=1.0)
-    network.calm(NetworkOptions())
+    network.clear_faults(NetworkOptions())
     network.send(ONE, TWO, b"\2")
     for step in range(20):
         scheduler.run_until((20 + step) * MS)
         network.send(ONE, TWO, b"\3")
     scheduler.run_until(100 * MS)
-    assert numbers(heard) == [1, 2] + [3] * 20
+    assert numbers(received) == [1, 2] + [3] * 20
 
 
 def test_overlapping_sides_form_a_bridge() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.partition([[ONE, TWO], [TWO, THREE]])
     for source in (ONE, TWO, THREE):
         network.send_all(source, [bytes([source])])
     scheduler.run_until(100 * MS)
-    assert {(node, data[0]) for _, node, data in heard} == {(1, 2), (2, 1), (2, 3), (3, 2)}
+    assert {(node, data[0]) for _, node, data in received} == {(1, 2), (2, 1), (2, 3), (3, 2)}
     network.join(network.links_between([[ONE, TWO], [TWO, THREE]]))
     network.send(ONE, THREE, b"whole")
     scheduler.run_until(200 * MS)
-    assert heard[-1][2] == b"whole"
+    assert received[-1][2] == b"whole"
 
 
 def test_link_cut_twice_needs_two_joins() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     network.cut([(ONE, TWO)])
     network.partition([[ONE], [TWO, THREE]])
     network.join(network.links_between([[ONE], [TWO, THREE]]))
@@ -272,63 +272,63 @@ def test_link_cut_twice_needs_two_joins() -> None:
     network.join([(ONE, TWO)])
     network.send(ONE, TWO, b"heard, too")
     scheduler.run_until(100 * MS)
-    assert [data for _, _, data in heard] == [b"heard", b"heard, too"]
+    assert [data for _, _, data in received] == [b"heard", b"heard, too"]
 
 
 def test_flapping_link_is_down_half_the_time() -> None:
-    scheduler, network, heard = build(delay_min_ns=0, delay_mean_ns=0)
+    scheduler, network, received = build(delay_min_ns=0, delay_mean_ns=0)
     links = network.links_between([[ONE], [TWO, THREE]])
     network.flap(links, 10 * MS)
     send_many(scheduler, network, 100, MS)
-    assert numbers(heard) == [n for n in range(100) if n // 10 % 2]
+    assert numbers(received) == [n for n in range(100) if n // 10 % 2]
     network.unflap(links)
-    heard.clear()
+    received.clear()
     send_many(scheduler, network, 100, MS)
-    assert len(heard) == 100
+    assert len(received) == 100
 
 
 def test_loss_filter_drops_only_matching_datagrams() -> None:
-    scheduler, network, heard = build()
+    scheduler, network, received = build()
     join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
     cancel = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
-    sieve = Sieve(DatagramKind.JOIN, ONE, None, 1.0)
-    network.add_sieve(sieve)
+    loss_filter = LossFilter(DatagramKind.JOIN, ONE, None, 1.0)
+    network.add_loss_filter(loss_filter)
     for source, target in ((ONE, TWO), (ONE, THREE), (TWO, ONE)):
         network.send(source, target, join)
         network.send(source, target, cancel)
     scheduler.run_until(100 * MS)
-    assert sorted((int(node), kind_of(data)) for _, node, data in heard) == [
+    assert sorted((int(node), kind_of(data)) for _, node, data in received) == [
         (1, DatagramKind.JOIN), (1, DatagramKind.CANCEL), (2, DatagramKind.CANCEL),
         (3, DatagramKind.CANCEL),
     ]  # fmt: skip
-    network.remove_sieve(sieve)
+    network.remove_loss_filter(loss_filter)
     network.send(ONE, TWO, join)
     scheduler.run_until(200 * MS)
-    assert kind_of(heard[-1][2]) is DatagramKind.JOIN
+    assert kind_of(received[-1][2]) is DatagramKind.JOIN
 
 
 def test_link_override_affects_only_that_link() -> None:
-    scheduler, network, heard = build(delay_min_ns=1_000, delay_mean_ns=0)
+    scheduler, network, received = build(delay_min_ns=1_000, delay_mean_ns=0)
     network.change_link((ONE, TWO), delay_min_ns=SECOND)
     for pair in ((ONE, TWO), (TWO, ONE)):
         network.send(*pair, b"\1")
     scheduler.run_until(2 * SECOND)
-    assert [(time, node) for time, node, _ in heard] == [(1_000, ONE), (SECOND, TWO)]
+    assert [(time, node) for time, node, _ in received] == [(1_000, ONE), (SECOND, TWO)]
     network.change_link((ONE, TWO))
     network.send(ONE, TWO, b"\1")
     scheduler.run_until(3 * SECOND)
-    assert heard[-1][0] == 2 * SECOND + 1_000
+    assert received[-1][0] == 2 * SECOND + 1_000
 
 
 def test_corrupt_option_flips_bits_or_truncates() -> None:
-    scheduler, network, heard = build(corrupt=1.0)
+    scheduler, network, received = build(corrupt=1.0)
     sent = bytes(range(200))
     for _ in range(200):
         network.send(ONE, TWO, sent)
     scheduler.run_until(SECOND)
-    assert any(len(data) < 200 for _, _, data in heard)
-    assert any(len(data) == 200 and data != sent for _, _, data in heard)
-    assert all(len(data) <= 200 for _, _, data in heard)
+    assert any(len(data) < 200 for _, _, data in received)
+    assert any(len(data) == 200 and data != sent for _, _, data in received)
+    assert all(len(data) <= 200 for _, _, data in received)
 
 
 def test_capture_keeps_most_recent_datagrams() -> None:

@@ -5,7 +5,7 @@ import pytest
 from unisono._base.ids import NO_RING
 from unisono._engine.totem.wire import srp
 from unisono.testing._simulator.datagram_crafting import alter
-from unisono.testing._simulator.script import VERBS, Script, ScriptError
+from unisono.testing._simulator.script import COMMANDS, Script, ScriptError
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def services(*more: str) -> Script:
 
 
 def test_every_command_documents_its_usage() -> None:
-    assert all(f"Usage: `{name}" in (handler.__doc__ or "") for name, handler in VERBS.items())
+    assert all(f"Usage: `{name}" in (handler.__doc__ or "") for name, handler in COMMANDS.items())
 
 
 def test_second_nodes_command_resets_state(script: Script) -> None:
@@ -137,7 +137,7 @@ def test_unknown_service_message_is_logged_by_all_nodes() -> None:
 def test_compat_option_disables_all_unisono_mode() -> None:
     script = Script()
     script.run(["nodes 1 2 services compat formed"])
-    groups = [machine.group.status() for machine in script.env.cluster.nodes.values()]  # type: ignore[attr-defined]  # The services are a ServiceManager.
+    groups = [host.services.status() for host in script.env.cluster.nodes.values()]  # type: ignore[attr-defined]  # The services are a ServiceManager.
     assert not any(status["all_unisono"] for status in groups)
 
 

@@ -17,45 +17,45 @@ from unisono.testing._simulator.secure_node import Keys
 from unisono.testing._simulator.secure_options import SecureOptions
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
-CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
+QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 PLAIN = SecureOptions()
 
 
-def cluster(
+def create_cluster(
     secure_options: SecureOptions = PLAIN, *more: Checker, token_ms: int = 300
 ) -> SecureCluster:
     return SecureCluster(
         (ONE, TWO, THREE),
         seed="test",
         settings=ring_settings(token_ms),
-        options=CALM,
+        options=QUIET_NETWORK,
         checkers=[*ring_checkers(), *secure_checkers(), *more],
         secure_options=secure_options,
     )
 
 
-def formed(secure_options: SecureOptions = PLAIN, token_ms: int = 300) -> SecureCluster:
-    made = cluster(secure_options, token_ms=token_ms)
-    for node in made.nodes:
-        made.start(node)
-    assert made.run_until_together(made.now + 5 * SECOND)
-    return made
+def formed_cluster(secure_options: SecureOptions = PLAIN, token_ms: int = 300) -> SecureCluster:
+    cluster = create_cluster(secure_options, token_ms=token_ms)
+    for node in cluster.nodes:
+        cluster.start(node)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    return cluster
 
 
-def views(made: SecureCluster) -> int:
-    return made.trace.counts["Installed"]
+def views(cluster: SecureCluster) -> int:
+    return cluster.trace.counts["Installed"]
 
 
-def log_events(made: SecureCluster, event: LogEvent) -> int:
-    return made.world.log_events.get(event, 0)
+def log_events(cluster: SecureCluster, event: LogEvent) -> int:
+    return cluster.world.log_events.get(event, 0)
 
 
-def dropped(made: SecureCluster, reason: str) -> int:
+def dropped(cluster: SecureCluster, reason: str) -> int:
     """Return the total number of packets that the nodes dropped for `reason`."""
     total = 0
-    for node in made.nodes.values():
-        assert node.machine is not None
-        status: Any = node.machine.status(node.world.scheduler.now)
+    for node in cluster.nodes.values():
+        assert node.transport is not None
+        status: Any = node.transport.status(node.world.scheduler.now)
         total += status["dropped"].get(reason, 0)
         total += sum(peer["frames"].get(reason, 0) for peer in status["peers"])
     return total
@@ -67,129 +67,129 @@ def dropped(made: SecureCluster, reason: str) -> int:
 @pytest.mark.parametrize("links", [1, 3])
 @pytest.mark.parametrize("mode", ["passive", "active", "rr"])
 def test_ring_forms_and_delivers_in_every_link_mode(links: int, mode: str) -> None:
-    made = formed(SecureOptions(links=links, link_mode=mode, has_node_keys=links == 3))
-    made.send(ONE, 5_000, safe=True)
-    assert made.run_until_settled(made.now + 5 * SECOND)
-    made.conclude()
-    assert made.trace.counts["Delivered"] >= 3
+    cluster = formed_cluster(SecureOptions(links=links, link_mode=mode, has_node_keys=links == 3))
+    cluster.send(ONE, 5_000, safe=True)
+    assert cluster.run_until_settled(cluster.now + 5 * SECOND)
+    cluster.conclude()
+    assert cluster.trace.counts["Delivered"] >= 3
 
 
 def test_large_frames_are_fragmented_by_the_transport() -> None:
-    made = cluster()
-    made.settings = replace(made.settings, net_mtu_bytes=60_000)
+    cluster = create_cluster()
+    cluster.settings = replace(cluster.settings, net_mtu_bytes=60_000)
     sizes: list[int] = []
-    made.fabric.listeners.append(lambda _s, _t, _link, packet: sizes.append(len(packet)))
-    for node in made.nodes.values():
-        node.settings = made.settings
-        made.start(node.node)
-    assert made.run_until_together(made.now + 5 * SECOND)
-    before = made.datagrams_sent
-    made.send(ONE, 50_000, safe=False)
-    assert made.run_until_settled(made.now + SECOND)
+    cluster.fabric.listeners.append(lambda _s, _t, _link, packet: sizes.append(len(packet)))
+    for node in cluster.nodes.values():
+        node.settings = cluster.settings
+        cluster.start(node.node)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    before = cluster.datagrams_sent
+    cluster.send(ONE, 50_000, safe=False)
+    assert cluster.run_until_settled(cluster.now + SECOND)
     assert max(sizes) <= 1_472
-    assert made.datagrams_sent - before < 50, "one frame, not fifty"
+    assert cluster.datagrams_sent - before < 50, "one frame, not fifty"
 
 
 def test_closed_port_reveals_dead_daemon_before_token_timeout() -> None:
-    made = formed(token_ms=3_000)
-    made.send(ONE, 100, safe=False)
-    made.run_until(made.now + 100 * MS)
-    before, died = views(made), made.now
-    made.kill(TWO)
-    made.send(ONE, 100, safe=False)
-    while views(made) == before:
-        made.run_until(made.now + MS)
-    assert made.now - died < 300 * MS
-    assert log_events(made, LogEvent.MEMBER_SILENT) >= 1
+    cluster = formed_cluster(token_ms=3_000)
+    cluster.send(ONE, 100, safe=False)
+    cluster.run_until(cluster.now + 100 * MS)
+    before, died = views(cluster), cluster.now
+    cluster.kill(TWO)
+    cluster.send(ONE, 100, safe=False)
+    while views(cluster) == before:
+        cluster.run_until(cluster.now + MS)
+    assert cluster.now - died < 300 * MS
+    assert log_events(cluster, LogEvent.MEMBER_SILENT) >= 1
 
 
 def test_dead_host_is_not_detected_early() -> None:
-    made = formed(SecureOptions(hints=0.0), token_ms=1_000)
-    made.kill(TWO)
-    before = views(made)
-    made.run_until(made.now + 500 * MS)
-    assert views(made) == before
+    cluster = formed_cluster(SecureOptions(hints=0.0), token_ms=1_000)
+    cluster.kill(TWO)
+    before = views(cluster)
+    cluster.run_until(cluster.now + 500 * MS)
+    assert views(cluster) == before
 
 
 def test_forged_port_unreachable_causes_no_view_change() -> None:
-    made = formed()
-    before = views(made)
+    cluster = formed_cluster()
+    before = views(cluster)
     for _ in range(50):
-        made.hint(ONE, TWO, 0)
-        made.run_until(made.now + 20 * MS)
-    assert views(made) == before
-    assert log_events(made, LogEvent.PEER_GONE) == 0
+        cluster.forge_unreachable(ONE, TWO, 0)
+        cluster.run_until(cluster.now + 20 * MS)
+    assert views(cluster) == before
+    assert log_events(cluster, LogEvent.PEER_GONE) == 0
 
 
 def test_newcomer_joins_only_after_handshakes_with_all_members() -> None:
     """An attacker blocks handshakes between nodes 2 and 3, while node 1 can reach both."""
-    made = cluster(PLAIN, ViewStability(), token_ms=1_000)
+    cluster = create_cluster(PLAIN, ViewStability(), token_ms=1_000)
     for node in (ONE, THREE):
-        made.start(node)
-    made.run_until(made.now + 5 * SECOND)
+        cluster.start(node)
+    cluster.run_until(cluster.now + 5 * SECOND)
     for ends in ((TWO, THREE), (THREE, TWO)):
-        made.sieve("hello", *ends, 1.0)
-    before = views(made)
-    made.start(TWO)
-    made.run_until(made.now + 2 * SECOND)
-    assert views(made) - before == 2, "it is alone, and the others do not notice"
+        cluster.add_loss_filter("hello", *ends, 1.0)
+    before = views(cluster)
+    cluster.start(TWO)
+    cluster.run_until(cluster.now + 2 * SECOND)
+    assert views(cluster) - before == 2, "it is alone, and the others do not notice"
     for ends in ((TWO, THREE), (THREE, TWO)):
-        made.unsieve("hello", *ends, 1.0)
-    assert made.run_until_together(made.now + 2 * SECOND)
-    assert views(made) - before == 8, "one change for all three: transitional and regular"
-    made.conclude()
+        cluster.remove_loss_filter("hello", *ends, 1.0)
+    assert cluster.run_until_converged(cluster.now + 2 * SECOND)
+    assert views(cluster) - before == 8, "one change for all three: transitional and regular"
+    cluster.conclude()
 
 
 def test_node_with_wrong_key_is_isolated_until_rekeyed() -> None:
-    made = cluster()
-    made.rekey(THREE, 9, 0, 0, False)
-    for node in made.nodes:
-        made.start(node)
-    made.run_until(3 * SECOND)
-    assert dropped(made, "other_key") > 0
-    assert log_events(made, LogEvent.INVALID_DIGEST) >= 2
-    assert not made.liveness.settled
-    made.rekey(THREE, 1, 0, 0, True)
-    assert made.run_until_together(made.now + made.recovery_bound(CALM))
-    made.conclude()
+    cluster = create_cluster()
+    cluster.rekey(THREE, 9, 0, 0, False)
+    for node in cluster.nodes:
+        cluster.start(node)
+    cluster.run_until(3 * SECOND)
+    assert dropped(cluster, "other_key") > 0
+    assert log_events(cluster, LogEvent.INVALID_DIGEST) >= 2
+    assert not cluster.liveness.settled
+    cluster.rekey(THREE, 1, 0, 0, True)
+    assert cluster.run_until_converged(cluster.now + cluster.recovery_bound(QUIET_NETWORK))
+    cluster.conclude()
 
 
 def test_key_rotation_causes_no_view_change() -> None:
-    made = formed()
-    before = views(made)
+    cluster = formed_cluster()
+    before = views(cluster)
     for keys in ((1, 2, 0), (2, 0, 1), (2, 0, 0)):
-        for node in made.nodes:
-            made.rekey(node, *keys, True)
-            made.run_until(made.now + 300 * MS)
-    assert views(made) == before
-    made.kill(THREE)
-    made.start(THREE)
-    assert made.nodes[THREE].keys == Keys(2, 0, 0)
-    assert made.run_until_together(made.now + made.recovery_bound(CALM))
-    made.conclude()
+        for node in cluster.nodes:
+            cluster.rekey(node, *keys, True)
+            cluster.run_until(cluster.now + 300 * MS)
+    assert views(cluster) == before
+    cluster.kill(THREE)
+    cluster.start(THREE)
+    assert cluster.nodes[THREE].keys == Keys(2, 0, 0)
+    assert cluster.run_until_converged(cluster.now + cluster.recovery_bound(QUIET_NETWORK))
+    cluster.conclude()
 
 
 @pytest.mark.parametrize("noticed", [True, False])
 def test_rolled_back_node_recovers_without_nonce_reuse(
     noticed: bool,
 ) -> None:
-    made = formed()
-    made.snapshot(TWO)
+    cluster = formed_cluster()
+    cluster.snapshot(TWO)
     for _ in range(20):
-        made.send(TWO, 1_000, safe=False)
-    made.run_until(made.now + SECOND)
-    made.roll_back(TWO, noticed)
+        cluster.send(TWO, 1_000, safe=False)
+    cluster.run_until(cluster.now + SECOND)
+    cluster.roll_back(TWO, noticed)
     for _ in range(20):
-        made.send(TWO, 1_000, safe=False)
-    deadline = made.calm(CALM)
-    assert made.run_until_settled(deadline)
-    made.conclude()
+        cluster.send(TWO, 1_000, safe=False)
+    deadline = cluster.clear_faults(QUIET_NETWORK)
+    assert cluster.run_until_settled(deadline)
+    cluster.conclude()
 
 
 def test_queued_packets_are_read_in_batches() -> None:
-    made = formed()
+    cluster = formed_cluster()
     batches: list[int] = []
-    secure: Any = made.nodes[TWO].machine
+    secure: Any = cluster.nodes[TWO].transport
 
     class Counting:
         def __getattr__(self, name: str) -> Any:
@@ -199,98 +199,100 @@ def test_queued_packets_are_read_in_batches() -> None:
             batches.append(len(batch))
             secure.receive(batch, *rest)
 
-    made.nodes[TWO].machine = Counting()  # type: ignore[assignment]  # A proxy that counts batches.
-    made.pause(TWO)
+    cluster.nodes[TWO].transport = Counting()  # type: ignore[assignment]  # A proxy that counts batches.
+    cluster.pause(TWO)
     for _ in range(20):
-        made.send(ONE, 1_300, safe=False)
-    made.run_until(made.now + 50 * MS)
+        cluster.send(ONE, 1_300, safe=False)
+    cluster.run_until(cluster.now + 50 * MS)
     assert not batches
-    made.resume(TWO)
+    cluster.resume(TWO)
     assert max(batches) > 1
 
 
 # -- the attacker ---------------------------------------------------------------------------------
 
 
-def busy(made: SecureCluster, times: int = 10) -> None:
+def busy(cluster: SecureCluster, times: int = 10) -> None:
     for _ in range(times):
-        made.send(ONE, 3_000, safe=False)
-        made.run_until(made.now + 10 * MS)
+        cluster.send(ONE, 3_000, safe=False)
+        cluster.run_until(cluster.now + 10 * MS)
 
 
 def test_replayed_packets_are_counted_and_cause_no_view_change() -> None:
-    made = formed()
-    made.eavesdrop()
-    busy(made)
-    before = views(made)
-    for way in range(4):
-        for target in made.nodes:
-            made.replay(target, 0, 300, way)
-        busy(made, 3)
-    assert views(made) == before
-    assert dropped(made, "replayed") > 100
-    made.conclude()
+    cluster = formed_cluster()
+    cluster.eavesdrop()
+    busy(cluster)
+    before = views(cluster)
+    for spoofing in range(4):
+        for target in cluster.nodes:
+            cluster.replay(target, 0, 300, spoofing)
+        busy(cluster, 3)
+    assert views(cluster) == before
+    assert dropped(cluster, "replayed") > 100
+    cluster.conclude()
 
 
 def test_restarted_node_rejects_replayed_frames() -> None:
-    made = formed()
-    made.eavesdrop()
-    busy(made)
-    made.kill(TWO)
-    made.start(TWO)
-    made.replay(TWO, 0, 500, 0, "group")
-    assert made.run_until_together(made.now + made.recovery_bound(CALM))
-    made.conclude()
+    cluster = formed_cluster()
+    cluster.eavesdrop()
+    busy(cluster)
+    cluster.kill(TWO)
+    cluster.start(TWO)
+    cluster.replay(TWO, 0, 500, 0, "group")
+    assert cluster.run_until_converged(cluster.now + cluster.recovery_bound(QUIET_NETWORK))
+    cluster.conclude()
 
 
-@pytest.mark.parametrize("how", ["noise", "magic", "flip", "cut", "piece", "claim", "handshake"])
-def test_forged_packets_cause_no_view_change(how: str) -> None:
-    made = formed()
-    made.eavesdrop()
-    busy(made, 3)
-    before = views(made)
-    for target in made.nodes:
-        made.forge_packets(target, how, 0, 100)
-    busy(made, 3)
-    assert made.attacker.sent >= 300
-    assert views(made) == before
+@pytest.mark.parametrize(
+    "technique", ["noise", "magic", "flip", "cut", "piece", "claim", "handshake"]
+)
+def test_forged_packets_cause_no_view_change(technique: str) -> None:
+    cluster = formed_cluster()
+    cluster.eavesdrop()
+    busy(cluster, 3)
+    before = views(cluster)
+    for target in cluster.nodes:
+        cluster.forge_packets(target, technique, 0, 100)
+    busy(cluster, 3)
+    assert cluster.attacker.sent >= 300
+    assert views(cluster) == before
 
 
 def test_redirected_frames_are_rejected() -> None:
-    made = cluster()
-    made.redirect(1.0)
-    for node in made.nodes:
-        made.start(node)
-    assert made.run_until_together(made.now + 5 * SECOND)
-    busy(made)
-    made.conclude()
-    assert made.attacker.sent > 100
+    cluster = create_cluster()
+    cluster.redirect(1.0)
+    for node in cluster.nodes:
+        cluster.start(node)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    busy(cluster)
+    cluster.conclude()
+    assert cluster.attacker.sent > 100
 
 
 def test_forged_fragments_trigger_per_fragment_encryption() -> None:
-    made = cluster()
-    for node in made.nodes.values():
+    cluster = create_cluster()
+    for node in cluster.nodes.values():
         node.settings = replace(node.settings, net_mtu_bytes=9_000)
-        made.start(node.node)
-    assert made.run_until_together(made.now + 5 * SECOND)
-    before = views(made)
-    made.spoil(1.0)
+        cluster.start(node.node)
+    assert cluster.run_until_converged(cluster.now + 5 * SECOND)
+    before = views(cluster)
+    cluster.spoil(1.0)
     for _ in range(30):
-        made.send(ONE, 8_000, safe=False)
-        made.run_until(made.now + 20 * MS)
-    assert log_events(made, LogEvent.FRAMES_SPOILED) >= 1
-    assert views(made) == before
-    assert made.run_until_settled(made.now + 2 * SECOND)
+        cluster.send(ONE, 8_000, safe=False)
+        cluster.run_until(cluster.now + 20 * MS)
+    assert log_events(cluster, LogEvent.FRAMES_SPOILED) >= 1
+    assert views(cluster) == before
+    assert cluster.run_until_settled(cluster.now + 2 * SECOND)
 
 
 def test_hello_flood_triggers_cookies_and_does_not_block_joins() -> None:
-    made = cluster()
-    made.eavesdrop()
+    cluster = create_cluster()
+    cluster.eavesdrop()
     for node in (ONE, TWO):
-        made.start(node)
-    made.run_until(SECOND)
-    made.flood(ONE, 1_500, MS)
-    made.run_until(made.now + 300 * MS)
-    made.start(THREE)
-    assert made.run_until_together(made.now + 1_400 * MS)
-    assert dropped(made, "cookies_sent") > 0
+        cluster.start(node)
+    cluster.run_until(SECOND)
+    cluster.flood(ONE, 1_500, MS)
+    cluster.run_until(cluster.now + 300 * MS)
+    cluster.start(THREE)
+    assert cluster.run_until_converged(cluster.now + 1_400 * MS)
+    assert dropped(cluster, "cookies_sent") > 0

@@ -15,8 +15,8 @@ from unisono.testing._simulator.attacks import ATTACKS, is_harmless
 from unisono.testing._simulator.fabric import Fabric, packet_type
 from unisono.testing._simulator.fault import Fault, FaultWindow
 from unisono.testing._simulator.fault_profiles import FaultProfileError
+from unisono.testing._simulator.html_report import Recorder
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.picture import Recorder
 from unisono.testing._simulator.plan import SECURE, Plan, Request, draw_plan
 from unisono.testing._simulator.recording_cipher import RecordingCipher
 from unisono.testing._simulator.run import run_plan, run_seed
@@ -24,7 +24,7 @@ from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.secure_options import SecureOptions, SimulatedKeys
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
-CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
+QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 
 
 # -- the fabric -----------------------------------------------------------------------------------
@@ -32,46 +32,46 @@ CALM = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)
 
 def fabric(links: int = 2) -> tuple[Fabric, Scheduler, list[tuple[NodeId, int, bytes]]]:
     scheduler = Scheduler()
-    made = Fabric(scheduler, "test", CALM, links)
-    came: list[tuple[NodeId, int, bytes]] = []
+    subject = Fabric(scheduler, "test", QUIET_NETWORK, links)
+    arrived: list[tuple[NodeId, int, bytes]] = []
     for node in (ONE, TWO):
-        made.attach(node, lambda packet, source, link: came.append((source, link, packet)))
-    return made, scheduler, came
+        subject.attach(node, lambda packet, source, link: arrived.append((source, link, packet)))
+    return subject, scheduler, arrived
 
 
 def test_cutting_one_link_leaves_the_others_open() -> None:
-    made, scheduler, came = fabric()
-    made.planes[0].cut([(ONE, TWO)])
-    made.send(ONE, TWO, 0, b"lost")
-    made.send(ONE, TWO, 1, b"heard")
-    made.send(TWO, ONE, 0, b"the other way")
+    subject, scheduler, arrived = fabric()
+    subject.planes[0].cut([(ONE, TWO)])
+    subject.send(ONE, TWO, 0, b"lost")
+    subject.send(ONE, TWO, 1, b"heard")
+    subject.send(TWO, ONE, 0, b"the other way")
     scheduler.run_until(SECOND)
-    assert sorted(came) == [(ONE, 1, b"heard"), (TWO, 0, b"the other way")]
-    assert (made.is_open(ONE, TWO, 0), made.is_open(ONE, TWO, 1)) == (False, True)
+    assert sorted(arrived) == [(ONE, 1, b"heard"), (TWO, 0, b"the other way")]
+    assert (subject.is_open(ONE, TWO, 0), subject.is_open(ONE, TWO, 1)) == (False, True)
 
 
 def test_partition_affects_every_link() -> None:
-    made, scheduler, came = fabric()
-    made.partition([[ONE], [TWO]])
+    subject, scheduler, arrived = fabric()
+    subject.partition([[ONE], [TWO]])
     for link in (0, 1):
-        made.send(ONE, TWO, link, b"lost")
-    made.join(made.links_between([[ONE], [TWO]]))
-    made.send(ONE, TWO, 1, b"heard")
+        subject.send(ONE, TWO, link, b"lost")
+    subject.join(subject.links_between([[ONE], [TWO]]))
+    subject.send(ONE, TWO, 1, b"heard")
     scheduler.run_until(SECOND)
-    assert came == [(ONE, 1, b"heard")]
+    assert arrived == [(ONE, 1, b"heard")]
 
 
 def test_packet_above_path_mtu_is_dropped_silently() -> None:
-    made, scheduler, came = fabric()
-    heard: list[int] = []
-    made.listeners.append(lambda _source, _target, _link, packet: heard.append(len(packet)))
-    made.max_payload[1] = 1_200
+    subject, scheduler, arrived = fabric()
+    received: list[int] = []
+    subject.listeners.append(lambda _source, _target, _link, packet: received.append(len(packet)))
+    subject.max_payload[1] = 1_200
     for size in (1_200, 1_201):
-        made.send(ONE, TWO, 1, bytes(size))
+        subject.send(ONE, TWO, 1, bytes(size))
     scheduler.run_until(SECOND)
-    assert [len(packet) for _, _, packet in came] == [1_200]
-    assert heard == [1_200, 1_201]
-    assert made.too_large == 1
+    assert [len(packet) for _, _, packet in arrived] == [1_200]
+    assert received == [1_200, 1_201]
+    assert subject.too_large == 1
 
 
 def test_packet_type_is_none_without_valid_header() -> None:
@@ -98,41 +98,41 @@ def test_keys_are_derived_from_the_seed() -> None:
 
 
 def recording() -> tuple[RecordingCipher, list[Any]]:
-    book = trace.Trace()
+    event_trace = trace.Trace()
     facts: list[Any] = []
     for kind in (trace.Secret, trace.Sealed):
-        book.listen(kind, facts.append)
-    who = trace.Process(ONE, 1)
-    return RecordingCipher(who, book, lambda: 7, Random(1), CIPHERS["aes256"]), facts
+        event_trace.listen(kind, facts.append)
+    process = trace.Process(ONE, 1)
+    return RecordingCipher(process, event_trace, lambda: 7, Random(1), CIPHERS["aes256"]), facts
 
 
 def test_recording_cipher_reports_key_and_nonce() -> None:
-    made, facts = recording()
-    key = made.entropy(32)
-    assert made.entropy(12) != key[:12]
-    made.cipher(key).encrypt(bytes(12), b"text", b"")
+    subject, facts = recording()
+    key = subject.entropy(32)
+    assert subject.entropy(12) != key[:12]
+    subject.cipher(key).encrypt(bytes(12), b"text", b"")
     assert [type(fact).__name__ for fact in facts] == ["Secret", "Secret", "Sealed"]
     assert facts[-1] == (7, trace.Process(ONE, 1), key, bytes(12))
 
 
 def test_identical_plaintexts_are_attributed_to_distinct_nonces() -> None:
-    made, _ = recording()
-    aead = made.cipher(bytes(32))
+    subject, _ = recording()
+    aead = subject.cipher(bytes(32))
     nonces = [bytes(11) + bytes((number,)) for number in range(2)]
     for nonce in nonces:
         aead.decrypt(nonce, aead.encrypt(nonce, b"join", b""), b"")
-    named = [made.seal_of(b"join") for _ in range(3)]
-    assert named[:2] == [bytes(32) + nonce for nonce in nonces]
-    assert named[2] == named[0], "the third must be one that was named before"
-    made.forget()
-    assert made.seal_of(b"join") == named[0]
-    assert made.seal_of(b"other") == b""
+    options = [subject.seal_of(b"join") for _ in range(3)]
+    assert options[:2] == [bytes(32) + nonce for nonce in nonces]
+    assert options[2] == options[0], "the third must be one that was named before"
+    subject.forget()
+    assert subject.seal_of(b"join") == options[0]
+    assert subject.seal_of(b"other") == b""
 
 
 def test_entropy_stream_is_not_copied_with_a_snapshot() -> None:
-    made, _ = recording()
-    copied = deepcopy([made.entropy])
-    assert copied[0](8) != made.entropy(8)
+    subject, _ = recording()
+    copied = deepcopy([subject.entropy])
+    assert copied[0](8) != subject.entropy(8)
 
 
 # -- plans -----------------------------------------------------------------------------------------
@@ -168,18 +168,20 @@ def test_secure_plans_cover_links_modes_ciphers_and_frame_sizes() -> None:
 
 
 def test_is_harmless_classifies_attacks() -> None:
-    window = FaultWindow((ONE, TWO, THREE), 10 * SECOND, 300 * MS, 360 * MS, CALM)
+    window = FaultWindow((ONE, TWO, THREE), 10 * SECOND, 300 * MS, 360 * MS, QUIET_NETWORK)
     harmless = {
         name
-        for name, maker in ATTACKS.items()
-        if all(is_harmless(each) for seed in range(20) for each in maker(Random(seed), window, 0))
+        for name, generator in ATTACKS.items()
+        if all(
+            is_harmless(each) for seed in range(20) for each in generator(Random(seed), window, 0)
+        )
     }
     assert harmless == {
         "handshake_sieve", "drought", "rotation", "replay", "late_replay", "forgery", "redirect",
         "spoil", "flood", "hints",
     }  # fmt: skip
-    assert is_harmless(Fault(0, "sieve", ("hello", 0, 0, 1.0)))
-    assert not is_harmless(Fault(0, "sieve", ("group", 0, 0, 1.0)))
+    assert is_harmless(Fault(0, "add_loss_filter", ("hello", 0, 0, 1.0)))
+    assert not is_harmless(Fault(0, "add_loss_filter", ("group", 0, 0, 1.0)))
 
 
 @pytest.mark.long
@@ -196,15 +198,15 @@ def test_harmless_attacks_do_not_change_the_view_sequence() -> None:
 
 def views_of(plan: Plan) -> dict[trace.Process, list[tuple[NodeId, ...]]]:
     """Run the plan and return the members of each process's regular views."""
-    told: dict[trace.Process, list[tuple[NodeId, ...]]] = {}
+    output: dict[trace.Process, list[tuple[NodeId, ...]]] = {}
 
     def watch(record: trace.Record) -> None:
         if isinstance(record, trace.Installed) and record.regular:
-            told.setdefault(record.who, []).append(record.members)
+            output.setdefault(record.process, []).append(record.members)
 
     outcome = run_plan(plan, watch)
     assert outcome.ok, outcome.text
-    return told
+    return output
 
 
 def test_recorder_sees_ring_datagrams_on_secure_stack() -> None:

@@ -14,17 +14,17 @@ from unisono.testing._simulator import shrink as shrinking
 from unisono.testing._simulator.fault import Fault
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.plan import Plan, draw_plan
-from unisono.testing._simulator.plan_words import (
+from unisono.testing._simulator.plan_text import (
     PlanError,
     read_plan,
-    run_words,
+    run_plan_text,
     write_plan,
     write_scenario,
 )
 from unisono.testing._simulator.run import Outcome, Request, run_plan
 from unisono.testing._simulator.script import ScriptError, run_script
 from unisono.testing._simulator.shrink import describe, failure_of, shrink
-from unisono.testing._simulator.shrink_moves import nearer_in_time, smaller_messages, without_node
+from unisono.testing._simulator.shrink_moves import compress_time, smaller_messages, without_node
 from unisono.testing._simulator.workload import ClientAction, Message
 
 SEEDS_MAX = 60
@@ -52,7 +52,7 @@ def fault(time: int, verb: str, *arguments: object, pair: int = 0) -> Fault:
 
 
 @pytest.fixture
-def swallows_packets(monkeypatch: pytest.MonkeyPatch) -> None:
+def drops_packets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Inject a bug that prevents every third packet from being delivered."""
     deliver = Delivery._open
 
@@ -77,22 +77,22 @@ def first_failure() -> tuple[Plan, Outcome]:
     pytest.fail("no seed fails with a bug planted")
 
 
-@pytest.mark.usefixtures("swallows_packets")
+@pytest.mark.usefixtures("drops_packets")
 @pytest.mark.long
 def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     plan, outcome = first_failure()
-    told: list[str] = []
+    output: list[str] = []
     # The clock ticks once per check, which limits the search to 500 runs.
-    small = shrink(plan, outcome.name, seconds=500, progress=told.append, clock=count().__next__)
-    again = run_plan(small)
+    shrunk = shrink(plan, outcome.name, seconds=500, progress=output.append, clock=count().__next__)
+    again = run_plan(shrunk)
     assert again.name == outcome.name
-    assert len(small.nodes) < len(plan.nodes)
-    assert len(small.faults) * 2 <= len(plan.faults)
-    assert len(small.messages) * 4 <= len(plan.messages)
-    assert small.length_ns <= plan.length_ns
-    assert told[-1].endswith(describe(small))
+    assert len(shrunk.nodes) < len(plan.nodes)
+    assert len(shrunk.faults) * 2 <= len(plan.faults)
+    assert len(shrunk.messages) * 4 <= len(plan.messages)
+    assert shrunk.length_ns <= plan.length_ns
+    assert output[-1].endswith(describe(shrunk))
 
-    text = write_scenario(small, again, origin=f"--seed {plan.seed} --stack ring")
+    text = write_scenario(shrunk, again, origin=f"--seed {plan.seed} --stack ring")
     assert text.startswith(f"# Shrunk from --seed {plan.seed} --stack ring. Result: ")
     assert run_script(text) == text
     assert f"\nverdict: {again.text}\n" in text
@@ -112,10 +112,10 @@ def test_generated_scenario_passes_once_the_bug_is_fixed() -> None:
         broken = run_plan(plan)
         text = write_scenario(plan, broken)
     assert "Result: liveness" in text
-    mended = run_script(text)
-    assert mended != text
-    assert mended.endswith("\nverdict: ok\n")
-    assert "deliver from=1 m1[50]" in mended
+    fixed = run_script(text)
+    assert fixed != text
+    assert fixed.endswith("\nverdict: ok\n")
+    assert "deliver from=1 m1[50]" in fixed
 
 
 @pytest.mark.parametrize("stack", ["ring", "services", "secure"])
@@ -134,9 +134,9 @@ def test_plan_output_includes_client_deliveries() -> None:
             ClientAction(120 * MS, ONE, "send", 0, b"red", True, (7,), False),
         ),
     )
-    told = run_words(write_plan(plan)).splitlines()
-    assert "c1.1000,c2.1000: gets m1[7] from c1.1000" in told
-    assert told[-1] == "verdict: ok"
+    output = run_plan_text(write_plan(plan)).splitlines()
+    assert "c1.1000,c2.1000: gets m1[7] from c1.1000" in output
+    assert output[-1] == "verdict: ok"
 
 
 @in_one_test(
@@ -180,7 +180,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Plan]]:
     def run(plan: Plan) -> Outcome:
         seen.append(plan)
         sizes = {message.size for message in plan.messages}
-        verbs = {each.verb for each in plan.faults}
+        verbs = {item.verb for item in plan.faults}
         fails = {13, 31} <= sizes and "kill" in verbs
         return replace(outcome, name="bad" if fails else "", simulated_ns=plan.length_ns)
 
@@ -205,20 +205,20 @@ LARGE = small_plan(
 def test_shrink_keeps_only_relevant_events_and_their_pairs(
     runs: list[Plan],
 ) -> None:
-    small = shrink(LARGE, "bad")
-    assert sorted(message.size for message in small.messages) == [13, 31]
-    assert [each.pair for each in small.faults] == [4, 4]
-    assert small.nodes == (ONE,)
-    assert small.length_ns < 10 * MS
-    assert not any(message.safe for message in small.messages)
+    shrunk = shrink(LARGE, "bad")
+    assert sorted(message.size for message in shrunk.messages) == [13, 31]
+    assert [item.pair for item in shrunk.faults] == [4, 4]
+    assert shrunk.nodes == (ONE,)
+    assert shrunk.length_ns < 10 * MS
+    assert not any(message.safe for message in shrunk.messages)
     assert len(runs) < 400
 
 
 def test_shrink_returns_best_plan_at_time_limit(runs: list[Plan]) -> None:
     ticks = count()
-    small = shrink(LARGE, "bad", seconds=20, clock=lambda: float(next(ticks)))
+    shrunk = shrink(LARGE, "bad", seconds=20, clock=lambda: float(next(ticks)))
     assert len(runs) < 25
-    assert len(small.messages) >= 2
+    assert len(shrunk.messages) >= 2
 
 
 def test_failure_signature_includes_exception_type() -> None:
@@ -239,18 +239,18 @@ def test_without_node_removes_all_references_to_the_node() -> None:
         fault(4, "flap", 5 * MS, (THREE,), (ONE,)),
         fault(5, "clog", (ONE, TWO), (THREE, ONE)),
         fault(6, "cut_one_way", TWO, THREE),
-        fault(7, "sieve", "token", ONE, THREE, 0.5),
+        fault(7, "add_loss_filter", "token", ONE, THREE, 0.5),
         fault(8, "kill_within", ONE, 3),
         fault(9, "network", ("loss", 0.1)),
         fault(10, "configure", ONE, 500, (TWO, THREE)),
         fault(11, "set_network_of_pair", (ONE, THREE), ("loss", 0.3)),
     )
     messages = (Message(1, THREE, 5, False), Message(2, ONE, 5, False))
-    small = without_node(small_plan(faults=faults, messages=messages), THREE)
-    assert small.nodes == (ONE, TWO)
-    assert small.starts == ((0, ONE), (0, TWO))
-    assert small.messages == messages[1:]
-    assert [(each.time, each.arguments) for each in small.faults] == [
+    shrunk = without_node(small_plan(faults=faults, messages=messages), THREE)
+    assert shrunk.nodes == (ONE, TWO)
+    assert shrunk.starts == ((0, ONE), (0, TWO))
+    assert shrunk.messages == messages[1:]
+    assert [(item.time, item.arguments) for item in shrunk.faults] == [
         (2, ((ONE,), (TWO,))),
         (3, ((ONE, TWO),)),
         (4, (5 * MS, (ONE,))),
@@ -268,9 +268,9 @@ def test_compressing_time_preserves_order_and_short_gaps() -> None:
         messages=(Message(101, TWO, 5, False),),
         length_ns=1000,
     )
-    near = nearer_in_time(plan, 10)
+    near = compress_time(plan, 10)
     assert near.starts == ((0, ONE), (3, TWO))
-    assert [each.time for each in near.faults] == [13, 14]
+    assert [item.time for item in near.faults] == [13, 14]
     assert near.messages[0].time == 14
     assert near.length_ns == 24
 
@@ -278,8 +278,8 @@ def test_compressing_time_preserves_order_and_short_gaps() -> None:
 def test_each_message_transformation_changes_one_thing() -> None:
     action = ClientAction(1, ONE, "send", 0, b"red", True, (500, 4, 5_000), True)
     plan = small_plan(actions=(action,), messages=(Message(1, ONE, 400, True),))
-    made = [change(plan) for change in smaller_messages(plan)]
-    assert [(each.actions[0].sizes, each.actions[0].safe) for each in made] == [
+    variants = [change(plan) for change in smaller_messages(plan)]
+    assert [(item.actions[0].sizes, item.actions[0].safe) for item in variants] == [
         ((8, 4, 8), True),
         ((100, 4, 100), True),
         ((500, 4, 1_000), True),
@@ -288,5 +288,5 @@ def test_each_message_transformation_changes_one_thing() -> None:
         ((500, 4, 5_000), True),
         ((500, 4), True),
     ]
-    assert [each.messages[0].size for each in made[:3]] == [8, 100, 400]
-    assert not made[3].messages[0].safe
+    assert [item.messages[0].size for item in variants[:3]] == [8, 100, 400]
+    assert not variants[3].messages[0].safe

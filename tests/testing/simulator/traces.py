@@ -20,24 +20,26 @@ from unisono.testing._simulator.trace import (
 R1, R2, R3 = (Ring(NodeId(1), seq, 0) for seq in (4, 8, 12))
 
 
-def p(node: int, life: int = 1) -> Process:
-    return Process(NodeId(node), life)
+def p(node: int, incarnation: int = 1) -> Process:
+    return Process(NodeId(node), incarnation)
 
 
-def boot(node: int, life: int = 1, ring_seq: int = 1, kept: bool = True) -> Booted:
-    return Booted(0, p(node, life), ring_seq, kept)
+def boot(node: int, incarnation: int = 1, ring_seq: int = 1, kept: bool = True) -> Booted:
+    return Booted(0, p(node, incarnation), ring_seq, kept)
 
 
-def crash(node: int, life: int = 1) -> Crashed:
-    return Crashed(0, p(node, life), False)
+def crash(node: int, incarnation: int = 1) -> Crashed:
+    return Crashed(0, p(node, incarnation), False)
 
 
 def sent(node: int, key: int, *, safe: bool = False, sync: bool = False, time: int = 0) -> Sent:
     return Sent(time, p(node), key, safe, sync)
 
 
-def got(node: int, key: int, ring: Ring, seq: int, origin: int = 1, life: int = 1) -> Delivered:
-    return Delivered(0, p(node, life), NodeId(origin), key, ring, seq)
+def delivered(
+    node: int, key: int, ring: Ring, seq: int, origin: int = 1, incarnation: int = 1
+) -> Delivered:
+    return Delivered(0, p(node, incarnation), NodeId(origin), key, ring, seq)
 
 
 def view(
@@ -46,18 +48,21 @@ def view(
     members: Sequence[int],
     trans: Sequence[int],
     old: Sequence[int] = (),
-    life: int = 1,
+    incarnation: int = 1,
     time: int = 0,
 ) -> list[Record]:
     """Return a transitional view of `trans`, a subset of `old`, and the next regular view."""
-    return [leaving(node, ring, trans, old, life), entering(node, ring, members, trans, life, time)]
+    return [
+        leaving(node, ring, trans, old, incarnation),
+        entering(node, ring, members, trans, incarnation, time),
+    ]
 
 
 def leaving(
-    node: int, ring: Ring, trans: Sequence[int], old: Sequence[int], life: int = 1
+    node: int, ring: Ring, trans: Sequence[int], old: Sequence[int], incarnation: int = 1
 ) -> Installed:
     left = tuple(NodeId(n) for n in old if n not in trans)
-    return Installed(0, p(node, life), False, ring, tuple(map(NodeId, trans)), left, ())
+    return Installed(0, p(node, incarnation), False, ring, tuple(map(NodeId, trans)), left, ())
 
 
 def entering(
@@ -65,14 +70,16 @@ def entering(
     ring: Ring,
     members: Sequence[int],
     trans: Sequence[int],
-    life: int = 1,
+    incarnation: int = 1,
     time: int = 0,
 ) -> Installed:
     joined = tuple(NodeId(n) for n in members if n not in trans)
-    return Installed(time, p(node, life), True, ring, tuple(map(NodeId, members)), (), joined)
+    return Installed(
+        time, p(node, incarnation), True, ring, tuple(map(NodeId, members)), (), joined
+    )
 
 
-def judge(checker: Checker, records: Sequence[Record | Fact]) -> None:
+def run_checker(checker: Checker, records: Sequence[Record | Fact]) -> None:
     trace = Trace()
     checker.attach(trace)
     for record in records:

@@ -9,8 +9,8 @@ from tests.testing.simulator.traces import (
     R3,
     boot,
     crash,
+    delivered,
     entering,
-    got,
     leaving,
     p,
     sent,
@@ -32,21 +32,21 @@ from unisono.testing._simulator.checkers.ordering import (
 )
 from unisono.testing._simulator.checkers.quorum import SyncBarrier
 from unisono.testing._simulator.checkers.resources import BoundedMemory, Quiescence
-from unisono.testing._simulator.checkers.votes import OneQuorum, OneVerdict, Quorum
+from unisono.testing._simulator.checkers.votes import Quorum, QuorumAgreement, QuorumOverlap
 from unisono.testing._simulator.trace import (
     Fact,
-    Heard,
-    Idled,
+    IdleMeasured,
+    McastSent,
+    McastsReceived,
     MemoryMeasured,
-    Numbered,
+    QuorumEvaluated,
     Record,
     Ring,
-    RoundHeard,
+    RoundDelivered,
     RoundSent,
     Synced,
     TokenPassed,
-    Verdict,
-    Voted,
+    VotesDelivered,
 )
 
 ELSEWHERE = Ring(NodeId(2), 8, 0)
@@ -60,39 +60,46 @@ def token(
     return TokenPassed(0, p(node), ring, number, seq, aru, rtr, datagram)
 
 
-def numbered(node: int, seq: int, datagram: bytes = b"x", ring: Ring = R1) -> Numbered:
-    return Numbered(0, p(node), ring, seq, datagram)
+def mcast_sent(node: int, seq: int, datagram: bytes = b"x", ring: Ring = R1) -> McastSent:
+    return McastSent(0, p(node), ring, seq, datagram)
 
 
-def heard(node: int, *seqs: int) -> Heard:
-    return Heard(p(node), R1, list(seqs))
+def received(node: int, *seqs: int) -> McastsReceived:
+    return McastsReceived(p(node), R1, list(seqs))
 
 
-def begins(node: int) -> RoundSent:
+def round_sent(node: int) -> RoundSent:
     return RoundSent(0, p(node), R1)
 
 
-def hears(node: int, origin: int) -> RoundHeard:
-    return RoundHeard(0, p(node), R1, NodeId(origin))
+def round_delivered(node: int, origin: int) -> RoundDelivered:
+    return RoundDelivered(0, p(node), R1, NodeId(origin))
 
 
 def synced(node: int, *, all_unisono: bool = True) -> Synced:
     return Synced(0, p(node), all_unisono)
 
 
-def votes(node: int, *origins: int, expected: int = 3, waits: bool = False) -> list[Voted]:
-    return [Voted(0, p(node), NodeId(each), 1, expected, False, waits) for each in origins]
+def votes(
+    node: int, *origins: int, expected: int = 3, waits_for_all: bool = False
+) -> list[VotesDelivered]:
+    return [
+        VotesDelivered(0, p(node), NodeId(each), 1, expected, False, waits_for_all)
+        for each in origins
+    ]
 
 
-def verdict(node: int, quorate: bool, total: int, expected: int = 3, quorum: int = 2) -> Verdict:
-    return Verdict(0, p(node), quorate, total, expected, quorum)
+def verdict(
+    node: int, quorate: bool, total: int, expected: int = 3, quorum: int = 2
+) -> QuorumEvaluated:
+    return QuorumEvaluated(0, p(node), quorate, total, expected, quorum)
 
 
-def idled(datagrams: int, log_events: int = 0) -> Idled:
-    return Idled(1_010 * MS, 10 * MS, 2, datagrams, log_events, 100 * MS, 50 * MS, 200 * MS)
+def idled(datagrams: int, log_events: int = 0) -> IdleMeasured:
+    return IdleMeasured(1_010 * MS, 10 * MS, 2, datagrams, log_events, 100 * MS, 50 * MS, 200 * MS)
 
 
-def weighed(part: str, objects: int, payload: int = 0) -> MemoryMeasured:
+def measured(part: str, objects: int, payload: int = 0) -> MemoryMeasured:
     return MemoryMeasured(0, p(1), part, objects, payload, nodes=2, groups=0, clients=0)
 
 
@@ -103,7 +110,7 @@ SPLIT = [
 ]
 """A split after which node 1 is quorate on its own."""
 
-LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("alone before the first view", SelfInclusion(), [*view(1, R1, (1, 2), (1,))]),
     ("nobody before the first view", SelfInclusion(), [*view(1, R1, (1, 2), ())]),
     (
@@ -140,9 +147,9 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ObligationSet(),
         [
             *THREE_IN_R1,
-            got(3, 7, R1, 1, origin=3),
+            delivered(3, 7, R1, 1, origin=3),
             leaving(1, R2, (1, 2), (1, 2, 3)),
-            got(1, 8, R1, 2, origin=2),
+            delivered(1, 8, R1, 2, origin=2),
         ],
     ),
     (
@@ -150,42 +157,53 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         ObligationSet(),
         [
             *THREE_IN_R1,
-            got(3, 7, R1, 1, origin=3),
-            got(1, 7, R1, 1, origin=3),
+            delivered(3, 7, R1, 1, origin=3),
+            delivered(1, 7, R1, 1, origin=3),
             leaving(1, R2, (1, 2), (1, 2, 3)),
-            got(1, 8, R1, 2, origin=3),
+            delivered(1, 8, R1, 2, origin=3),
         ],
     ),
     ("round, and once more", TokenUniqueness(), [token(1, 0), token(2, 1), token(2, 1)]),
     ("another ring", TokenUniqueness(), [token(1, 0), token(1, 0, seq=5, ring=R2)]),
     ("from the last number to the first", TokenUniqueness(), [token(1, 0xFFFF_FFFF), token(1, 1)]),
-    ("asked for", SequenceUniqueness(), [numbered(1, 1), numbered(2, 1), numbered(1, 2, b"y")]),
-    ("another ring's number", SequenceUniqueness(), [numbered(1, 1), numbered(1, 1, b"y", R2)]),
+    (
+        "asked for",
+        SequenceUniqueness(),
+        [mcast_sent(1, 1), mcast_sent(2, 1), mcast_sent(1, 2, b"y")],
+    ),
+    ("another ring's number", SequenceUniqueness(), [mcast_sent(1, 1), mcast_sent(1, 1, b"y", R2)]),
     (
         "all have it",
         AruSafety(),
         [
-            *(numbered(1, 1), token(1, 0, seq=1), heard(2, 1), token(2, 1, seq=1, aru=1)),
+            *(mcast_sent(1, 1), token(1, 0, seq=1), received(2, 1), token(2, 1, seq=1, aru=1)),
             *(token(1, 2, seq=1, aru=1), token(2, 3, seq=1, aru=1), token(1, 4, seq=1, aru=1)),
         ],
     ),
     (
         "a late one fills the gap",
         AruSafety(),
-        [heard(2, 2, 3), token(2, 1, seq=3), heard(2, 1), token(2, 3, seq=3, aru=3)],
+        [received(2, 2, 3), token(2, 1, seq=3), received(2, 1), token(2, 3, seq=3, aru=3)],
     ),
     (
         "round by round",
         SyncBarrier(),
         [
             *BOTH_IN_R1,
-            *(begins(1), hears(1, 1), hears(1, 2), begins(1), hears(1, 2), hears(1, 1)),
-            *(synced(1), begins(2), hears(2, 1), hears(2, 2), synced(2)),
+            *(
+                round_sent(1),
+                round_delivered(1, 1),
+                round_delivered(1, 2),
+                round_sent(1),
+                round_delivered(1, 2),
+                round_delivered(1, 1),
+            ),
+            *(synced(1), round_sent(2), round_delivered(2, 1), round_delivered(2, 2), synced(2)),
         ],
     ),
     ("at the bound of requests", BoundedMemory(), [token(1, 0, seq=16_384, rtr=30)]),
     ("the first token of a ring", BoundedMemory(), [token(1, 0, aru=0xFFFF_FFFF)]),
-    ("light", BoundedMemory(), [weighed("ring", 120, 100), weighed("services", 300, 2_000)]),
+    ("light", BoundedMemory(), [measured("ring", 120, 100), measured("services", 300, 2_000)]),
     (
         "one turn per hold",
         Quiescence(),
@@ -220,7 +238,7 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
         "waits for all",
         Quorum(),
-        [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits=True), verdict(1, False, 2)],
+        [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits_for_all=True), verdict(1, False, 2)],
     ),
     (
         "half of the votes with a tie breaker",
@@ -229,18 +247,18 @@ LEGAL: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ),
     (
         "one verdict on each ring",
-        OneVerdict(),
+        QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2), *SPLIT],
     ),
-    ("a quorum that is handed on", OneQuorum(TIE), [*BOTH_IN_R1, verdict(1, True, 2), *SPLIT]),
+    ("a quorum that is handed on", QuorumOverlap(TIE), [*BOTH_IN_R1, verdict(1, True, 2), *SPLIT]),
     (
         "two nodes that fencing has to part",
-        OneQuorum(QuorumSettings(two_node=True)),
+        QuorumOverlap(QuorumSettings(two_node=True)),
         [*SPLIT, verdict(2, True, 1)],
     ),
 ]
 
-BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
+INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("a view without oneself", SelfInclusion(), [*view(2, R1, (1,), ())]),
     (
         "a transitional view without oneself",
@@ -284,22 +302,22 @@ BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
         [
             *THREE_IN_R1,
             leaving(1, R2, (1, 2), (1, 2, 3)),
-            got(1, 8, R1, 2, origin=3),
+            delivered(1, 8, R1, 2, origin=3),
             entering(1, R2, (1, 2), (1, 2)),
-            got(3, 7, R1, 1, origin=3),
+            delivered(3, 7, R1, 1, origin=3),
         ],
     ),
     ("two act on one token", TokenUniqueness(), [token(1, 0), token(2, 1), token(3, 1)]),
     ("two tokens of one number", TokenUniqueness(), [token(1, 1), token(2, 2), token(1, 2)]),
     ("one token in two versions", TokenUniqueness(), [token(1, 1), token(1, 1, seq=5)]),
     ("a token of the past", TokenUniqueness(), [token(1, 5), token(1, 3)]),
-    ("one number, two messages", SequenceUniqueness(), [numbered(1, 1), numbered(2, 1, b"y")]),
-    ("above what its sender has", AruSafety(), [heard(2, 1, 3), token(2, 1, seq=3, aru=3)]),
+    ("one number, two messages", SequenceUniqueness(), [mcast_sent(1, 1), mcast_sent(2, 1, b"y")]),
+    ("above what its sender has", AruSafety(), [received(2, 1, 3), token(2, 1, seq=3, aru=3)]),
     (
         "above what a member has",
         AruSafety(),
         [
-            *(numbered(1, 1), token(1, 0, seq=1), token(2, 1, seq=1), heard(3, 1)),
+            *(mcast_sent(1, 1), token(1, 0, seq=1), token(2, 1, seq=1), received(3, 1)),
             *(token(3, 2, seq=1, aru=1), token(1, 3, seq=1, aru=1), token(2, 4, seq=1)),
             *(token(3, 5, seq=1, aru=1), token(1, 6, seq=1, aru=1)),
         ],
@@ -307,19 +325,19 @@ BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
         "the second round too early",
         SyncBarrier(),
-        [*BOTH_IN_R1, begins(1), hears(1, 1), begins(1)],
+        [*BOTH_IN_R1, round_sent(1), round_delivered(1, 1), round_sent(1)],
     ),
     (
         "the end too early",
         SyncBarrier(),
-        [*BOTH_IN_R1, begins(1), hears(1, 1), hears(1, 1), synced(1)],
+        [*BOTH_IN_R1, round_sent(1), round_delivered(1, 1), round_delivered(1, 1), synced(1)],
     ),
     (
         "the end at two places",
         SyncBarrier(),
         [
-            *(*BOTH_IN_R1, got(1, 7, R1, 1), got(2, 7, R1, 1), synced(1)),
-            *(got(2, 8, R1, 2), synced(2)),
+            *(*BOTH_IN_R1, delivered(1, 7, R1, 1), delivered(2, 7, R1, 1), synced(1)),
+            *(delivered(2, 8, R1, 2), synced(2)),
         ],
     ),
     (
@@ -329,8 +347,8 @@ BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ),
     ("more requests than fit", BoundedMemory(), [token(1, 0, rtr=31)]),
     ("more than anybody keeps", BoundedMemory(), [token(1, 0, seq=16_385)]),
-    ("objects that stay", BoundedMemory(), [weighed("ring", 1_000)]),
-    ("bytes that stay", BoundedMemory(), [weighed("services", 300, 100_000)]),
+    ("objects that stay", BoundedMemory(), [measured("ring", 1_000)]),
+    ("bytes that stay", BoundedMemory(), [measured("services", 300, 100_000)]),
     (
         "a hold that is none",
         Quiescence(),
@@ -374,17 +392,17 @@ BROKEN: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     (
         "does not wait for all",
         Quorum(),
-        [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits=True), verdict(1, True, 2)],
+        [*view(1, R1, (1, 2), ()), *votes(1, 1, 2, waits_for_all=True), verdict(1, True, 2)],
     ),
     (
         "two verdicts on one ring",
-        OneVerdict(),
+        QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, False, 2)],
     ),
     (
         "other votes expected on one ring",
-        OneVerdict(),
+        QuorumAgreement(),
         [*BOTH_IN_R1, verdict(1, True, 2), verdict(2, True, 2, expected=2)],
     ),
-    ("both halves with a tie breaker", OneQuorum(TIE), [*SPLIT, verdict(2, True, 1)]),
+    ("both halves with a tie breaker", QuorumOverlap(TIE), [*SPLIT, verdict(2, True, 1)]),
 ]

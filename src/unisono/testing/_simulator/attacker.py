@@ -20,19 +20,19 @@ from unisono.testing._simulator.network import corrupted
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing._simulator.secure_options import SimulatedKeys
 
-HEARD_MAX: Final = 512
+CAPTURED_MAX: Final = 512
 """The number of captured packets kept for each packet type."""
 SENT_MAX: Final = 20_000
 """The maximum number of packets that the attacker sends in one run."""
 WITHHELD_NS_MAX: Final = 15 * SECOND
 """The longest delay of a withheld packet, which exceeds the lifetime of a superseded key."""
-QUICK_NS: Final = 200_000
+LOW_LATENCY_NS: Final = 200_000
 """The attacker's usual maximum latency, low enough to race the victim's real peers."""
 FORGERIES: Final = ("noise", "magic", "flip", "cut", "piece", "claim", "handshake")
 _TYPES: Final = {int(kind): kind for kind in PacketType}
 _HANDSHAKES: Final = frozenset({PacketType.HELLO, PacketType.ANSWER, PacketType.COOKIE})
-_LEAD: Final = HEADER_BYTES + PIECE_HEADER_BYTES
-_PIECES: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
+_HEADERS_BYTES: Final = HEADER_BYTES + PIECE_HEADER_BYTES
+_FRAGMENT_FLAGS: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
 
 
 class Attacker:
@@ -52,106 +52,108 @@ class Attacker:
         self._nodes = nodes
         self._addresses = addresses
         self._random = Random(f"{seed}/attacker")
-        self._heard: dict[PacketType, deque[tuple[bytes, NodeId, int]]] = {}
-        self._listens = self._rests = False
-        self._redirects = 0.0
-        self._spoils = 0.0
-        self._withholds = 0.0
+        self._captured: dict[PacketType, deque[tuple[bytes, NodeId, int]]] = {}
+        self._is_capturing = self._is_stopped = False
+        self._redirect_rate = 0.0
+        self._spoil_rate = 0.0
+        self._withhold_rate = 0.0
         # Handshakes are rare and valuable to an attacker, so capture them from the start.
-        fabric.listeners.append(self._hear)
+        fabric.listeners.append(self._capture)
 
     def listen(self) -> None:
         """Start capturing packets of all types."""
-        self._listens = True
+        self._is_capturing = True
 
-    def rest(self) -> None:
+    def stop(self) -> None:
         """Stop attacking, but keep the captured packets."""
-        self._rests = True
-        self._redirects = self._spoils = self._withholds = 0.0
+        self._is_stopped = True
+        self._redirect_rate = self._spoil_rate = self._withhold_rate = 0.0
 
-    def redirect(self, share: float) -> None:
+    def redirect(self, fraction: float) -> None:
         """Copy the given fraction of frames to a node other than their destination."""
         self.listen()
-        self._redirects = share
+        self._redirect_rate = fraction
 
-    def spoil(self, share: float) -> None:
+    def spoil(self, fraction: float) -> None:
         """Follow the given fraction of frame fragments with a forged lookalike."""
         self.listen()
-        self._spoils = share
+        self._spoil_rate = fraction
 
-    def withhold(self, share: float) -> None:
+    def withhold(self, fraction: float) -> None:
         """Intercept the given fraction of session packets and deliver them seconds later."""
-        self._withholds = share
-        self._fabric.thief = self._take
+        self._withhold_rate = fraction
+        self._fabric.interceptor = self._intercept
 
-    def _take(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> bool:
+    def _intercept(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> bool:
         random = self._random
-        if packet_type(packet) is not PacketType.PAIR or random.random() >= self._withholds:
+        if packet_type(packet) is not PacketType.PAIR or random.random() >= self._withhold_rate:
             return False
         origin = Origin(source, link, self._addresses.address(source, link))
-        late = random.randrange(WITHHELD_NS_MAX)
-        self._scheduler.after(late, self._bring, target, packet, origin)
+        delay_ns = random.randrange(WITHHELD_NS_MAX)
+        self._scheduler.after(delay_ns, self._deliver, target, packet, origin)
         return True
 
-    def _bring(self, target: NodeId, packet: bytes, origin: Origin) -> None:
-        if not self._rests:
+    def _deliver(self, target: NodeId, packet: bytes, origin: Origin) -> None:
+        if not self._is_stopped:
             self._nodes[target].arrive_from(packet, origin)
 
-    def _hear(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> None:
+    def _capture(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> None:
         kind = _TYPES.get(packet[1] & 0x0F)
-        if kind is None or not (self._listens or kind in _HANDSHAKES):
+        if kind is None or not (self._is_capturing or kind in _HANDSHAKES):
             return
-        heard = self._heard.get(kind)
-        if heard is None:
-            heard = self._heard[kind] = deque(maxlen=HEARD_MAX)
-        heard.append((packet, source, link))
+        captured = self._captured.get(kind)
+        if captured is None:
+            captured = self._captured[kind] = deque(maxlen=CAPTURED_MAX)
+        captured.append((packet, source, link))
         if kind is not PacketType.GROUP:
             return
         random = self._random
-        if self._redirects and random.random() < self._redirects:
+        if self._redirect_rate and random.random() < self._redirect_rate:
             others = [node for node in self._nodes if node not in (source, target)]
             if others:
                 self._send(random.choice(others), packet, source, link)
-        if self._spoils and packet[3] & _PIECES and random.random() < self._spoils:
-            self._send(target, self._other_piece(packet), source, link)
+        if self._spoil_rate and packet[3] & _FRAGMENT_FLAGS and random.random() < self._spoil_rate:
+            self._send(target, self._forged_fragment(packet), source, link)
 
     # -- on-demand attacks -------------------------------------------------------------------------
 
-    def replay(self, target: NodeId, choice: int, count: int, way: int, kind: str = "") -> None:
+    def replay(
+        self, target: NodeId, choice: int, count: int, spoofing: int, kind: str = ""
+    ) -> None:
         """Send `count` consecutive captured packets to `target`, starting at index `choice`.
 
         `spoofing` selects the source address: 0 for the original one, 1 for the sender's address on
         a random link, 2 for a random node's and 3 for an unknown host's. `kind` names a packet
         type, or is "" for all types.
         """
-        heard = self._of(kind)
-        for step in range(min(count, len(heard))):
-            packet, source, link = heard[(choice + step) % len(heard)]
-            self._send(target, packet, source, link, way)
+        captured = self._captured_of_kind(kind)
+        for step in range(min(count, len(captured))):
+            packet, source, link = captured[(choice + step) % len(captured)]
+            self._send(target, packet, source, link, spoofing)
 
     def flood(self, target: NodeId, count: int, pause_ns: int) -> None:
         """Send `count` captured HELLO packets, one every `pause_ns`."""
-        if count > 0 and not self._rests:
+        if count > 0 and not self._is_stopped:
             self.replay(target, count, 1, self._random.randrange(4), "hello")
             self._scheduler.after(pause_ns, self.flood, target, count - 1, pause_ns)
 
-    def forge(self, target: NodeId, how: str, choice: int) -> None:
+    def forge(self, target: NodeId, technique: str, choice: int) -> None:
         """Send one forged packet, built with one of the techniques in `FORGERIES`."""
-        heard = self._of("")
-        if heard:
-            packet, source, link = heard[choice % len(heard)]
+        captured = self._captured_of_kind("")
+        if captured:
+            packet, source, link = captured[choice % len(captured)]
         else:
             packet, source, link = self._noise(choice % 1_400), target, 0
-        self._send(target, self._forged(how, packet, target), source, link, choice % 4)
+        self._send(target, self._forged(technique, packet, target), source, link, choice % 4)
 
-    def _of(self, kind: str) -> list[tuple[bytes, NodeId, int]]:
+    def _captured_of_kind(self, kind: str) -> list[tuple[bytes, NodeId, int]]:
         if kind:
-            return list(self._heard.get(PacketType[kind.upper()], ()))
-        return [each for heard in self._heard.values() for each in heard]
+            return list(self._captured.get(PacketType[kind.upper()], ()))
+        return [entry for captured in self._captured.values() for entry in captured]
 
-    def _forged(self, how: str, packet: bytes, target: NodeId) -> bytes:
+    def _forged(self, technique: str, packet: bytes, target: NodeId) -> bytes:
         random = self._random
-        match how:
+        match technique:
             case "noise":
                 return self._noise(random.randrange(1_500))
             case "magic":
@@ -162,7 +164,7 @@ class Attacker:
             case "cut":
                 return packet[: random.randrange(len(packet) + 1)]
             case "piece":
-                return self._other_piece(packet)
+                return self._forged_fragment(packet)
             case "claim":
                 # Keep the real header but advance its counter, in an attempt to move the replay
                 # window.
@@ -174,32 +176,36 @@ class Attacker:
                 kind = PacketType.HELLO if hello else PacketType.ANSWER
                 sender = random.choice(list(self._nodes)).to_bytes(4, "big")
                 head = bytes((MAGIC, VERSION << 4 | kind, 0, 0)) + kid + sender + bytes(12)
-                to = target.to_bytes(4, "big")
-                size = (HELLO_BYTES if hello else ANSWER_BYTES) - len(head) - len(to)
-                return head + to + self._noise(size)
+                destination = target.to_bytes(4, "big")
+                size = (HELLO_BYTES if hello else ANSWER_BYTES) - len(head) - len(destination)
+                return head + destination + self._noise(size)
 
     def _noise(self, size: int) -> bytes:
         return self._random.randbytes(size)
 
-    def _other_piece(self, packet: bytes) -> bytes:
+    def _forged_fragment(self, packet: bytes) -> bytes:
         """Return a fragment with the same headers and length but a random payload."""
-        return packet[:_LEAD] + self._noise(max(0, len(packet) - _LEAD))
+        return packet[:_HEADERS_BYTES] + self._noise(max(0, len(packet) - _HEADERS_BYTES))
 
-    def _send(self, target: NodeId, packet: bytes, source: NodeId, link: int, way: int = 0) -> None:
-        if self._rests or self.sent >= SENT_MAX:
+    def _send(
+        self, target: NodeId, packet: bytes, source: NodeId, link: int, spoofing: int = 0
+    ) -> None:
+        if self._is_stopped or self.sent >= SENT_MAX:
             return
         self.sent += 1
         random = self._random
         claimed: NodeId | None = source
-        if way == 1:
+        if spoofing == 1:
             link = random.randrange(len(self._fabric.planes))
-        elif way == 2:
+        elif spoofing == 2:
             claimed = random.choice(list(self._nodes))
-        elif way == 3:
+        elif spoofing == 3:
             claimed = None
         if claimed == target:
             claimed = None
         address = "192.0.2.66:5405" if claimed is None else self._addresses.address(claimed, link)
-        late = random.randrange(QUICK_NS) if random.random() < 0.8 else random.randrange(10 * MS)
+        delay_ns = (
+            random.randrange(LOW_LATENCY_NS) if random.random() < 0.8 else random.randrange(10 * MS)
+        )
         origin = Origin(claimed, link, address)
-        self._scheduler.after(late, self._nodes[target].arrive_from, packet, origin)
+        self._scheduler.after(delay_ns, self._nodes[target].arrive_from, packet, origin)

@@ -15,19 +15,19 @@ from unisono.testing._simulator.fault import (
     FaultGenerator,
     FaultWindow,
     duration,
-    spread,
-    two,
+    log_uniform,
+    two_nodes,
 )
 
-LINKS_DRAWN: Final = 3
+LINK_COUNT: Final = 3
 HANDSHAKES: Final = ("hello", "answer", "cookie")
-LONG: Final = 5.0
-LATER: Final = 20.0
+LONG_TIMEOUTS: Final = 5.0
+REPLAY_TIMEOUTS: Final = 20.0
 """The maximum delay before a captured packet is replayed, in token timeouts."""
 NEXT_KEY: Final = 2
 FOREIGN_KEY: Final = 9
 _ALWAYS_HARMLESS: Final = frozenset(
-    {"eavesdrop", "replay", "flood", "forge_packets", "redirect", "spoil", "hint", "rekey",
+    {"eavesdrop", "replay", "flood", "forge_packets", "redirect", "spoil", "forge_unreachable", "rekey",
      "snapshot"}
 )  # fmt: skip
 """Verbs that must not cause a view change. `rekey` qualifies only for live key rotation."""
@@ -35,21 +35,21 @@ _ALWAYS_HARMLESS: Final = frozenset(
 
 def is_harmless(fault: Fault) -> bool:
     """Return True if the fault must not cause a view change on an established ring."""
-    if fault.verb in ("sieve", "unsieve"):
+    if fault.verb in ("add_loss_filter", "remove_loss_filter"):
         return fault.arguments[0] in HANDSHAKES
     if fault.verb == "rekey":
         return bool(fault.arguments[-1])
     return fault.verb in _ALWAYS_HARMLESS
 
 
-def _pair(
+def _with_repair(
     window: FaultWindow,
     random: Random,
     begin: int,
     verbs: tuple[str, str],
     arguments: tuple[object, ...],
 ) -> list[Fault]:
-    end = begin + duration(random, window, LONG)
+    end = begin + duration(random, window, LONG_TIMEOUTS)
     return [Fault(begin, verbs[0], arguments), Fault(end, verbs[1], arguments)]
 
 
@@ -57,38 +57,38 @@ def _pair(
 
 
 def _link(random: Random) -> int:
-    return random.randrange(LINKS_DRAWN)
+    return random.randrange(LINK_COUNT)
 
 
 def _link_cut(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Cut one link for all nodes, for one node, or in one direction between two nodes."""
-    source, target = two(random, window)
+    source, target = two_nodes(random, window)
     ends = random.choice([(0, 0), (source, 0), (source, target)])
-    return _pair(window, random, begin, ("cut_link", "join_link"), (_link(random), *ends))
+    return _with_repair(window, random, begin, ("cut_link", "join_link"), (_link(random), *ends))
 
 
 def _link_flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    link, period = _link(random), int(MS * spread(random, 5, 3_000))
+    link, period = _link(random), int(MS * log_uniform(random, 5, 3_000))
     return [
         Fault(begin, "flap_link", (link, period)),
-        Fault(begin + duration(random, window, LONG), "unflap_link", (link,)),
+        Fault(begin + duration(random, window, LONG_TIMEOUTS), "unflap_link", (link,)),
     ]
 
 
-def _link_rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _link_degradation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Make one link drop, duplicate, reorder or delay packets."""
-    worse = {
+    degradations = {
         "loss": (0.05, 0.3, 0.9),
         "reorder": (0.1, 0.5),
         "duplicate": (0.1, 0.5),
         "delay_mean_ns": (5 * MS, 50 * MS),
     }
-    name = random.choice(sorted(worse))
+    name = random.choice(sorted(degradations))
     link = _link(random)
     return [
-        Fault(begin, "set_network_of_link", (link, (name, random.choice(worse[name])))),
+        Fault(begin, "set_network_of_link", (link, (name, random.choice(degradations[name])))),
         Fault(
-            begin + duration(random, window, LONG),
+            begin + duration(random, window, LONG_TIMEOUTS),
             "set_network_of_link",
             (link, (name, getattr(window.quiet, name))),
         ),
@@ -100,7 +100,7 @@ def _narrow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     link, max_payload = _link(random), random.randint(SECURE_PAYLOAD_BYTES_MIN, 1_471)
     return [
         Fault(begin, "narrow", (link, max_payload)),
-        Fault(begin + duration(random, window, LONG), "narrow", (link, 0)),
+        Fault(begin + duration(random, window, LONG_TIMEOUTS), "narrow", (link, 0)),
     ]
 
 
@@ -113,26 +113,28 @@ def _interface(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 # -- packet loss -----------------------------------------------------------------------------------
 
 
-def _sieved(random: Random, window: FaultWindow, begin: int, kind: str) -> list[Fault]:
-    source, target = two(random, window)
+def _filtered(random: Random, window: FaultWindow, begin: int, kind: str) -> list[Fault]:
+    source, target = two_nodes(random, window)
     ends = random.choice([(0, 0), (source, 0), (0, target), (source, target)])
-    sieve = (kind, *ends, random.choice((0.3, 0.8, 1.0)))
-    return _pair(window, random, begin, ("sieve", "unsieve"), sieve)
+    loss_filter = (kind, *ends, random.choice((0.3, 0.8, 1.0)))
+    return _with_repair(
+        window, random, begin, ("add_loss_filter", "remove_loss_filter"), loss_filter
+    )
 
 
-def _packet_sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _packet_loss(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Drop session packets or group frames."""
-    return _sieved(random, window, begin, random.choice(("pair", "group")))
+    return _filtered(random, window, begin, random.choice(("pair", "group")))
 
 
-def _handshake_sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _handshake_loss(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Drop handshake packets of one type."""
-    return _sieved(random, window, begin, random.choice(HANDSHAKES))
+    return _filtered(random, window, begin, random.choice(HANDSHAKES))
 
 
-def _drought(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _handshake_blackout(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Drop all HELLO or all ANSWER packets from now on, so that sessions cannot be renewed."""
-    return [Fault(begin, "sieve", (random.choice(HANDSHAKES[:2]), 0, 0, 1.0))]
+    return [Fault(begin, "add_loss_filter", (random.choice(HANDSHAKES[:2]), 0, 0, 1.0))]
 
 
 # -- keys and snapshots ----------------------------------------------------------------------------
@@ -144,9 +146,9 @@ def _rotation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     faults = []
     for keys in steps[: random.randint(1, len(steps))]:
         pause = duration(random, window, 2.0)
-        for place, node in enumerate(window.nodes):
-            late = random.randrange(pause) if place else 0
-            faults.append(Fault(begin + late, "rekey", (node, *keys, True)))
+        for index, node in enumerate(window.nodes):
+            delay_ns = random.randrange(pause) if index else 0
+            faults.append(Fault(begin + delay_ns, "rekey", (node, *keys, True)))
         begin += pause
     return faults
 
@@ -158,27 +160,27 @@ def _half_rotation(random: Random, window: FaultWindow, begin: int) -> list[Faul
         keys = random.choice([(1, 0, 0), (1, NEXT_KEY, 0), (NEXT_KEY, 0, 1)])
         faults.append(Fault(begin, "rekey", (node, *keys, True)))
     node = random.choice(window.nodes)
-    again = begin + duration(random, window)
+    restart_time = begin + duration(random, window)
     return [
         *faults,
         Fault(begin, "kill", (node,)),
-        Fault(again, "start", (node,)),
-        *_rotation(random, window, again),
+        Fault(restart_time, "start", (node,)),
+        *_rotation(random, window, restart_time),
     ]
 
 
-def _other_key(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _wrong_key(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Restart a node with the wrong authkey, and later with the correct one."""
     node = random.choice(window.nodes)
-    again = begin + duration(random, window, 1.0)
-    back = again + duration(random, window, LONG)
+    restart_time = begin + duration(random, window, 1.0)
+    restore_time = restart_time + duration(random, window, LONG_TIMEOUTS)
     return [
         Fault(begin, "kill", (node,)),
         Fault(begin, "rekey", (node, FOREIGN_KEY, 0, 0, False)),
-        Fault(again, "start", (node,)),
-        Fault(back, "kill", (node,)),
-        Fault(back, "rekey", (node, 1, 0, 0, False)),
-        Fault(back + duration(random, window, 1.0), "start", (node,)),
+        Fault(restart_time, "start", (node,)),
+        Fault(restore_time, "kill", (node,)),
+        Fault(restore_time, "rekey", (node, 1, 0, 0, False)),
+        Fault(restore_time + duration(random, window, 1.0), "start", (node,)),
     ]
 
 
@@ -192,12 +194,12 @@ def _roll_back(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-def _restart_at_once(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _quick_restart(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Restart a daemon before its peers have detected the crash."""
     node = random.choice(window.nodes)
     return [
         Fault(begin, "kill", (node,)),
-        Fault(begin + int(MS * spread(random, 0.1, 500)), "start", (node,)),
+        Fault(begin + int(MS * log_uniform(random, 0.1, 500)), "start", (node,)),
     ]
 
 
@@ -207,11 +209,16 @@ def _restart_at_once(random: Random, window: FaultWindow, begin: int) -> list[Fa
 def _replayed(random: Random, window: FaultWindow, begin: int, times: int) -> list[Fault]:
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(times):
-        time = begin + duration(random, window, LATER)
+        time = begin + duration(random, window, REPLAY_TIMEOUTS)
         kind = random.choice(("", "", "group", "pair", "hello", "answer"))
-        count = int(spread(random, 1, 300))
-        about = (random.choice(window.nodes), random.randrange(1 << 16), count, random.randrange(4))
-        faults.append(Fault(time, "replay", (*about, kind)))
+        count = int(log_uniform(random, 1, 300))
+        arguments = (
+            random.choice(window.nodes),
+            random.randrange(1 << 16),
+            count,
+            random.randrange(4),
+        )
+        faults.append(Fault(time, "replay", (*arguments, kind)))
     return faults
 
 
@@ -225,27 +232,32 @@ def _late_replay(random: Random, window: FaultWindow, begin: int) -> list[Fault]
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 6)):
         time = random.randrange(begin, max(window.length_ns, begin + 1))
-        about = (random.choice(window.nodes), random.randrange(1 << 16), 300, random.randrange(4))
+        arguments = (
+            random.choice(window.nodes),
+            random.randrange(1 << 16),
+            300,
+            random.randrange(4),
+        )
         faults.append(
-            Fault(time, "replay", (*about, random.choice(("", "group", "pair", "hello"))))
+            Fault(time, "replay", (*arguments, random.choice(("", "group", "pair", "hello"))))
         )
     return faults
 
 
-def _replay_to_newborn(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _replay_after_restart(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Restart a daemon and replay packets captured before the restart to it."""
     node = random.choice(window.nodes)
-    death = begin + duration(random, window)
-    birth = death + duration(random, window, 1.0)
+    crash_time = begin + duration(random, window)
+    start_time = crash_time + duration(random, window, 1.0)
     faults = [
         Fault(begin, "eavesdrop"),
-        Fault(death, "kill", (node,)),
-        Fault(birth, "start", (node,)),
+        Fault(crash_time, "kill", (node,)),
+        Fault(start_time, "start", (node,)),
     ]
     for _ in range(random.randint(1, 6)):
-        time = birth + duration(random, window, 2.0)
-        about = (node, random.randrange(1 << 16), int(spread(random, 10, 500)), 0)
-        faults.append(Fault(time, "replay", (*about, random.choice(("", "group", "pair")))))
+        time = start_time + duration(random, window, 2.0)
+        arguments = (node, random.randrange(1 << 16), int(log_uniform(random, 10, 500)), 0)
+        faults.append(Fault(time, "replay", (*arguments, random.choice(("", "group", "pair")))))
     return faults
 
 
@@ -253,10 +265,10 @@ def _forgery(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Send bursts of forged packets."""
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 12)):
-        time = begin + duration(random, window, LONG)
-        how, count = random.choice(FORGERIES), int(spread(random, 1, 100))
-        about = (random.choice(window.nodes), how, random.randrange(1 << 16), count)
-        faults.append(Fault(time, "forge_packets", about))
+        time = begin + duration(random, window, LONG_TIMEOUTS)
+        technique, count = random.choice(FORGERIES), int(log_uniform(random, 1, 100))
+        arguments = (random.choice(window.nodes), technique, random.randrange(1 << 16), count)
+        faults.append(Fault(time, "forge_packets", arguments))
     return faults
 
 
@@ -264,7 +276,7 @@ def _redirect(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Copy frames to nodes for which they were not intended."""
     return [
         Fault(begin, "redirect", (random.choice((0.05, 0.5, 1.0)),)),
-        Fault(begin + duration(random, window, LONG), "redirect", (0.0,)),
+        Fault(begin + duration(random, window, LONG_TIMEOUTS), "redirect", (0.0,)),
     ]
 
 
@@ -272,13 +284,13 @@ def _spoil(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Inject forged fragments alongside the real fragments of a frame."""
     return [
         Fault(begin, "spoil", (random.choice((0.05, 0.5, 1.0)),)),
-        Fault(begin + duration(random, window, LONG), "spoil", (0.0,)),
+        Fault(begin + duration(random, window, LONG_TIMEOUTS), "spoil", (0.0,)),
     ]
 
 
 def _withhold(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Delay session packets while keys change, then replay old frames."""
-    end = begin + duration(random, window, LATER)
+    end = begin + duration(random, window, REPLAY_TIMEOUTS)
     faults = [
         Fault(begin, "eavesdrop"),
         Fault(begin, "withhold", (random.choice((0.05, 0.3, 0.7)),)),
@@ -289,7 +301,7 @@ def _withhold(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
         faults += [
             Fault(time, "snapshot", (node,)),
             Fault(time, "roll_back", (node, True)),
-            Fault(end + duration(random, window, LATER), "replay",
+            Fault(end + duration(random, window, REPLAY_TIMEOUTS), "replay",
                   (random.choice(window.nodes), random.randrange(1 << 16), 500, 0, "group")),
         ]  # fmt: skip
     return faults
@@ -297,42 +309,42 @@ def _withhold(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _flood(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Flood a node with captured HELLO packets, forcing it to demand cookies."""
-    pause = int(MS * spread(random, 0.2, 10))
-    count = min(2_000, duration(random, window, LONG) // pause)
+    pause = int(MS * log_uniform(random, 0.2, 10))
+    count = min(2_000, duration(random, window, LONG_TIMEOUTS) // pause)
     return [Fault(begin, "flood", (random.choice(window.nodes), count, pause))]
 
 
-def _hints(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _forged_unreachable(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Forge port-unreachable errors about nodes that are running."""
     faults = []
     for _ in range(random.randint(1, 30)):
-        target, about = two(random, window)
-        faults.append(Fault(begin, "hint", (target, about, _link(random))))
-        begin += int(MS * spread(random, 0.01, 100))
+        target, arguments = two_nodes(random, window)
+        faults.append(Fault(begin, "forge_unreachable", (target, arguments, _link(random))))
+        begin += int(MS * log_uniform(random, 0.01, 100))
     return faults
 
 
 ATTACKS: Final[dict[str, FaultGenerator]] = {
     "link_cut": _link_cut,
     "link_flap": _link_flap,
-    "link_rain": _link_rain,
+    "link_rain": _link_degradation,
     "narrow": _narrow,
     "interface": _interface,
-    "packet_sieve": _packet_sieve,
-    "handshake_sieve": _handshake_sieve,
-    "drought": _drought,
+    "packet_sieve": _packet_loss,
+    "handshake_sieve": _handshake_loss,
+    "drought": _handshake_blackout,
     "rotation": _rotation,
     "half_rotation": _half_rotation,
-    "other_key": _other_key,
+    "other_key": _wrong_key,
     "roll_back": _roll_back,
-    "restart_at_once": _restart_at_once,
+    "restart_at_once": _quick_restart,
     "replay": _replay,
     "late_replay": _late_replay,
-    "replay_to_newborn": _replay_to_newborn,
+    "replay_to_newborn": _replay_after_restart,
     "forgery": _forgery,
     "redirect": _redirect,
     "spoil": _spoil,
     "withhold": _withhold,
     "flood": _flood,
-    "hints": _hints,
+    "hints": _forged_unreachable,
 }

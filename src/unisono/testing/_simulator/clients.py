@@ -39,8 +39,8 @@ from unisono._base.wire.ipc.qb import decode_status, message_id
 from unisono._engine.services.readers import Bounds, Queue
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Violation
-from unisono.testing._simulator.messages import Mint, key_of
-from unisono.testing._simulator.node import SimulatedNode, Waiting
+from unisono.testing._simulator.messages import PayloadGenerator, key_of
+from unisono.testing._simulator.node import PendingRequest, SimulatedNode
 from unisono.testing._simulator.workload import ClientAction
 
 _FIRST_PID: Final = 1_000
@@ -66,7 +66,7 @@ def engine_settings(
     """Return one daemon's settings, which differ between nodes only in the node ID."""
     return Settings(
         node_id=node,
-        nodes=tuple(NodeSettings(each, f"node{each}", (f"10.0.0.{each}",)) for each in nodes),
+        nodes=tuple(NodeSettings(entry, f"node{entry}", (f"10.0.0.{entry}",)) for entry in nodes),
         transport=TransportSettings("udpu", ""),
         quorum=QuorumSettings(votequorum=votequorum, expected_votes=len(nodes)),
         config_version=config_version,
@@ -91,21 +91,21 @@ class SimulatedClient:
         self.is_stream = is_stream
         self.joined = False
         self.leaving = False
-        self.dozing = False
+        self.is_stalled = False
         self.unread_bytes = 0
         self.read_bytes = 0
         self._server = server
         self._uncommitted: set[int] = set()
         """The keys of this client's safe messages that have not been delivered back to it."""
         self._is_quorate = False
-        self._pieces: dict[trace.Member, list[bytes]] = {}
+        self._fragments: dict[trace.Member, list[bytes]] = {}
         self._unsent: deque[tuple[list[bytes], bool]] = deque()
 
     def open(self) -> None:
         """Connect to the daemon and join the group."""
         credentials = Credentials(Pid(self.member.pid), 0, 0)
         service = Service.STREAM if self.is_stream else Service.CPG
-        self._server.ask(ClientConnected(self.number, service, credentials))
+        self._server.queue_request(ClientConnected(self.number, service, credentials))
         if self.is_stream:
             self._request(stream_protocol.encode_hello())
             self._request(stream_protocol.encode_join(self.group))
@@ -116,7 +116,7 @@ class SimulatedClient:
         """Send payloads to the group, as one stream batch or as one libqb request each."""
         if self.leaving:
             return
-        if not self.joined or self.dozing:
+        if not self.joined or self.is_stalled:
             self._unsent.append((payloads, safe))
         elif self.is_stream:
             frame = stream_protocol.encode_send(encode_batch(payloads), safe=safe)
@@ -126,17 +126,17 @@ class SimulatedClient:
             for payload in payloads:
                 self._request(cpg.encode_mcast(payload, guarantee), [payload], safe)
 
-    def doze(self, nanoseconds: int) -> None:
+    def stall(self, nanoseconds: int) -> None:
         """Stop reading for the given time, letting the daemon's output pile up in the socket."""
-        if not self.dozing:
-            self.dozing = True
+        if not self.is_stalled:
+            self.is_stalled = True
             self._server.call_later(nanoseconds, self.wake)
 
     def wake(self) -> None:
         """Resume reading and send any queued messages, unless the client has exited."""
-        if not self.dozing or self.number not in self._server.clients:
+        if not self.is_stalled or self.number not in self._server.clients:
             return
-        self.dozing = False
+        self.is_stalled = False
         self.read_bytes += self.unread_bytes
         self.unread_bytes = 0
         self._send_unsent()
@@ -151,14 +151,14 @@ class SimulatedClient:
                 self._request(cpg.encode_leave(self.group, self.member.pid))
 
     def _request(self, message: bytes, payloads: Sequence[bytes] = (), safe: bool = False) -> None:
-        def taken() -> None:
+        def on_read() -> None:
             for payload in payloads:
                 key = key_of(self.group, payload)
                 self._server.sent(self, key, safe)
                 if safe and self.is_stream:
                     self._uncommitted.add(key)
 
-        self._server.ask(ClientRequest(self.number, memoryview(message)), taken)
+        self._server.queue_request(ClientRequest(self.number, memoryview(message)), on_read)
 
     # -- from the daemon --------------------------------------------------------------------------
 
@@ -213,13 +213,13 @@ class SimulatedClient:
     def _assemble(self, part: cpg.PartialDeliver) -> None:
         sender = trace.Member(part.node_id, part.pid)
         if part.fragment == cpg.Fragment.FIRST:
-            self._pieces[sender] = []
-        pieces = self._pieces.get(sender)
+            self._fragments[sender] = []
+        pieces = self._fragments.get(sender)
         if pieces is None:
             return
         pieces.append(bytes(part.payload))
         if part.fragment == cpg.Fragment.LAST:
-            self._delivered(sender, b"".join(self._pieces.pop(sender)))
+            self._delivered(sender, b"".join(self._fragments.pop(sender)))
 
     def _delivered(self, sender: trace.Member, payload: bytes | memoryview) -> None:
         self._server.delivered(self, sender, key_of(self.group, payload))
@@ -236,7 +236,7 @@ class SimulatedClient:
         joined: Sequence[stream_protocol.Member | cpg.Member],
         left: Sequence[stream_protocol.Member | cpg.Member],
     ) -> None:
-        now = tuple(trace.Member(*each[:2]) for each in members)
+        now = tuple(trace.Member(*entry[:2]) for entry in members)
         self._server.viewed(self, now, _with_reasons(joined), _with_reasons(left))
         if self.member in now and not self.joined:
             self.joined = True
@@ -245,7 +245,7 @@ class SimulatedClient:
             self._server.end(self, died=False)
 
     def _send_unsent(self) -> None:
-        while self._unsent and self.joined and not self.dozing:
+        while self._unsent and self.joined and not self.is_stalled:
             payloads, safe = self._unsent.popleft()
             self.send(payloads, safe=safe)
 
@@ -253,7 +253,7 @@ class SimulatedClient:
 def _with_reasons(
     members: Sequence[stream_protocol.Member | cpg.Member],
 ) -> tuple[tuple[trace.Member, int], ...]:
-    return tuple((trace.Member(*each[:2]), each[2]) for each in members)
+    return tuple((trace.Member(*entry[:2]), entry[2]) for entry in members)
 
 
 class Unread(NamedTuple):
@@ -289,7 +289,7 @@ class SimulatedIpc:
         member = trace.Member(self._node.node, next(self._pids))
         client = SimulatedClient(self, ClientId(next(self._numbers)), member, group, is_stream)
         self.clients[client.number] = client
-        self._add(trace.ClientStarted(self.now, self._node.who, member, group, is_stream))
+        self._add(trace.ClientStarted(self.now, self._node.process, member, group, is_stream))
         client.open()
         return client
 
@@ -298,12 +298,12 @@ class SimulatedIpc:
         clients = list(self.clients.values())
         return clients[choice % len(clients)] if clients else None
 
-    def die(self, client: SimulatedClient) -> None:
+    def kill(self, client: SimulatedClient) -> None:
         """Kill a client, discarding any of its requests that the daemon has not read."""
         self._node.withdraw(client.number)
         self.end(client, died=True)
 
-    def do(self, action: ClientAction, mint: Mint) -> None:
+    def perform(self, action: ClientAction, payload_generator: PayloadGenerator) -> None:
         """Execute one client action from a plan."""
         client = self.pick(action.choice)
         if action.verb == "open":
@@ -311,52 +311,54 @@ class SimulatedIpc:
         elif client is None:
             return
         elif action.verb in ("send", "die_sending"):
-            client.send([mint.make(size) for size in action.sizes], safe=action.safe)
+            client.send(
+                [payload_generator.generate(size) for size in action.sizes], safe=action.safe
+            )
             if action.verb == "die_sending":
-                self.die(client)
+                self.kill(client)
         elif action.verb == "doze":
-            client.doze(action.doze_ns)
+            client.stall(action.stall_ns)
         elif action.verb == "leave":
             client.leave()
         else:
-            self.die(client)
+            self.kill(client)
 
     def wake_all(self) -> None:
         """Make all stalled clients resume reading."""
         for client in list(self.clients.values()):
-            if client.dozing:
+            if client.is_stalled:
                 client.wake()
 
     # -- for the clients --------------------------------------------------------------------------
 
-    def ask(
-        self, request: ClientConnected | ClientRequest, taken: Callable[[], None] | None = None
+    def queue_request(
+        self, request: ClientConnected | ClientRequest, on_read: Callable[[], None] | None = None
     ) -> None:
         """Queue a request for the daemon. `on_read` is called when the daemon reads it."""
-        self._node.offer(Waiting(request, taken))
+        self._node.offer(PendingRequest(request, on_read))
 
     def end(self, client: SimulatedClient, *, died: bool) -> None:
         """Remove a client that has exited, and notify the daemon."""
         if self.clients.pop(client.number, None) is not None:
             self._add(
-                trace.ClientEnded(self.now, self._node.who, client.member, client.group, died)
+                trace.ClientEnded(self.now, self._node.process, client.member, client.group, died)
             )
-            self._node.tell(ClientGone(client.number))
+            self._node.post_notification(ClientGone(client.number))
 
     def sent(self, client: SimulatedClient, key: int, safe: bool) -> None:
         """Record that the daemon has read a client's message."""
-        who = self._node.who
-        self._add(trace.GroupSent(self.now, who, client.member, client.group, key, safe))
+        process = self._node.process
+        self._add(trace.GroupSent(self.now, process, client.member, client.group, key, safe))
 
     def delivered(self, client: SimulatedClient, sender: trace.Member, key: int) -> None:
         """Record that a client has received a message."""
-        who = self._node.who
-        self._add(trace.GroupDelivered(self.now, who, client.member, client.group, sender, key))
+        process = self._node.process
+        self._add(trace.GroupDelivered(self.now, process, client.member, client.group, sender, key))
 
     def committed(self, client: SimulatedClient, key: int, doubt: str) -> None:
         """Record the outcome of a client's safe message."""
-        who = self._node.who
-        self._add(trace.GroupCommitted(self.now, who, client.member, client.group, key, doubt))
+        process = self._node.process
+        self._add(trace.GroupCommitted(self.now, process, client.member, client.group, key, doubt))
 
     def viewed(
         self,
@@ -366,8 +368,8 @@ class SimulatedIpc:
         left: tuple[tuple[trace.Member, int], ...],
     ) -> None:
         """Record that a client has received a view."""
-        who, member, group = self._node.who, client.member, client.group
-        self._add(trace.GroupViewed(self.now, who, member, group, members, joined, left))
+        process, member, group = self._node.process, client.member, client.group
+        self._add(trace.GroupViewed(self.now, process, member, group, members, joined, left))
 
     def call_later(self, nanoseconds: int, call: Callable[[], None]) -> None:
         """Schedule `call` to run after the given delay."""
@@ -389,19 +391,19 @@ class SimulatedIpc:
                 "before it was considered stalled"
             )
             raise Violation("reader backpressure", self.now, text)
-        self.die(client)
+        self.kill(client)
 
     # -- for the node -----------------------------------------------------------------------------
 
-    def carry(self, effect: Reply | Notify | Disconnect) -> None:
+    def handle_effect(self, effect: Reply | Notify | Disconnect) -> None:
         """Deliver an effect to its client, or drop it if the client has exited."""
         client = self.clients.get(effect.client)
         if client is None:
             return
-        if client.dozing and isinstance(effect, Notify):
+        if client.is_stalled and isinstance(effect, Notify):
             client.unread_bytes += sum(map(len, effect.pieces))
             if client.unread_bytes > self.bounds.slow_bytes:
-                self._node.tell(ClientBehind(client.number, is_slow=True))
+                self._node.post_notification(ClientBehind(client.number, is_slow=True))
             if client.unread_bytes > self.bounds.client_bytes:
                 self._overflow(client.number)
                 return
@@ -419,7 +421,7 @@ class SimulatedIpc:
                     f"the daemon disconnected client {client.member}: {effect.reason}",
                 )
 
-    def daemon_gone(self) -> None:
+    def on_daemon_exit(self) -> None:
         """Terminate all clients because their daemon has exited."""
         for client in list(self.clients.values()):
             self.end(client, died=True)

@@ -18,9 +18,15 @@ from unisono._engine.core.node_core import Services
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import Checker, GroupIntegrity, Liveness, SelfDelivery
 from unisono.testing._simulator.clients import SimulatedIpc
-from unisono.testing._simulator.messages import Mint
-from unisono.testing._simulator.network import DatagramKind, Link, Network, NetworkOptions, Sieve
-from unisono.testing._simulator.node import SimulatedNode, Trap, Waiting, World
+from unisono.testing._simulator.messages import PayloadGenerator
+from unisono.testing._simulator.network import (
+    DatagramKind,
+    Link,
+    LossFilter,
+    Network,
+    NetworkOptions,
+)
+from unisono.testing._simulator.node import PendingRequest, SimulatedNode, Trap, World
 from unisono.testing._simulator.packet_crafting import counterfeit, tampered
 from unisono.testing._simulator.scheduler import CALLS_MAX, Scheduler
 from unisono.testing._simulator.stub_services import APPLICATION, StubServices
@@ -29,7 +35,7 @@ SETTLE_STEP_NS: Final = 5 * MS
 """The interval at which a run polls for convergence."""
 DATAGRAM_COST_NS: Final = 5_000
 """The nominal processing time of one datagram. A slow process takes a multiple of it."""
-TWIN_LIVES: Final = 1_000
+TWIN_INCARNATION_OFFSET: Final = 1_000
 """The offset of a twin's incarnation numbers, which keeps them distinct from the original's."""
 
 
@@ -56,44 +62,48 @@ class Cluster:
         settings: RingSettings,
         options: NetworkOptions,
         checkers: Iterable[Checker],
-        make_group: Callable[[NodeId, RingSettings], Services] = StubServices,
+        create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
     ) -> None:
         self.settings = settings
         self.is_byzantine = False
         """Whether a Byzantine fault has been injected, which may void the agreement properties."""
         self.seed = seed
         self.scheduler = Scheduler(self._calls_bound(len(node_ids)))
-        self.network = self._make_network(options)
+        self.network = self._create_network(options)
         self.trace = trace.Trace()
         self.checkers = list(checkers)
         self.liveness = Liveness()
-        self._payers: list[SelfDelivery | GroupIntegrity] = []
+        self._self_delivery_checkers: list[SelfDelivery | GroupIntegrity] = []
         for checker in self.checkers:
             checker.attach(self.trace)
             if isinstance(checker, Liveness):
                 self.liveness = checker
             elif isinstance(checker, SelfDelivery | GroupIntegrity):
-                self._payers.append(checker)
+                self._self_delivery_checkers.append(checker)
         self.world = World(self.scheduler, self.network, self.trace, {}, {}, tuple(node_ids))
-        self.mint = Mint()
+        self.payload_generator = PayloadGenerator()
         self.ipc: dict[NodeId, SimulatedIpc] = {}
         """The simulated clients of each node. Empty if the nodes run no services."""
-        self._make_group = make_group
-        self.nodes = {node: self._make_node(node, settings) for node in node_ids}
+        self._create_services = create_services
+        self.nodes = {node: self._create_node(node, settings) for node in node_ids}
         self.twins: dict[NodeId, SimulatedNode] = {}
-        self._twins_made = 0
+        self._twin_count = 0
 
     def _calls_bound(self, nodes: int) -> int:
         return calls_bound(nodes)
 
-    def _make_network(self, options: NetworkOptions) -> Network:
+    def _create_network(self, options: NetworkOptions) -> Network:
         return Network(self.scheduler, Random(f"{self.seed}/network"), options)
 
-    def _make_node(
-        self, node: NodeId, settings: RingSettings, lives_before: int = 0
+    def _create_node(
+        self, node: NodeId, settings: RingSettings, previous_incarnations: int = 0
     ) -> SimulatedNode:
         return SimulatedNode(
-            node, self.world, settings, self._make_group, lives_before=lives_before
+            node,
+            self.world,
+            settings,
+            self._create_services,
+            previous_incarnations=previous_incarnations,
         )
 
     @property
@@ -114,7 +124,7 @@ class Cluster:
         *,
         keep_store: bool = True,
         stores_back: int = 0,
-        at_any_price: bool = False,
+        force: bool = False,
     ) -> None:
         """Start a node's daemon, or cancel its pending crash if it is already running.
 
@@ -123,19 +133,19 @@ class Cluster:
         because the ring ID could be reused. `force` applies them anyway, which is a Byzantine
         fault.
         """
-        machine = self.nodes[node]
-        if machine.running:
-            machine.spare()
+        host = self.nodes[node]
+        if host.running:
+            host.cancel_crash()
             return
-        if at_any_price:
-            self._lie(f"store of {node} is not what it was")
-        elif (not keep_store or stores_back) and self._is_remembered(node):
+        if force:
+            self._byzantine_fault(f"store of {node} is not what it was")
+        elif (not keep_store or stores_back) and self._is_ring_referenced(node):
             keep_store, stores_back = True, 0
-        machine.start(keep_store=keep_store, stores_back=stores_back)
+        host.start(keep_store=keep_store, stores_back=stores_back)
 
-    def _is_remembered(self, node: NodeId) -> bool:
+    def _is_ring_referenced(self, node: NodeId) -> bool:
         """Return True if another node may still act on a ring that `node` created."""
-        return self.network.holds_the_past or any(
+        return self.network.has_stale_datagrams or any(
             other.is_involved_with(node) for other in self.nodes.values()
         )
 
@@ -200,23 +210,23 @@ class Cluster:
         self._fault(f"pace {node} {'slow' if slow else 'normal'}")
         self.nodes[node].pace(slow)
 
-    def write_files(self, window: int, most: int, broken: int) -> None:
+    def write_files(self, window: int, maximum: int, broken: int) -> None:
         """Write new flow control settings to every node's configuration file.
 
         The file of node `broken` becomes invalid. Do nothing during a reload, since some nodes
         would already have read the old files.
         """
-        if any(machine.is_reloading for machine in self.nodes.values()):
+        if any(host.is_reloading for host in self.nodes.values()):
             return
-        self._fault(f"files: window {window}, {most} a visit, broken at {broken or 'nobody'}")
-        for node, machine in self.nodes.items():
-            machine.file.is_broken = node == broken
-            machine.file.ring = replace(
-                machine.settings,
+        self._fault(f"files: window {window}, {maximum} a visit, broken at {broken or 'nobody'}")
+        for node, host in self.nodes.items():
+            host.file.is_broken = node == broken
+            host.file.ring = replace(
+                host.settings,
                 window_size=window,
-                max_messages=most,
+                max_messages=maximum,
                 all_unisono_window_size=window,
-                all_unisono_max_messages=most,
+                all_unisono_max_messages=maximum,
             )
 
     def reload(self, node: NodeId) -> None:
@@ -224,19 +234,19 @@ class Cluster:
         self._fault(f"reload {node}")
         self.nodes[node].hang_up()
 
-    def configure(self, node: NodeId, token_ms: int, strangers: Sequence[NodeId]) -> None:
+    def configure(self, node: NodeId, token_ms: int, omitted: Sequence[NodeId]) -> None:
         """Change the settings that a node will use at its next start.
 
         A `token_ms` of 0 selects the cluster's timeout. The nodes in `omitted` are left out of its
         nodelist.
         """
-        machine = self.nodes[node]
+        host = self.nodes[node]
         settings = self._settings_with(token_ms) if token_ms else self.settings
-        known = tuple(each for each in self.world.members if each not in strangers)
-        if (settings, known) != (machine.settings, machine.known):
-            without = ",".join(map(str, strangers)) or "nobody"
+        known = tuple(member for member in self.world.members if member not in omitted)
+        if (settings, known) != (host.settings, host.known):
+            without = ",".join(map(str, omitted)) or "nobody"
             self._fault(f"configure {node} token={token_ms} without {without}")
-            machine.settings, machine.known = settings, known
+            host.settings, host.known = settings, known
 
     def _settings_with(self, token_ms: int) -> RingSettings:
         times = ring_settings(token_ms)
@@ -252,12 +262,12 @@ class Cluster:
 
     def partition(self, sides: Sequence[Sequence[NodeId]]) -> None:
         """Cut all links between nodes that share no side. Sides may overlap."""
-        self._fault("cut " + _sides(sides))
+        self._fault("cut " + _format_sides(sides))
         self.network.partition(sides)
 
     def rejoin(self, sides: Sequence[Sequence[NodeId]]) -> None:
         """Undo one `partition` with the same sides, leaving other cuts in place."""
-        self._fault("rejoin " + _sides(sides))
+        self._fault("rejoin " + _format_sides(sides))
         self.network.join(self.network.links_between(sides))
 
     def cut_one_way(self, source: NodeId, target: NodeId) -> None:
@@ -277,68 +287,68 @@ class Cluster:
 
     def flap(self, sides: Sequence[Sequence[NodeId]], period_ns: int) -> None:
         """Alternately partition and rejoin the sides, switching every `period_ns`."""
-        self._fault(f"flap {_sides(sides)} every {period_ns / MS:g} ms")
+        self._fault(f"flap {_format_sides(sides)} every {period_ns / MS:g} ms")
         self.network.flap(self.network.links_between(sides), period_ns)
 
     def unflap(self, sides: Sequence[Sequence[NodeId]]) -> None:
         """Stop the flapping between these sides."""
-        self._fault(f"unflap {_sides(sides)}")
+        self._fault(f"unflap {_format_sides(sides)}")
         self.network.unflap(self.network.links_between(sides))
 
     def clog(self, links: Sequence[Link]) -> None:
         """Hold back all datagrams on `links`. The pair (n, n) stands for all links of node n."""
-        self._fault(f"clog {_links(links)}")
+        self._fault(f"clog {_format_links(links)}")
         self.network.clog(self._all_links(links))
 
     def unclog(self, links: Sequence[Link]) -> None:
         """Undo one `clog`, delivering the datagrams that were held back."""
-        self._fault(f"unclog {_links(links)}")
+        self._fault(f"unclog {_format_links(links)}")
         self.network.unclog(self._all_links(links))
 
     def _all_links(self, links: Sequence[Link]) -> list[Link]:
-        every: list[Link] = []
+        expanded: list[Link] = []
         for source, target in links:
-            every += self.network.links_of(source) if source == target else [(source, target)]
-        return every
+            expanded += self.network.links_of(source) if source == target else [(source, target)]
+        return expanded
 
-    def sieve(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
+    def add_loss_filter(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
         """Drop a fraction of one kind of datagram. "" matches any kind, and 0 any node."""
         self._fault(f"sieve {kind or 'any'} {source} > {target} {loss:g}")
-        self.network.add_sieve(self._sieve(kind, source, target, loss))
+        self.network.add_loss_filter(self._loss_filter(kind, source, target, loss))
 
-    def unsieve(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
+    def remove_loss_filter(self, kind: str, source: NodeId, target: NodeId, loss: float) -> None:
         """Remove the loss filter that was added with the same arguments."""
         self._fault(f"unsieve {kind or 'any'} {source} > {target} {loss:g}")
-        self.network.remove_sieve(self._sieve(kind, source, target, loss))
+        self.network.remove_loss_filter(self._loss_filter(kind, source, target, loss))
 
-    def _sieve(self, kind: str, source: NodeId, target: NodeId, loss: float) -> Sieve:
+    def _loss_filter(self, kind: str, source: NodeId, target: NodeId, loss: float) -> LossFilter:
         matched = self._find_kind(kind) if kind else None
-        return Sieve(matched, source or None, target or None, loss)
+        return LossFilter(matched, source or None, target or None, loss)
 
     def _find_kind(self, name: str) -> IntEnum | None:
         """Return the packet type that the network sees for this datagram kind, if it sees one."""
         return DatagramKind[name.upper()]
 
-    def set_network(self, **named: float) -> None:
+    def set_network(self, **changes: float) -> None:
         """Change fields of the `NetworkOptions` of the whole network."""
-        self._fault("network " + _named(named))
-        self.network.change(**named)
+        self._fault("network " + _format_options(changes))
+        self.network.change(**changes)
 
-    def set_network_of_pair(self, source: NodeId, target: NodeId, **named: float) -> None:
+    def set_network_of_pair(self, source: NodeId, target: NodeId, **changes: float) -> None:
         """Override the network options of one link, or reset them if none are given.
 
         The pair (n, n) stands for all links of node n.
         """
-        self._fault(f"network {_links([(source, target)])} {_named(named)}")
+        self._fault(f"network {_format_links([(source, target)])} {_format_options(changes)}")
         for link in self._all_links([(source, target)]):
-            self.network.change_link(link, **named)
+            self.network.change_link(link, **changes)
 
     # -- Byzantine faults --------------------------------------------------------------------------
 
-    def corrupt(self, share: float) -> None:
+    def corrupt(self, fraction: float) -> None:
         """Corrupt or truncate the given fraction of datagrams."""
-        self._lie(f"corrupt {share:g}")
-        self.network.change(corrupt=share)
+        self._byzantine_fault(f"corrupt {fraction:g}")
+        self.network.change(corrupt=fraction)
 
     def eavesdrop(self) -> None:
         """Start capturing datagrams for `echo` and `tamper`."""
@@ -347,16 +357,16 @@ class Cluster:
 
     def echo(self, target: NodeId, choice: int) -> None:
         """Replay a captured datagram to `target`."""
-        datagram = self._with_listener(choice)
+        datagram = self._pick_captured(choice)
         if datagram is not None:
-            self._lie(f"echo {target}")
+            self._byzantine_fault(f"echo {target}")
             self.nodes[target].arrive(datagram, target)
 
     def tamper(self, target: NodeId, choice: int, word: int, value: int) -> None:
         """Replay a captured datagram with the 32-bit field at index `word` set to `value`."""
-        datagram = self._with_listener(choice)
+        datagram = self._pick_captured(choice)
         if datagram is not None:
-            self._lie(f"tamper {target} word {word} = {value:#x}")
+            self._byzantine_fault(f"tamper {target} word {word} = {value:#x}")
             self.nodes[target].arrive(tampered(datagram, word, value), target)
 
     def forge(
@@ -367,11 +377,13 @@ class Cluster:
         if totem is None:
             return
         ring = RingId(rep or totem.ring.rep, RingSeq(max(0, totem.ring.seq + ahead)))
-        self._lie(f"forge {target} {kind} from {sender} on {ring.rep}.{ring.seq:x} {number:#x}")
+        self._byzantine_fault(
+            f"forge {target} {kind} from {sender} on {ring.rep}.{ring.seq:x} {number:#x}"
+        )
         datagram = counterfeit(kind, sender, ring, self.world.members, number)
         self.nodes[target].arrive(datagram, sender)
 
-    def _with_listener(self, choice: int) -> bytes | None:
+    def _pick_captured(self, choice: int) -> bytes | None:
         recorded = self.network.recorded
         return recorded[choice % len(recorded)] if recorded else None
 
@@ -379,10 +391,12 @@ class Cluster:
         """Start a clone of a node, with the same ID, storage and addresses."""
         if node in self.twins:
             return
-        self._lie(f"twin of {node}")
+        self._byzantine_fault(f"twin of {node}")
         original = self.nodes[node]
-        self._twins_made += 1
-        twin = self._make_node(node, original.settings, TWIN_LIVES * self._twins_made)
+        self._twin_count += 1
+        twin = self._create_node(
+            node, original.settings, TWIN_INCARNATION_OFFSET * self._twin_count
+        )
         twin.stored_ring_seq = original.stored_ring_seq
         self.twins[node] = twin
         self._attach(original, twin)
@@ -396,31 +410,31 @@ class Cluster:
             self._attach(self.nodes[node])
             twin.crash()
 
-    def _attach(self, *machines: SimulatedNode) -> None:
+    def _attach(self, *hosts: SimulatedNode) -> None:
         """Deliver datagrams for a shared address to each of the given nodes."""
 
-        def each(datagram: bytes, source: NodeId) -> None:
-            for machine in machines:
-                machine.arrive(datagram, source)
+        def deliver(datagram: bytes, source: NodeId) -> None:
+            for host in hosts:
+                host.arrive(datagram, source)
 
-        self.network.attach(machines[0].node, each)
+        self.network.attach(hosts[0].node, deliver)
 
-    def _lie(self, what: str) -> None:
+    def _byzantine_fault(self, description: str) -> None:
         self.is_byzantine = True
-        self._fault(what)
+        self._fault(description)
 
     # -- messages ---------------------------------------------------------------------------------
 
     def send(self, node: NodeId, size: int, *, safe: bool) -> bytes:
         """Multicast a unique payload of `size` bytes from `node`, and return the payload."""
-        payload = self.mint.make(size)
+        payload = self.payload_generator.generate(size)
         self.send_payload(node, payload, safe=safe)
         return payload
 
     def send_payload(self, node: NodeId, payload: bytes, *, safe: bool) -> None:
         """Multicast `payload` from `node` as an application message."""
         guarantee = Guarantee.SAFE if safe else Guarantee.AGREED
-        self.nodes[node].offer(Waiting(Multicast(APPLICATION, payload, guarantee)))
+        self.nodes[node].offer(PendingRequest(Multicast(APPLICATION, payload, guarantee)))
 
     # -- time -------------------------------------------------------------------------------------
 
@@ -433,8 +447,8 @@ class Cluster:
         """Whether all running nodes share a synced view and no message is queued or undelivered."""
         return (
             self.liveness.settled
-            and self.liveness.level
-            and all(payer.paid for payer in self._payers)
+            and self.liveness.is_caught_up
+            and all(checker.all_delivered for checker in self._self_delivery_checkers)
             and all(node.idle for node in self.nodes.values() if node.running)
         )
 
@@ -442,34 +456,34 @@ class Cluster:
         """Run until the cluster is `settled`. Return False if `deadline` passes first."""
         return self._run_until(deadline, lambda: self.settled)
 
-    def run_until_together(self, deadline: int) -> bool:
+    def run_until_converged(self, deadline: int) -> bool:
         """Run until all nodes share a synced view. Return False if `deadline` passes first."""
         return self._run_until(deadline, lambda: self.liveness.settled)
 
-    def _run_until(self, deadline: int, is_over: Callable[[], bool]) -> bool:
-        while self.now < deadline and not is_over():
+    def _run_until(self, deadline: int, predicate: Callable[[], bool]) -> bool:
+        while self.now < deadline and not predicate():
             self.scheduler.run_until(min(deadline, self.now + SETTLE_STEP_NS))
-        return is_over()
+        return predicate()
 
-    def calm(self, options: NetworkOptions) -> int:
+    def clear_faults(self, options: NetworkOptions) -> int:
         """End all faults, restart stopped nodes, and return the deadline for recovery."""
         for node in list(self.twins):
             self.end_twin(node)
-        self.network.calm(options)
+        self.network.clear_faults(options)
         for server in self.ipc.values():
             server.wake_all()
-        for node, machine in self.nodes.items():
-            machine.spare()
-            if machine.taken_up != (self.settings, self.world.members):
-                machine.crash()
+        for node, host in self.nodes.items():
+            host.cancel_crash()
+            if host.active_config != (self.settings, self.world.members):
+                host.crash()
             self.configure(node, 0, ())
-            machine.drift(0)
-            machine.slow_down(0)
-            machine.resume()
-            machine.pace(False)
+            host.drift(0)
+            host.slow_down(0)
+            host.resume()
+            host.pace(False)
             self.start(node)
         deadline = self.now + self.recovery_bound(options)
-        self.trace.add(trace.Calmed(self.now, deadline))
+        self.trace.add(trace.FaultsCleared(self.now, deadline))
         return deadline
 
     def recovery_bound(self, options: NetworkOptions) -> int:
@@ -484,18 +498,18 @@ class Cluster:
         settings = self.settings
         count = len(self.nodes)
         rounds = 4 * (settings.token_timeout_ns + settings.consensus_ns)
-        finding = count * (settings.merge_ns + settings.hold_ns + settings.join_ns)
+        discovery = count * (settings.merge_ns + settings.hold_ns + settings.join_ns)
         hop = options.delay_min_ns + 4 * options.delay_mean_ns
         queued = sum(node.bytes_waiting for node in self.nodes.values())
         packets = queued // 1_000 + count * 4_000
-        bound = rounds + finding + packets * hop * count // 10 + SECOND
+        bound = rounds + discovery + packets * hop * count // 10 + SECOND
         if self.is_byzantine:
             turns = 2 * settings.fail_recv_const
             bound = 2 * bound + turns * (count * hop + settings.hold_ns)
-        bound += max(node.deaf_ns for node in self.nodes.values())
+        bound += max(node.backoff_remaining_ns for node in self.nodes.values())
         return bound + max(0, self.network.last_arrival - self.now)
 
-    def judge_delivery_from_now(self) -> None:
+    def enable_self_delivery_check(self) -> None:
         """Check self delivery for all messages sent from now on.
 
         This is for Byzantine runs, in which delivery is guaranteed only after the faults have
@@ -504,7 +518,7 @@ class Cluster:
         checker = SelfDelivery()
         checker.attach(self.trace)
         self.checkers.append(checker)
-        self._payers.append(checker)
+        self._self_delivery_checkers.append(checker)
 
     def conclude(self) -> None:
         """Run every checker's final checks. Raises Violation if one fails."""
@@ -512,8 +526,8 @@ class Cluster:
         for checker in self.checkers:
             checker.conclude(self.now)
 
-    def _fault(self, what: str) -> None:
-        self.trace.add(trace.Faulted(self.now, what))
+    def _fault(self, description: str) -> None:
+        self.trace.add(trace.Faulted(self.now, description))
 
 
 def calls_bound(nodes: int) -> int:
@@ -521,13 +535,13 @@ def calls_bound(nodes: int) -> int:
     return CALLS_MAX + 40 * nodes**3
 
 
-def _sides(sides: Sequence[Sequence[NodeId]]) -> str:
+def _format_sides(sides: Sequence[Sequence[NodeId]]) -> str:
     return " | ".join(",".join(map(str, side)) for side in sides)
 
 
-def _links(links: Sequence[Link]) -> str:
+def _format_links(links: Sequence[Link]) -> str:
     return " ".join(str(s) if s == t else f"{s}>{t}" for s, t in links)
 
 
-def _named(named: dict[str, float]) -> str:
-    return " ".join(f"{name}={value:g}" for name, value in named.items())
+def _format_options(changes: dict[str, float]) -> str:
+    return " ".join(f"{name}={value:g}" for name, value in changes.items())

@@ -13,12 +13,12 @@ from unisono.testing._simulator.datagram_crafting import forge
 from unisono.testing._simulator.interceptor import InterceptRule
 from unisono.testing._simulator.network import DatagramKind, Rule
 from unisono.testing._simulator.scenario_env import (
-    CALM,
+    QUIET_NETWORK,
     ScenarioEnv,
     ScriptError,
-    named,
     node_list,
     node_or_any,
+    parse_options,
 )
 
 UNTIL_NS_MAX: Final = 60 * SECOND
@@ -26,46 +26,46 @@ PPM_PER_PERCENT: Final = 10_000
 COUNT_ANY: Final = 1_000_000_000
 
 
-def cut(env: ScenarioEnv, words: list[str]) -> None:
+def cut(env: ScenarioEnv, args: list[str]) -> None:
     """Partition the network or cut a link.
 
     Usage: `cut 1,2 | 3` for two or more sides, `cut 1 > 2` for one direction, or `cut 1 x 2` for
     both directions between two nodes.
     """
     cluster = env.cluster
-    if ">" in words or "x" in words:
-        source, target = NodeId(int(words[0])), NodeId(int(words[2]))
+    if ">" in args or "x" in args:
+        source, target = NodeId(int(args[0])), NodeId(int(args[2]))
         cluster.cut_one_way(source, target)
-        if "x" in words:
+        if "x" in args:
             cluster.cut_one_way(target, source)
     else:
-        cluster.partition([node_list(word) for word in words if word != "|"])
+        cluster.partition([node_list(word) for word in args if word != "|"])
 
 
-def heal(env: ScenarioEnv, words: list[str]) -> None:
+def heal(env: ScenarioEnv, args: list[str]) -> None:
     """Remove all network faults and scripted rules.
 
     Usage: `heal`
     """
-    env.cluster.network.calm(CALM)
-    env.tap.rules.clear()
+    env.cluster.network.clear_faults(QUIET_NETWORK)
+    env.interceptor.rules.clear()
 
 
-def kill(env: ScenarioEnv, words: list[str]) -> None:
+def kill(env: ScenarioEnv, args: list[str]) -> None:
     """Kill daemons immediately, after a number of effects, or on entering a state.
 
     Usage: `kill N[,N] [after EFFECTS | in STATE]`
     """
-    if "in" in words:
-        until(env, [words[0], words[2]])
-    for machine in env.machines(words[0]):
-        if "after" in words:
-            env.cluster.kill_within(machine.node, int(words[2]))
+    if "in" in args:
+        until(env, [args[0], args[2]])
+    for host in env.hosts(args[0]):
+        if "after" in args:
+            env.cluster.kill_within(host.node, int(args[2]))
         else:
-            env.cluster.kill(machine.node)
+            env.cluster.kill(host.node)
 
 
-def start(env: ScenarioEnv, words: list[str]) -> None:
+def start(env: ScenarioEnv, args: list[str]) -> None:
     """Start daemons with their stored ring sequence, with none, or with the previous one.
 
     Running daemons are not affected. `lost` and `old` are ignored while another node may still
@@ -73,13 +73,11 @@ def start(env: ScenarioEnv, words: list[str]) -> None:
 
     Usage: `start N[,N] [lost | old]`
     """
-    for machine in env.machines(words[0]):
-        env.cluster.start(
-            machine.node, keep_store="lost" not in words, stores_back=int("old" in words)
-        )
+    for host in env.hosts(args[0]):
+        env.cluster.start(host.node, keep_store="lost" not in args, stores_back=int("old" in args))
 
 
-def configure(env: ScenarioEnv, words: list[str]) -> None:
+def configure(env: ScenarioEnv, args: list[str]) -> None:
     """Rewrite the configuration file of the given nodes.
 
     `without` omits nodes from the nodelist used at the next start; an empty value restores the full
@@ -87,105 +85,105 @@ def configure(env: ScenarioEnv, words: list[str]) -> None:
 
     Usage: `configure N[,N] token=MS | broken | without=[M[,M]]`
     """
-    options = named(words[1:])
+    options = parse_options(args[1:])
     if "without" in options:
         without = node_list(options["without"]) if options["without"] else []
-        for machine in env.machines(words[0]):
-            env.cluster.configure(machine.node, 0, without)
+        for host in env.hosts(args[0]):
+            env.cluster.configure(host.node, 0, without)
         return
-    for machine in env.machines(words[0]):
-        machine.file.is_broken = words[1] == "broken"
-        if not machine.file.is_broken:
+    for host in env.hosts(args[0]):
+        host.file.is_broken = args[1] == "broken"
+        if not host.file.is_broken:
             token_ns = int(options["token"]) * MS
-            machine.file.ring = replace(machine.settings, token_timeout_ns=token_ns)
+            host.file.ring = replace(host.settings, token_timeout_ns=token_ns)
 
 
-def reload(env: ScenarioEnv, words: list[str]) -> None:
+def reload(env: ScenarioEnv, args: list[str]) -> None:
     """Send SIGHUP to daemons, which makes the whole ring reload its configuration.
 
     Usage: `reload N[,N]`
     """
-    for machine in env.machines(words[0]):
-        machine.hang_up()
+    for host in env.hosts(args[0]):
+        host.hang_up()
 
 
-def leave(env: ScenarioEnv, words: list[str]) -> None:
+def leave(env: ScenarioEnv, args: list[str]) -> None:
     """Make daemons leave the ring cleanly.
 
     Usage: `leave N[,N]`
     """
-    for machine in env.machines(words[0]):
-        env.cluster.leave(machine.node)
+    for host in env.hosts(args[0]):
+        env.cluster.leave(host.node)
 
 
-def twin(env: ScenarioEnv, words: list[str]) -> None:
+def twin(env: ScenarioEnv, args: list[str]) -> None:
     """Start a clone of a node, with the same ID, storage and addresses.
 
     Usage: `twin N`
     """
-    env.cluster.twin(NodeId(int(words[0])))
+    env.cluster.twin(NodeId(int(args[0])))
 
 
-def untwin(env: ScenarioEnv, words: list[str]) -> None:
+def untwin(env: ScenarioEnv, args: list[str]) -> None:
     """Kill the clone of a node.
 
     Usage: `untwin N`
     """
-    env.cluster.end_twin(NodeId(int(words[0])))
+    env.cluster.end_twin(NodeId(int(args[0])))
 
 
-def pause(env: ScenarioEnv, words: list[str]) -> None:
+def pause(env: ScenarioEnv, args: list[str]) -> None:
     """Suspend a daemon, optionally once it has entered a state.
 
     Usage: `pause N [in STATE]`
     """
-    if "in" in words:
-        until(env, [words[0], words[2]])
-    env.cluster.pause(NodeId(int(words[0])))
+    if "in" in args:
+        until(env, [args[0], args[2]])
+    env.cluster.pause(NodeId(int(args[0])))
 
 
-def slow(env: ScenarioEnv, words: list[str]) -> None:
+def slow(env: ScenarioEnv, args: list[str]) -> None:
     """Make daemons take FACTOR times the nominal time to process each datagram.
 
     Usage: `slow N[,N] FACTOR`
     """
-    for machine in env.machines(words[0]):
-        env.cluster.slow(machine.node, int(words[1]))
+    for host in env.hosts(args[0]):
+        env.cluster.slow(host.node, int(args[1]))
 
 
-def clock(env: ScenarioEnv, words: list[str]) -> None:
+def clock(env: ScenarioEnv, args: list[str]) -> None:
     """Make a node's clock drift by a percentage, or jump forward by milliseconds.
 
     Usage: `clock N RATE%` or `clock N MS`
     """
-    node, amount = NodeId(int(words[0])), words[1]
+    node, amount = NodeId(int(args[0])), args[1]
     if amount.endswith("%"):
         env.cluster.drift(node, int(float(amount[:-1]) * PPM_PER_PERCENT))
     else:
         env.cluster.leap(node, int(amount) * MS)
 
 
-def resume(env: ScenarioEnv, words: list[str]) -> None:
+def resume(env: ScenarioEnv, args: list[str]) -> None:
     """Resume a suspended daemon.
 
     Usage: `resume N`
     """
-    env.cluster.resume(NodeId(int(words[0])))
+    env.cluster.resume(NodeId(int(args[0])))
 
 
-def until(env: ScenarioEnv, words: list[str]) -> None:
+def until(env: ScenarioEnv, args: list[str]) -> None:
     """Advance time until a node is in the given ring state, or in `sync`.
 
     Usage: `until N STATE`
     """
-    node, state = NodeId(int(words[0])), words[1].lower()
-    machine, delivery_log = env.cluster.nodes[node], env.delivery_log
+    node, state = NodeId(int(args[0])), args[1].lower()
+    host, delivery_log = env.cluster.nodes[node], env.delivery_log
 
     def reached() -> bool:
         if state == "sync":
-            standing = delivery_log.standings.get(node)
-            return standing is not None and standing.ring is not None and not standing.synced
-        return machine.totem is not None and machine.totem.state.value == state
+            view_state = delivery_log.view_states.get(node)
+            return view_state is not None and view_state.ring is not None and not view_state.synced
+        return host.totem is not None and host.totem.state.value == state
 
     end = env.cluster.now + UNTIL_NS_MAX
     if not reached() and not env.cluster.scheduler.run_until(end, reached):
@@ -194,58 +192,58 @@ def until(env: ScenarioEnv, words: list[str]) -> None:
         )
 
 
-def drop(env: ScenarioEnv, words: list[str]) -> None:
+def drop(env: ScenarioEnv, args: list[str]) -> None:
     """Drop the next matching datagrams, optionally only those above a size.
 
     KIND is a datagram type such as token, mcast, merge or join. `*` matches anything.
 
     Usage: `drop KIND FROM TO COUNT [over=BYTES]`
     """
-    if "over" in named(words):
-        rule = _tap_rule(words)
+    if "over" in parse_options(args):
+        rule = _intercept_rule(args)
         rule.lost = True
-        env.tap.rules.append(rule)
+        env.interceptor.rules.append(rule)
     else:
-        env.cluster.network.add_rule(_rule("drop", words))
+        env.cluster.network.add_rule(_rule("drop", args))
 
 
-def dup(env: ScenarioEnv, words: list[str]) -> None:
+def dup(env: ScenarioEnv, args: list[str]) -> None:
     """Duplicate the next matching datagrams.
 
     Usage: `dup KIND FROM TO COUNT`
     """
-    env.cluster.network.add_rule(_rule("duplicate", words))
+    env.cluster.network.add_rule(_rule("duplicate", args))
 
 
-def delay(env: ScenarioEnv, words: list[str]) -> None:
+def delay(env: ScenarioEnv, args: list[str]) -> None:
     """Delay the next matching datagrams, letting later ones overtake them.
 
     Usage: `delay KIND FROM TO COUNT MS`
     """
-    env.cluster.network.add_rule(_rule("delay", words, int(float(words[4]) * MS)))
+    env.cluster.network.add_rule(_rule("delay", args, int(float(args[4]) * MS)))
 
 
-def alter(env: ScenarioEnv, words: list[str]) -> None:
+def alter(env: ScenarioEnv, args: list[str]) -> None:
     """Modify fields of the next matching datagrams. See `replay` for the field syntax.
 
     Usage: `alter KIND FROM TO COUNT FIELD=VALUE...`
     """
-    rule = _tap_rule(words)
-    rule.fields = named(words)
-    env.tap.rules.append(rule)
+    rule = _intercept_rule(args)
+    rule.fields = parse_options(args)
+    env.interceptor.rules.append(rule)
 
 
-def keep(env: ScenarioEnv, words: list[str]) -> None:
+def keep(env: ScenarioEnv, args: list[str]) -> None:
     """Capture the next matching datagram under a name, for use with `replay`.
 
     Usage: `keep NAME KIND FROM TO`
     """
-    rule = _tap_rule([*words[1:], "1"])
-    rule.name = words[0]
-    env.tap.rules.append(rule)
+    rule = _intercept_rule([*args[1:], "1"])
+    rule.name = args[0]
+    env.interceptor.rules.append(rule)
 
 
-def replay(env: ScenarioEnv, words: list[str]) -> None:
+def replay(env: ScenarioEnv, args: list[str]) -> None:
     """Deliver a captured datagram again, optionally with modified fields.
 
     FIELD is the name of a Totem message field, or `size` for the length in bytes. VALUE is a
@@ -253,36 +251,36 @@ def replay(env: ScenarioEnv, words: list[str]) -> None:
 
     Usage: `replay NAME FROM TO [FIELD=VALUE...]`
     """
-    name, source, target = words[0], NodeId(int(words[1])), NodeId(int(words[2]))
-    env.tap.replay(name, target, source, named(words))
+    name, source, target = args[0], NodeId(int(args[1])), NodeId(int(args[2]))
+    env.interceptor.replay(name, target, source, parse_options(args))
 
 
-def forgery(env: ScenarioEnv, words: list[str]) -> None:
+def forge_datagram(env: ScenarioEnv, args: list[str]) -> None:
     """Deliver a forged datagram to a node.
 
     Usage: `forge TO KIND NAME=NUMBER...`
     """
-    fields = {name: int(value, 0) for name, value in named(words).items()}
-    datagram = forge(words[1], fields)
-    env.cluster.nodes[NodeId(int(words[0]))].arrive(datagram, NodeId(fields["sender"]))
+    fields = {name: int(value, 0) for name, value in parse_options(args).items()}
+    datagram = forge(args[1], fields)
+    env.cluster.nodes[NodeId(int(args[0]))].arrive(datagram, NodeId(fields["sender"]))
 
 
-def network(env: ScenarioEnv, words: list[str]) -> None:
+def network(env: ScenarioEnv, args: list[str]) -> None:
     """Set options for the whole network, one link, or all links of a node.
 
     NAME is a field of `NetworkOptions`. `latency=MS` is shorthand for `delay_min_ns`.
 
     Usage: `network [FROM>TO | N] NAME=VALUE...`
     """
-    options = {name: float(value) for name, value in named(words).items()}
+    options = {name: float(value) for name, value in parse_options(args).items()}
     if "latency" in options:
         options["delay_min_ns"] = int(options.pop("latency") * MS)
     options = {name: int(value) if _is_count(name) else value for name, value in options.items()}
     network = env.cluster.network
-    if "=" in words[0]:
+    if "=" in args[0]:
         network.change(**options)
         return
-    ends = [NodeId(int(number)) for number in words[0].split(">")]
+    ends = [NodeId(int(number)) for number in args[0].split(">")]
     for link in [(ends[0], ends[1])] if len(ends) > 1 else network.links_of(ends[0]):
         network.change_link(link, **options)
 
@@ -291,27 +289,27 @@ def _is_count(name: str) -> bool:
     return name.endswith(("_ns", "_max", "_bytes", "_s", "_length"))
 
 
-def clog(env: ScenarioEnv, words: list[str]) -> None:
+def clog(env: ScenarioEnv, args: list[str]) -> None:
     """Hold back all datagrams to and from a node until `heal`.
 
     Usage: `clog N`
     """
     network = env.cluster.network
-    network.clog(network.links_of(NodeId(int(words[0]))))
+    network.clog(network.links_of(NodeId(int(args[0]))))
 
 
-def flap(env: ScenarioEnv, words: list[str]) -> None:
+def flap(env: ScenarioEnv, args: list[str]) -> None:
     """Toggle a partition every MS milliseconds until `heal`.
 
     Usage: `flap A,B | C MS`
     """
     network = env.cluster.network
-    sides = [node_list(word) for word in words[:-1] if word != "|"]
-    network.flap(network.links_between(sides), int(words[-1]) * MS)
+    sides = [node_list(word) for word in args[:-1] if word != "|"]
+    network.flap(network.links_between(sides), int(args[-1]) * MS)
 
 
-def _rule(action: str, words: list[str], delay_ns: int = 0) -> Rule:
-    kind, source, target, count = words[:4]
+def _rule(action: str, args: list[str], delay_ns: int = 0) -> Rule:
+    kind, source, target, count = args[:4]
     return Rule(
         kind=_kind(kind),
         source=node_or_any(source),
@@ -322,14 +320,14 @@ def _rule(action: str, words: list[str], delay_ns: int = 0) -> Rule:
     )
 
 
-def _tap_rule(words: list[str]) -> InterceptRule:
-    kind, source, target, count = words[:4]
+def _intercept_rule(args: list[str]) -> InterceptRule:
+    kind, source, target, count = args[:4]
     return InterceptRule(
         kind=_kind(kind),
         source=node_or_any(source),
         target=node_or_any(target),
         count=_count(count),
-        over_bytes=int(named(words).get("over", "0")),
+        over_bytes=int(parse_options(args).get("over", "0")),
     )
 
 
@@ -341,7 +339,7 @@ def _count(word: str) -> int:
     return COUNT_ANY if word == "*" else int(word)
 
 
-VERBS: Final[dict[str, Callable[[ScenarioEnv, list[str]], list[str] | None]]] = {
+COMMANDS: Final[dict[str, Callable[[ScenarioEnv, list[str]], list[str] | None]]] = {
     "cut": cut,
     "heal": heal,
     "kill": kill,
@@ -362,7 +360,7 @@ VERBS: Final[dict[str, Callable[[ScenarioEnv, list[str]], list[str] | None]]] = 
     "alter": alter,
     "keep": keep,
     "replay": replay,
-    "forge": forgery,
+    "forge": forge_datagram,
     "network": network,
     "clog": clog,
     "flap": flap,

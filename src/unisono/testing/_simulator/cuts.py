@@ -11,7 +11,11 @@ from typing import Final, TypeAlias
 from unisono._base.ids import MS, NodeId
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.quorum import PATIENCE, SingleQuorum, StandingMajority
+from unisono.testing._simulator.checkers.quorum import (
+    STABILISE_TIMEOUTS,
+    SingleQuorum,
+    StableMajority,
+)
 from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
 from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
@@ -25,11 +29,11 @@ _QUIET: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 _FORMING_NS: Final = 10_000 * MS
 
 
-def one_way_cuts(count: int, most: int) -> Iterator[tuple[Cut, ...]]:
+def one_way_cuts(count: int, maximum: int) -> Iterator[tuple[Cut, ...]]:
     """Yield every combination of 1 to `maximum` one-way cuts among `count` nodes."""
-    ways = [(NodeId(a), NodeId(b)) for a, b in permutations(range(1, count + 1), 2)]
-    for size in range(1, most + 1):
-        yield from combinations(ways, size)
+    directions = [(NodeId(a), NodeId(b)) for a, b in permutations(range(1, count + 1), 2)]
+    for size in range(1, maximum + 1):
+        yield from combinations(directions, size)
 
 
 def has_majority(count: int, cuts: Sequence[Cut]) -> bool:
@@ -45,7 +49,7 @@ def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
     settings = ring_settings(TOKEN_MS)
     timeouts = settings.token_timeout_ns + settings.consensus_ns
     nodes = [NodeId(number) for number in range(1, count + 1)]
-    make = (
+    cluster_class = (
         partial(
             SecureCluster,
             secure_options=SecureOptions(ping_interval_ns=100 * MS, ping_timeout_ns=400 * MS),
@@ -53,32 +57,32 @@ def run_cuts(count: int, cuts: Sequence[Cut], *, is_secure: bool) -> Cluster:
         if is_secure
         else Cluster
     )
-    cluster = make(
+    cluster = cluster_class(
         nodes,
         seed="cuts",
         settings=settings,
         options=_QUIET,
         checkers=ring_checkers() + group_checkers(),
-        make_group=lambda node, ring: ServiceManager(
+        create_services=lambda node, ring: ServiceManager(
             engine_settings(node, nodes, ring, votequorum=True)
         ),
     )
-    cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
-    judges: list[Checker] = [SingleQuorum(timeouts)]
+    cluster.ipc = {node: SimulatedIpc(host) for node, host in cluster.nodes.items()}
+    cut_checkers: list[Checker] = [SingleQuorum(timeouts)]
     if is_secure and has_majority(count, cuts):
-        judges.append(StandingMajority(timeouts, cuts))
-    for judge in judges:
-        judge.attach(cluster.trace)
+        cut_checkers.append(StableMajority(timeouts, cuts))
+    for checker in cut_checkers:
+        checker.attach(cluster.trace)
     for node in nodes:
         cluster.start(node)
-    assert cluster.run_until_together(cluster.now + _FORMING_NS)
+    assert cluster.run_until_converged(cluster.now + _FORMING_NS)
     cluster.run_until(cluster.now + settings.token_timeout_ns)
     for source, target in cuts:
         cluster.cut_one_way(source, target)
-    cluster.run_until(cluster.now + (PATIENCE + 1) * timeouts)
-    for judge in judges:
-        judge.conclude(cluster.now)
+    cluster.run_until(cluster.now + (STABILISE_TIMEOUTS + 1) * timeouts)
+    for checker in cut_checkers:
+        checker.conclude(cluster.now)
     cluster.heal()
-    cluster.run_until_settled(cluster.calm(_QUIET))
+    cluster.run_until_settled(cluster.clear_faults(_QUIET))
     cluster.conclude()
     return cluster

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 
 from unisono._base.ids import NodeId
 from unisono.testing._simulator import trace
-from unisono.testing._simulator.cluster import TWIN_LIVES
+from unisono.testing._simulator.cluster import TWIN_INCARNATION_OFFSET
 from unisono.testing._simulator.trace_text import TraceText
 
 
 @dataclass(slots=True)
-class Standing:
+class ViewState:
     """A running daemon's last regular view, and whether it has completed the sync."""
 
     ring: trace.Ring | None = None
@@ -28,32 +28,32 @@ class DeliveryLog:
         """The keys of ring messages that are counted but not printed."""
         self.orders: dict[str, list[int]] = {}
         """The keys of application messages in delivery order, by node or client name."""
-        self.standings: dict[NodeId, Standing] = {}
+        self.view_states: dict[NodeId, ViewState] = {}
         """The view state of each running daemon."""
         self._lines = lines
 
-    def take(self, record: trace.Record) -> None:
+    def add_record(self, record: trace.Record) -> None:
         """Update the log from a trace record. Records of twins are ignored."""
-        who = getattr(record, "who", None)
-        if who is not None and who.life > TWIN_LIVES:
+        process = getattr(record, "process", None)
+        if process is not None and process.incarnation > TWIN_INCARNATION_OFFSET:
             return
         match record:
             case trace.Delivered():
                 if record.key in self.counted or record.key in self._lines.texts:
-                    self.orders.setdefault(str(record.who.node), []).append(record.key)
+                    self.orders.setdefault(str(record.process.node), []).append(record.key)
             case trace.GroupDelivered():
                 name = self._lines.name(record.member)
                 self.orders.setdefault(name, []).append(record.key)
             case trace.Booted():
-                self.standings[record.who.node] = Standing()
+                self.view_states[record.process.node] = ViewState()
             case trace.Crashed():
-                self.standings.pop(record.who.node, None)
+                self.view_states.pop(record.process.node, None)
             case trace.Installed():
-                standing = self.standings[record.who.node]
-                standing.synced = False
+                view_state = self.view_states[record.process.node]
+                view_state.synced = False
                 if record.regular:
-                    standing.ring, standing.members = record.ring, record.members
+                    view_state.ring, view_state.members = record.ring, record.members
             case trace.Synced():
-                self.standings[record.who.node].synced = True
+                self.view_states[record.process.node].synced = True
             case _:
                 pass

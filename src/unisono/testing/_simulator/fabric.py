@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.ids import NodeId
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
-from unisono.testing._simulator.network import Link, Network, NetworkOptions, Sieve
+from unisono.testing._simulator.network import Link, LossFilter, Network, NetworkOptions
 from unisono.testing._simulator.scheduler import Scheduler
 
 _TYPES: Final = {int(kind): kind for kind in PacketType}
@@ -39,11 +39,11 @@ class Fabric:
         options: NetworkOptions,
         links: int,
         path_bytes: int = 1_472,
-        name: Callable[[bytes], IntEnum | None] = packet_type,
+        classify: Callable[[bytes], IntEnum | None] = packet_type,
     ) -> None:
         """Create the planes. `classify` returns a packet's type as visible on the wire."""
         self.planes: Final = tuple(
-            Network(scheduler, Random(f"{seed}/network/{link}"), options, name)
+            Network(scheduler, Random(f"{seed}/network/{link}"), options, classify)
             for link in range(links)
         )
         self.path_bytes = path_bytes
@@ -51,7 +51,7 @@ class Fabric:
         """The largest UDP payload that each link can carry."""
         self.listeners: list[Callable[[NodeId, NodeId, int, bytes], None]] = []
         """Callbacks that see every packet as it is sent, as (source, target, link, packet)."""
-        self.thief: Callable[[NodeId, NodeId, int, bytes], bool] | None = None
+        self.interceptor: Callable[[NodeId, NodeId, int, bytes], bool] | None = None
         """A callback that may remove a packet from the network by returning True."""
         self.too_large = 0
         """The number of packets dropped for exceeding the path MTU."""
@@ -59,7 +59,7 @@ class Fabric:
     def attach(self, node: NodeId, inlet: LinkInlet) -> None:
         """Register `inlet(packet, source, link)` to receive the packets for `node`."""
         for link, plane in enumerate(self.planes):
-            plane.attach(node, partial(_over, inlet, link))
+            plane.attach(node, partial(_deliver_on_link, inlet, link))
 
     def send(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> None:
         """Send a packet over one link, which may delay, duplicate or drop it."""
@@ -67,7 +67,7 @@ class Fabric:
             listener(source, target, link, packet)
         if len(packet) > self.max_payload[link]:
             self.too_large += 1
-        elif self.thief is None or not self.thief(source, target, link, packet):
+        elif self.interceptor is None or not self.interceptor(source, target, link, packet):
             self.planes[link].send(source, target, packet)
 
     def is_open(self, source: NodeId, target: NodeId, link: int) -> bool:
@@ -107,9 +107,9 @@ class Fabric:
         return max(plane.last_arrival for plane in self.planes)
 
     @property
-    def holds_the_past(self) -> bool:
+    def has_stale_datagrams(self) -> bool:
         """Whether replayed or clogged packets may still arrive."""
-        return any(plane.holds_the_past for plane in self.planes)
+        return any(plane.has_stale_datagrams for plane in self.planes)
 
     # -- faults on all planes (see Network) --------------------------------------------------------
 
@@ -155,27 +155,27 @@ class Fabric:
         for plane in self.planes:
             plane.unclog(links)
 
-    def add_sieve(self, sieve: Sieve) -> None:
+    def add_loss_filter(self, loss_filter: LossFilter) -> None:
         for plane in self.planes:
-            plane.add_sieve(sieve)
+            plane.add_loss_filter(loss_filter)
 
-    def remove_sieve(self, sieve: Sieve) -> None:
+    def remove_loss_filter(self, loss_filter: LossFilter) -> None:
         for plane in self.planes:
-            plane.remove_sieve(sieve)
+            plane.remove_loss_filter(loss_filter)
 
-    def change(self, **named: float) -> None:
+    def change(self, **changes: float) -> None:
         for plane in self.planes:
-            plane.change(**named)
+            plane.change(**changes)
 
-    def change_link(self, link: Link, **named: float) -> None:
+    def change_link(self, link: Link, **changes: float) -> None:
         for plane in self.planes:
-            plane.change_link(link, **named)
+            plane.change_link(link, **changes)
 
-    def calm(self, options: NetworkOptions) -> None:
+    def clear_faults(self, options: NetworkOptions) -> None:
         self.max_payload[:] = [self.path_bytes] * len(self.planes)
         for plane in self.planes:
-            plane.calm(options)
+            plane.clear_faults(options)
 
 
-def _over(inlet: LinkInlet, link: int, packet: bytes, source: NodeId) -> None:
+def _deliver_on_link(inlet: LinkInlet, link: int, packet: bytes, source: NodeId) -> None:
     inlet(packet, source, link)

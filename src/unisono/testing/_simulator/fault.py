@@ -41,17 +41,17 @@ FaultGenerator: TypeAlias = Callable[[Random, FaultWindow, int], list[Fault]]
 """A function that generates one fault starting at a given time, along with its repair."""
 
 
-def duration(random: Random, window: FaultWindow, most: float = 3.0) -> int:
+def duration(random: Random, window: FaultWindow, maximum: float = 3.0) -> int:
     """Return a random duration from 1 ms to `maximum` token timeouts, skewed towards long ones."""
-    return int(MS * (window.token_ns * most / MS) ** random.random() ** 0.5)
+    return int(MS * (window.token_ns * maximum / MS) ** random.random() ** 0.5)
 
 
-def spread(random: Random, least: float, most: float) -> float:
+def log_uniform(random: Random, minimum: float, maximum: float) -> float:
     """Return a log-uniform random number between `minimum` and `maximum`."""
-    return float(least * (most / least) ** random.random())
+    return float(minimum * (maximum / minimum) ** random.random())
 
 
-def two(random: Random, window: FaultWindow) -> tuple[NodeId, NodeId]:
+def two_nodes(random: Random, window: FaultWindow) -> tuple[NodeId, NodeId]:
     """Return two random nodes, which are distinct unless the cluster has only one."""
     if len(window.nodes) < 2:
         return window.nodes[0], window.nodes[0]

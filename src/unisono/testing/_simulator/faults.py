@@ -20,22 +20,22 @@ ORDINARY: Final = (
     "crash", "lost_store", "leave", "pause", "partition", "one_way", "pace", "rain",
 )  # fmt: skip
 """The generators that are used when no fault profile is given."""
-_BYZANTINE: Final = frozenset({"echo", "tamper", "forge", "corrupt", "twin", "start_anyway"})
-_BYZANTINE_WITH_KEYS: Final = frozenset({"twin", "start_anyway"})
+_BYZANTINE: Final = frozenset({"echo", "tamper", "forge", "corrupt", "twin", "force_start"})
+_BYZANTINE_WITH_KEYS: Final = frozenset({"twin", "force_start"})
 """The faults that the secure transport cannot prevent: cloned keys and lost storage."""
 _BYZANTINE_WITH_KNET: Final = _BYZANTINE_WITH_KEYS | {"echo"}
 """The faults that authenticated knet cannot prevent, which also include replays."""
 
 
 def plan_faults(
-    random: Random, window: FaultWindow, kind: FaultProfile | None = None
+    random: Random, window: FaultWindow, profile: FaultProfile | None = None
 ) -> list[Fault]:
     """Return faults and their repairs in time order, from a random subset of the generators."""
-    weights = dict(kind.generators) if kind is not None else dict.fromkeys(ORDINARY, 1)
-    least, most = kind.faults if kind is not None else (0, FAULTS_MAX)
+    weights = dict(profile.generators) if profile is not None else dict.fromkeys(ORDINARY, 1)
+    minimum, maximum = profile.faults if profile is not None else (0, FAULTS_MAX)
     names = random.sample(list(weights), random.randint(1, len(weights))) if weights else []
     plan: list[Fault] = []
-    for number in range(1, random.randint(least, most) * bool(names) + 1):
+    for number in range(1, random.randint(minimum, maximum) * bool(names) + 1):
         (name,) = random.choices(names, [weights[name] for name in names])
         faults = GENERATORS[name](random, window, random.randrange(window.length_ns))
         pair = number if len(faults) > 1 else 0
@@ -71,8 +71,8 @@ def apply(fault: Fault, cluster: Cluster) -> None:
 _VERBS: Final[dict[str, Callable[..., None]]] = {
     "start_without_store": lambda cluster, node: cluster.start(node, keep_store=False),
     "start_with_old_store": lambda cluster, node, back: cluster.start(node, stores_back=back),
-    "start_anyway": lambda cluster, node, back: cluster.start(
-        node, keep_store=bool(back), stores_back=back, at_any_price=True
+    "force_start": lambda cluster, node, back: cluster.start(
+        node, keep_store=bool(back), stores_back=back, force=True
     ),
     "partition": lambda cluster, *sides: cluster.partition(sides),
     "rejoin": lambda cluster, *sides: cluster.rejoin(sides),

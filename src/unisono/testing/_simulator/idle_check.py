@@ -19,54 +19,62 @@ from unisono.testing._simulator.recording_cipher import RecordingCipher
 WARM_ROTATIONS: Final = 10
 """The token rotations allowed for becoming idle, in addition to `seqno_unchanged_const`."""
 HOLDS_MEASURED: Final = 4
-REST_FIRST_NS: Final = 50 * MS
+HOLD_MIN_NS: Final = 50 * MS
 """The minimum token hold time on an all-Unisono ring, unless retransmission is due sooner."""
 BLOCK: Final = 100
 TRANSPORT_BLOCK: Final = LogEvent.SEND_FAILED // BLOCK
 ROUTINE_BLOCK: Final = LogEvent.TOKEN_VISITED // BLOCK
 """Log events are numbered in blocks of 100; see `LogEvent`."""
-_FOREIGN: Final = (type, ModuleType, FunctionType, BuiltinFunctionType, CodeType, RecordingCipher)
+_EXTERNAL_TYPES: Final = (
+    type,
+    ModuleType,
+    FunctionType,
+    BuiltinFunctionType,
+    CodeType,
+    RecordingCipher,
+)
 """Types at which the memory scan stops, because they lead out of a state machine."""
 
 
 def check_idle(cluster: Cluster) -> None:
     """Leave a settled cluster idle for a while, then emit its traffic and memory use."""
     if not (
-        cluster.trace.subscribers(trace.Idled) or cluster.trace.subscribers(trace.MemoryMeasured)
+        cluster.trace.subscribers(trace.IdleMeasured)
+        or cluster.trace.subscribers(trace.MemoryMeasured)
     ):
         return
     settings = cluster.settings
-    resting = min(REST_FIRST_NS, settings.token_retransmit_ns // 2)
+    hold_min_ns = min(HOLD_MIN_NS, settings.token_retransmit_ns // 2)
     options = cluster.network.options
     hop = options.delay_min_ns + 3 * options.delay_mean_ns
     rotations = WARM_ROTATIONS + settings.seqno_unchanged_const
-    warm = rotations * len(cluster.nodes) * hop + 2 * max(resting, settings.hold_ns)
-    window = HOLDS_MEASURED * max(resting, settings.hold_ns)
+    warm_up_ns = rotations * len(cluster.nodes) * hop + 2 * max(hold_min_ns, settings.hold_ns)
+    window = HOLDS_MEASURED * max(hold_min_ns, settings.hold_ns)
     if cluster.network.replays and cluster.network.replays_until > cluster.now:
         return
     # Wait for delayed datagrams first, since each one causes a log event.
-    cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm)
+    cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm_up_ns)
     if any(node.core.readers.asleep for node in cluster.nodes.values() if node.core):
         # Stalled clients have resumed by now, which the daemon logs at its next check.
         cluster.run_until(cluster.now + ASLEEP_NS)
     since, datagrams, log_events = cluster.now, cluster.datagrams_sent, _log_events(cluster)
     cluster.run_until(since + window)
     cluster.trace.emit(
-        trace.Idled(
+        trace.IdleMeasured(
             time=cluster.now,
             since=since,
             nodes=len(cluster.nodes),
             datagrams=cluster.datagrams_sent - datagrams,
             log_events=_log_events(cluster) - log_events,
             hold_ns=settings.hold_ns,
-            rest_ns=resting,
+            rest_ns=hold_min_ns,
             merge_ns=settings.merge_ns,
         )
     )
     clients = [client for server in cluster.ipc.values() for client in server.clients.values()]
     groups = {client.group for client in clients}
-    for machine in cluster.nodes.values():
-        _weigh(cluster, machine, len(groups), len(clients))
+    for host in cluster.nodes.values():
+        _emit_memory(cluster, host, len(groups), len(clients))
 
 
 def _log_events(cluster: Cluster) -> int:
@@ -75,23 +83,23 @@ def _log_events(cluster: Cluster) -> int:
     Routine token events are excluded, as are those of the transport, which has its own timers.
     """
     log_events = cluster.world.log_events.items()
-    no_fault = (TRANSPORT_BLOCK, ROUTINE_BLOCK)
-    return sum(count for event, count in log_events if event // BLOCK not in no_fault)
+    excluded_blocks = (TRANSPORT_BLOCK, ROUTINE_BLOCK)
+    return sum(count for event, count in log_events if event // BLOCK not in excluded_blocks)
 
 
-def _weigh(cluster: Cluster, machine: SimulatedNode, groups: int, clients: int) -> None:
+def _emit_memory(cluster: Cluster, host: SimulatedNode, groups: int, clients: int) -> None:
     parts = {
-        "ring": machine.totem,
-        "services": machine.group,
-        "clients' requests": machine.waiting,
-        **machine.more_parts,
+        "ring": host.totem,
+        "services": host.services,
+        "clients' requests": host.waiting,
+        **host.extra_components,
     }
     for part, root in parts.items():
-        objects, payload = weight(root)
+        objects, payload = measure_memory(root)
         cluster.trace.emit(
             trace.MemoryMeasured(
                 time=cluster.now,
-                who=machine.who,
+                process=host.process,
                 part=part,
                 objects=objects,
                 payload=payload,
@@ -102,7 +110,7 @@ def _weigh(cluster: Cluster, machine: SimulatedNode, groups: int, clients: int) 
         )
 
 
-def weight(root: object) -> tuple[int, int]:
+def measure_memory(root: object) -> tuple[int, int]:
     """Return the number of objects reachable from `root` and the total size of its byte strings.
 
     Classes, functions and modules are not traversed.
@@ -111,12 +119,12 @@ def weight(root: object) -> tuple[int, int]:
     payload = 0
     level: list[object] = [root]
     while level:
-        fresh = []
-        for each in level:
-            if id(each) not in seen and not isinstance(each, _FOREIGN):
-                seen.add(id(each))
-                fresh.append(each)
-                if isinstance(each, bytes | bytearray):
-                    payload += len(each)
-        level = gc.get_referents(*fresh)
+        unseen = []
+        for item in level:
+            if id(item) not in seen and not isinstance(item, _EXTERNAL_TYPES):
+                seen.add(id(item))
+                unseen.append(item)
+                if isinstance(item, bytes | bytearray):
+                    payload += len(item)
+        level = gc.get_referents(*unseen)
     return len(seen), payload

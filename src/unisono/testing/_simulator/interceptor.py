@@ -50,12 +50,12 @@ class Interceptor:
         """
         self.kept: dict[str, bytes] = {}
         self.rules: list[InterceptRule] = []
-        self._inlets = {node: machine.arrive for node, machine in nodes.items()}
+        self._inlets = {node: host.arrive for node, host in nodes.items()}
         for node, inlet in self._inlets.items():
             network.attach(node, partial(self._arrive, inlet, node))
 
     def replay(self, name: str, target: NodeId, source: NodeId, fields: Mapping[str, str]) -> None:
-        """Deliver a captured datagram with `fields` changed. Raises KeyError if `name` is unknown."""
+        """Deliver the datagram captured as `name`, with `fields` changed."""
         self._inlets[target](alter(self.kept[name], fields), source)
 
     def _arrive(self, inlet: Inlet, target: NodeId, datagram: bytes, source: NodeId) -> None:

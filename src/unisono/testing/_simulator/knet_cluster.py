@@ -25,14 +25,14 @@ from unisono.testing._simulator.packet_crafting import counterfeit
 from unisono.testing._simulator.stub_services import StubServices
 
 AUTHKEY_BYTES: Final = 256
-HEARD_MAX: Final = 512
+CAPTURED_MAX: Final = 512
 """The number of packets that the eavesdropper keeps."""
 
 
 class KnetCluster(LinkedCluster):
     """A simulated cluster whose nodes communicate over knet."""
 
-    nodes: dict[NodeId, KnetNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
+    nodes: dict[NodeId, KnetNode]  # type: ignore[assignment]  # `_create_node` creates only this type.
     node_class = KnetNode
     link_options: KnetOptions
 
@@ -45,12 +45,12 @@ class KnetCluster(LinkedCluster):
         options: NetworkOptions,
         checkers: Iterable[Checker],
         knet_options: KnetOptions,
-        make_group: Callable[[NodeId, RingSettings], Services] = StubServices,
+        create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
     ) -> None:
         self.link_options = knet_options
         self.addresses = Addresses(node_ids)
-        self._heard: deque[tuple[bytes, Origin]] = deque(maxlen=HEARD_MAX)
-        self._is_heard = False
+        self._captured: deque[tuple[bytes, Origin]] = deque(maxlen=CAPTURED_MAX)
+        self._is_capturing = False
         self._has_clear = knet_options.is_clear
         """Whether the configuration has ever disabled the HMAC."""
         super().__init__(
@@ -59,16 +59,18 @@ class KnetCluster(LinkedCluster):
             settings=settings,
             options=options,
             checkers=checkers,
-            make_group=make_group,
+            create_services=create_services,
         )
-        for machine in self.nodes.values():
-            machine.write_crypto(self._crypto(knet_options.cipher, knet_options.hash, 1))
+        for host in self.nodes.values():
+            host.write_crypto(self._crypto(knet_options.cipher, knet_options.hash, 1))
 
-    def _make_node(self, node: NodeId, settings: RingSettings, lives_before: int = 0) -> LinkedNode:
-        made = super()._make_node(node, settings, lives_before)
-        if lives_before:  # A twin shares the original's configuration file.
-            made.file = self.nodes[node].file
-        return made
+    def _create_node(
+        self, node: NodeId, settings: RingSettings, previous_incarnations: int = 0
+    ) -> LinkedNode:
+        host = super()._create_node(node, settings, previous_incarnations)
+        if previous_incarnations:  # A twin shares the original's configuration file.
+            host.file = self.nodes[node].file
+        return host
 
     def _packet_type(self, _packet: bytes) -> IntEnum | None:
         return None
@@ -84,47 +86,47 @@ class KnetCluster(LinkedCluster):
 
     def write_crypto(self, cipher: str, hash_name: str, number: int) -> None:
         """Write new crypto settings and authkey `number` to every file, for the next reload."""
-        if any(machine.is_reloading for machine in self.nodes.values()):
+        if any(host.is_reloading for host in self.nodes.values()):
             return
         self._fault(f"files: {cipher}/{hash_name} with key {number}")
         self._has_clear |= hash_name == "none"
-        for machine in self.nodes.values():
-            machine.write_crypto(self._crypto(cipher, hash_name, number))
+        for host in self.nodes.values():
+            host.write_crypto(self._crypto(cipher, hash_name, number))
 
     # -- Byzantine faults --------------------------------------------------------------------------
 
-    def _lie_if_clear(self, what: str) -> None:
+    def _byzantine_fault_if_clear(self, description: str) -> None:
         if self._has_clear:
-            self._lie(what)
+            self._byzantine_fault(description)
         else:
-            self._fault(what)
+            self._fault(description)
 
-    def corrupt(self, share: float) -> None:
+    def corrupt(self, fraction: float) -> None:
         """Corrupt or truncate the given fraction of packets."""
-        self._lie_if_clear(f"corrupt {share:g}")
-        self.fabric.change(corrupt=share)
+        self._byzantine_fault_if_clear(f"corrupt {fraction:g}")
+        self.fabric.change(corrupt=fraction)
 
     def eavesdrop(self) -> None:
         """Start capturing packets for `echo` and `tamper`."""
         self._fault("eavesdrop")
-        if not self._is_heard:
-            self._is_heard = True
-            self.fabric.listeners.append(self._hear)
+        if not self._is_capturing:
+            self._is_capturing = True
+            self.fabric.listeners.append(self._capture)
 
-    def _hear(self, source: NodeId, _target: NodeId, link: int, packet: bytes) -> None:
-        self._heard.append((packet, Origin(source, link, self.addresses.address(source, link))))
+    def _capture(self, source: NodeId, _target: NodeId, link: int, packet: bytes) -> None:
+        self._captured.append((packet, Origin(source, link, self.addresses.address(source, link))))
 
     def echo(self, target: NodeId, choice: int) -> None:
         """Replay a captured packet to `target`."""
-        if self._heard:
-            self._lie(f"echo {target}")
-            self.nodes[target].arrive_from(*self._heard[choice % len(self._heard)])
+        if self._captured:
+            self._byzantine_fault(f"echo {target}")
+            self.nodes[target].arrive_from(*self._captured[choice % len(self._captured)])
 
     def tamper(self, target: NodeId, choice: int, word: int, value: int) -> None:
         """Replay a captured packet with one bit flipped."""
-        if self._heard:
-            self._lie_if_clear(f"tamper {target} word {word}")
-            packet, origin = self._heard[choice % len(self._heard)]
+        if self._captured:
+            self._byzantine_fault_if_clear(f"tamper {target} word {word}")
+            packet, origin = self._captured[choice % len(self._captured)]
             damaged = bytearray(packet)
             damaged[word % len(damaged)] ^= 1 << value % 8
             self.nodes[target].arrive_from(bytes(damaged), origin)
@@ -133,22 +135,20 @@ class KnetCluster(LinkedCluster):
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
         """Deliver a forged ring datagram to `target` in an unauthenticated packet."""
-        machine = self.nodes[target]
-        if machine.totem is None or sender == target:
+        host = self.nodes[target]
+        if host.totem is None or sender == target:
             return
-        ring = RingId(
-            rep or machine.totem.ring.rep, RingSeq(max(0, machine.totem.ring.seq + ahead))
-        )
-        self._lie_if_clear(f"forge {target} {kind} from {sender}")
+        ring = RingId(rep or host.totem.ring.rep, RingSeq(max(0, host.totem.ring.seq + ahead)))
+        self._byzantine_fault_if_clear(f"forge {target} {kind} from {sender}")
         datagram = counterfeit(kind, sender, ring, self.world.members, number)
         packet = encode_packet(Data(sender, 1 + number % 65_535, 0, True, 1, 0, datagram))
-        machine.arrive_from(packet, Origin(sender, 0, self.addresses.address(sender, 0)))
+        host.arrive_from(packet, Origin(sender, 0, self.addresses.address(sender, 0)))
 
     # -- recovery ----------------------------------------------------------------------------------
 
-    def calm(self, options: NetworkOptions) -> int:
+    def clear_faults(self, options: NetworkOptions) -> int:
         """End all faults, and restart any node that missed a key change."""
-        for machine in self.nodes.values():
-            if machine.running and not machine.is_up_to_date:
-                machine.crash()
-        return super().calm(options)
+        for host in self.nodes.values():
+            if host.running and not host.is_up_to_date:
+                host.crash()
+        return super().clear_faults(options)

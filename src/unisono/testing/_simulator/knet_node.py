@@ -44,7 +44,7 @@ class KnetNode(LinkedNode):
     _crypto: PacketCrypto
     """The crypto settings that the daemon last applied."""
 
-    def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
+    def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {CryptoStepDue: self._crypto_step, CryptoDiffers: self._read_crypto}
 
     def write_crypto(self, crypto: PacketCrypto) -> None:
@@ -55,16 +55,18 @@ class KnetNode(LinkedNode):
     @property
     def is_up_to_date(self) -> bool:
         """Whether the daemon has fully switched to the crypto settings in its file."""
-        return not self.is_changing and self._crypto == self._written()
+        return not self.is_changing and self._crypto == self._file_crypto()
 
-    def _written(self) -> PacketCrypto:
+    def _file_crypto(self) -> PacketCrypto:
         assert self.file.transport is not None
         return _crypto_of(self.file.transport)
 
-    def _make_machine(self, who: trace.Process, plan: LinkConfig, random: Random) -> KnetTransport:
+    def _create_transport(
+        self, process: trace.Process, plan: LinkConfig, random: Random
+    ) -> KnetTransport:
         assert self.file.transport is not None
         self.world.transports[self.node] = self.file.transport
-        self._crypto = self._written()
+        self._crypto = self._file_crypto()
         self.is_changing = False
         context = KnetContext(self.node, self._crypto, random.randbytes)
         compression = Compression(self.link_options.compression, level=6)
@@ -76,24 +78,24 @@ class KnetNode(LinkedNode):
         if crypto != self._crypto:
             self._crypto = crypto
             self.is_changing = True
-            self.ask(PrepareCrypto(crypto))
+            self.submit_to_transport(PrepareCrypto(crypto))
 
     def _read_crypto(self, _effect: CryptoDiffers) -> None:
         """Reread the file, which may hold the settings of a reload that this node missed."""
-        life = self.who
+        incarnation = self.process
 
         def read() -> None:
-            if self.who == life and not self._written().is_clear:
-                self.ask(PrepareCrypto(self._written()))
+            if self.process == incarnation and not self._file_crypto().is_clear:
+                self.submit_to_transport(PrepareCrypto(self._file_crypto()))
 
         self.world.scheduler.after(READING_NS, read)
 
     def _crypto_step(self, effect: CryptoStepDue) -> None:
         if effect.step is CryptoStep.SWITCH:
-            self.ask(SwitchCrypto())
+            self.submit_to_transport(SwitchCrypto())
         else:
             self.is_changing = False
-            self.ask(FinishCrypto())
+            self.submit_to_transport(FinishCrypto())
 
 
 def _crypto_of(transport: TransportSettings) -> PacketCrypto:

@@ -26,17 +26,19 @@ class LinkOptions:
     """The largest UDP payload that the paths carry. The default corresponds to an MTU of 1500."""
     interface_bytes: int = 1_472
     """The largest UDP payload that the local interfaces accept, which the nodes know."""
-    lame_every: int = 0
+    single_link_every: int = 0
     """If non-zero, every n-th node has an address on link 0 only."""
     hints: float = 1.0
     """The fraction of packets to a closed port that trigger a port-unreachable error."""
 
-    def links_of(self, place: int) -> int:
+    def links_of(self, position: int) -> int:
         """Return the number of links of the node at this position in the nodelist."""
-        return 1 if self.lame_every and place % self.lame_every == 0 else self.links
+        return (
+            1 if self.single_link_every and position % self.single_link_every == 0 else self.links
+        )
 
-    def plan(self, me: NodeId, places: Mapping[NodeId, int], silence_ns: int) -> LinkConfig:
-        """Return the link configuration of node `me`, given each node's position in the nodelist."""
+    def plan(self, me: NodeId, positions: Mapping[NodeId, int], silence_ns: int) -> LinkConfig:
+        """Return the link configuration of node `me`, given the nodelist positions."""
         links = tuple(
             LinkSettings(
                 number,
@@ -48,11 +50,11 @@ class LinkOptions:
             )
             for number in range(self.links)
         )
-        own = self.links_of(places[me])
+        own = self.links_of(positions[me])
         return LinkConfig(
             {
-                node: links[: min(own, self.links_of(place))]
-                for node, place in places.items()
+                node: links[: min(own, self.links_of(position))]
+                for node, position in positions.items()
                 if node != me
             },
             self.link_mode,
@@ -66,8 +68,8 @@ class Addresses:
     """The network addresses of a cluster's nodes."""
 
     def __init__(self, nodes: Sequence[NodeId]) -> None:
-        self.places: Final = {node: place for place, node in enumerate(nodes, 1)}
+        self.positions: Final = {node: position for position, node in enumerate(nodes, 1)}
 
     def address(self, node: NodeId, link: int) -> str:
         """Return the node's address and port on the given link."""
-        return f"10.{link}.0.{self.places[node]}:{PORT + link}"
+        return f"10.{link}.0.{self.positions[node]}:{PORT + link}"

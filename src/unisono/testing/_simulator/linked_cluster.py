@@ -17,7 +17,7 @@ from unisono.testing._simulator.linked_node import LinkedNode
 from unisono.testing._simulator.network import Link, Network, NetworkOptions
 from unisono.testing._simulator.node import SimulatedNode
 
-MEETING_NS: Final = 8 * SECOND
+LINK_RECOVERY_NS: Final = 8 * SECOND
 """Extra recovery time for links to detect silence and retry handshakes, one second apart."""
 CALLS_PER_RING_CALL: Final = 20
 """The factor by which fragments, heartbeats and reads multiply a run's scheduler calls."""
@@ -26,7 +26,7 @@ CALLS_PER_RING_CALL: Final = 20
 class LinkedCluster(Cluster):
     """A simulated cluster whose nodes communicate over several links."""
 
-    nodes: dict[NodeId, LinkedNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
+    nodes: dict[NodeId, LinkedNode]  # type: ignore[assignment]  # `_create_node` creates only this type.
 
     # -- provided by subclasses --------------------------------------------------------------------
 
@@ -44,47 +44,54 @@ class LinkedCluster(Cluster):
     def _calls_bound(self, nodes: int) -> int:
         return CALLS_PER_RING_CALL * calls_bound(nodes)
 
-    def _make_network(self, options: NetworkOptions) -> Network:
-        self._hints = Random(f"{self.seed}/hints")
-        how = self.link_options
+    def _create_network(self, options: NetworkOptions) -> Network:
+        self._unreachable_random = Random(f"{self.seed}/hints")
+        link_options = self.link_options
         self.fabric = Fabric(
-            self.scheduler, self.seed, options, how.links, how.path_bytes, self._packet_type
+            self.scheduler,
+            self.seed,
+            options,
+            link_options.links,
+            link_options.path_bytes,
+            self._packet_type,
         )
         # A Fabric provides every Network method that the cluster itself uses.
         return cast("Network", self.fabric)
 
-    def _make_node(self, node: NodeId, settings: RingSettings, lives_before: int = 0) -> LinkedNode:
+    def _create_node(
+        self, node: NodeId, settings: RingSettings, previous_incarnations: int = 0
+    ) -> LinkedNode:
         self.world.network = self.fabric.planes[0]
-        machine = self.node_class(
+        host = self.node_class(
             node,
             self.world,
             settings,
-            self._make_group,
+            self._create_services,
             fabric=self.fabric,
             link_options=self.link_options,
             addresses=self.addresses,
             seed=self.seed,
-            lives_before=lives_before,
+            previous_incarnations=previous_incarnations,
         )
-        machine.hint = self._hint_of_closed_port
-        return machine
+        host.on_closed_port = self._report_closed_port
+        return host
 
-    def _attach(self, *machines: SimulatedNode) -> None:
-        def each(packet: bytes, source: NodeId, link: int) -> None:
-            for machine in machines:
-                if isinstance(machine, LinkedNode):
-                    machine.arrive_over(packet, source, link)
+    def _attach(self, *hosts: SimulatedNode) -> None:
+        def deliver(packet: bytes, source: NodeId, link: int) -> None:
+            for host in hosts:
+                if isinstance(host, LinkedNode):
+                    host.arrive_over(packet, source, link)
 
-        self.fabric.attach(machines[0].node, each)
+        self.fabric.attach(hosts[0].node, deliver)
 
     @property
     def datagrams_sent(self) -> int:
         """The number of datagrams that the rings passed to their transports, per destination."""
         return sum(node.frames_sent for node in self.nodes.values())
 
-    def _hint_of_closed_port(self, source: NodeId, node: NodeId, link: int) -> None:
+    def _report_closed_port(self, source: NodeId, node: NodeId, link: int) -> None:
         """Possibly return a port-unreachable error from `node` to `source`."""
-        if self._hints.random() < self.link_options.hints and self.fabric.is_open(
+        if self._unreachable_random.random() < self.link_options.hints and self.fabric.is_open(
             node, source, link
         ):
             delay = self.fabric.options.delay_min_ns
@@ -92,7 +99,7 @@ class LinkedCluster(Cluster):
 
     def recovery_bound(self, options: NetworkOptions) -> int:
         """Return the ring's recovery time plus the time that the links need to come back."""
-        return super().recovery_bound(options) + MEETING_NS
+        return super().recovery_bound(options) + LINK_RECOVERY_NS
 
     # -- faults on one link ------------------------------------------------------------------------
 
@@ -100,7 +107,7 @@ class LinkedCluster(Cluster):
         return self.fabric.planes[link % len(self.fabric.planes)]
 
     def _ends(self, link: int, source: NodeId, target: NodeId) -> list[Link]:
-        """Return one direction, all directions of `source` if `target` is 0, or all if both are 0."""
+        """Return the directions that `source` and `target` select; see `cut_link`."""
         plane = self._plane(link)
         if source and target:
             return [(source, target)]
@@ -126,11 +133,11 @@ class LinkedCluster(Cluster):
         self._fault(f"unflap link {link}")
         self._plane(link).unflap(self._ends(link, NodeId(0), NodeId(0)))
 
-    def set_network_of_link(self, link: int, **named: float) -> None:
+    def set_network_of_link(self, link: int, **changes: float) -> None:
         """Change fields of the `NetworkOptions` of one link."""
-        named_text = " ".join(f"{name}={value:g}" for name, value in named.items())
-        self._fault(f"network of link {link} {named_text}")
-        self._plane(link).change(**named)
+        changes_text = " ".join(f"{name}={value:g}" for name, value in changes.items())
+        self._fault(f"network of link {link} {changes_text}")
+        self._plane(link).change(**changes)
 
     def narrow(self, link: int, max_payload: int) -> None:
         """Limit a link's path to UDP payloads of `max_payload` bytes; 0 restores the default."""
@@ -143,8 +150,8 @@ class LinkedCluster(Cluster):
         self._fault(f"interface {link} of {node} takes {max_payload} bytes")
         self.nodes[node].limit_path(link % self.link_options.links, max_payload)
 
-    def hint(self, target: NodeId, about: NodeId, link: int) -> None:
-        """Send `target` a forged port-unreachable error about node `about`."""
-        self._fault(f"hint {target} about {about} link {link}")
-        if about != target:
-            self.nodes[target].unreachable(about, link % self.link_options.links)
+    def forge_unreachable(self, target: NodeId, reported: NodeId, link: int) -> None:
+        """Send `target` a forged port-unreachable error about node `reported`."""
+        self._fault(f"hint {target} about {reported} link {link}")
+        if reported != target:
+            self.nodes[target].unreachable(reported, link % self.link_options.links)

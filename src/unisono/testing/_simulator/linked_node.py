@@ -41,7 +41,7 @@ from unisono.testing._simulator.node import (
 
 READ_NS: Final = 20_000
 """The delay between a packet's arrival and the event loop reading it."""
-HINT_PAUSE_NS: Final = 20 * MS
+UNREACHABLE_INTERVAL_NS: Final = 20 * MS
 """The minimum interval between port-unreachable errors, which the kernel rate-limits."""
 
 
@@ -62,51 +62,53 @@ class LinkedNode(SimulatedNode):
         node: NodeId,
         world: World,
         settings: RingSettings,
-        make_group: Callable[[NodeId, RingSettings], Services],
+        create_services: Callable[[NodeId, RingSettings], Services],
         *,
         fabric: Fabric,
         link_options: LinkOptions,
         addresses: Addresses,
         seed: str,
-        lives_before: int = 0,
+        previous_incarnations: int = 0,
     ) -> None:
-        super().__init__(node, world, settings, make_group, lives_before=lives_before)
+        super().__init__(
+            node, world, settings, create_services, previous_incarnations=previous_incarnations
+        )
         self.fabric = fabric
         self.link_options = link_options
         self.addresses = addresses
         self._seed = seed
-        self.machine: Any = None
+        self.transport: Any = None
         """The transport's state machine, or None while the daemon is down."""
         self.frames_sent = 0
         """The number of frames that the ring passed to the transport, per destination."""
-        self.hint: Callable[[NodeId, NodeId, int], None] = _say_nothing
+        self.on_closed_port: Callable[[NodeId, NodeId, int], None] = _ignore_closed_port
         """The callback that reports this node's closed port to a sender."""
         self._is_reading = False
         self._read_ns = READ_NS
-        self._hinted: dict[tuple[NodeId, int], int] = {}
+        self._last_unreachable: dict[tuple[NodeId, int], int] = {}
         self._paused_at = 0
         self._is_sending_all = False
-        self._is_ring_touched = False
-        self._accept: Inlet = self._hand_on
+        self._ring_has_input = False
+        self._accept: Inlet = self._pass_to_ring
         self._handlers |= {
             Transmit: self._transmit,
             FramesReceived: self._arrived,
             PeerGone: self._peer_gone,
-            **self._more_handlers(),
+            **self._extra_handlers(),
         }
         subscribers = world.trace.subscribers
-        self._trustees = subscribers(trace.Entrusted)
-        self._accepters = subscribers(trace.Accepted)
-        self._packeteers = subscribers(trace.PacketSent)
+        self._submit_listeners = subscribers(trace.FrameSubmitted)
+        self._accept_listeners = subscribers(trace.FrameAccepted)
+        self._packet_listeners = subscribers(trace.PacketSent)
         fabric.attach(node, self.arrive_over)
 
     # -- provided by subclasses --------------------------------------------------------------------
 
-    def _make_machine(self, who: trace.Process, plan: LinkConfig, random: Random) -> object:
+    def _create_transport(self, process: trace.Process, plan: LinkConfig, random: Random) -> object:
         """Create the transport's state machine for a new incarnation."""
         raise NotImplementedError
 
-    def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
+    def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         """Return handlers for the effects that are specific to this transport."""
         return {}
 
@@ -121,45 +123,45 @@ class LinkedNode(SimulatedNode):
 
     def start(self, *, keep_store: bool = True, stores_back: int = 0) -> None:
         """Start the daemon with a new transport built from the current configuration."""
-        who = trace.Process(self.node, self.who.life + 1)
-        random = Random(f"{self._seed}/entropy/{who.node}/{who.life}")
-        self.machine = self._make_machine(who, self._plan(), random)
+        process = trace.Process(self.node, self.process.incarnation + 1)
+        random = Random(f"{self._seed}/entropy/{process.node}/{process.incarnation}")
+        self.transport = self._create_transport(process, self._plan(), random)
         self._is_reading = False
         super().start(keep_store=keep_store, stores_back=stores_back)
         for link in range(self.link_options.links):
-            self.ask(PathLimit(link, self.link_options.interface_bytes))
-        self.ask(Begin())
+            self.submit_to_transport(PathLimit(link, self.link_options.interface_bytes))
+        self.submit_to_transport(Begin())
 
     def _plan(self) -> LinkConfig:
         """Return the link configuration for the nodes in this node's nodelist."""
-        listed = {node: self.addresses.places[node] for node in (*self.known, self.node)}
+        listed = {node: self.addresses.positions[node] for node in (*self.known, self.node)}
         return self.link_options.plan(self.node, listed, self.settings.token_timeout_ns)
 
     def crash(self) -> None:
         """Kill the daemon, discarding all transport state."""
-        self.machine = None
+        self.transport = None
         super().crash()
 
-    def ask(self, request: Any) -> None:
+    def submit_to_transport(self, request: Any) -> None:
         """Submit a request to the transport and execute the resulting effects."""
-        if self.machine is not None and not self.paused:
-            self.machine.submit(request, self._clock.now)
-            self._carry_transport()
-            if not self._carrying:
-                self._carry()
+        if self.transport is not None and not self.paused:
+            self.transport.submit(request, self._clock.now)
+            self._drive_transport()
+            if not self._is_driving:
+                self._drive()
 
     def unreachable(self, node: NodeId, link: int) -> None:
         """Report a port-unreachable error about `node` to the transport."""
-        self.ask(Unreachable(node, link))
+        self.submit_to_transport(Unreachable(node, link))
 
     def limit_path(self, link: int, size: int) -> None:
         """Tell the transport that a link's interface accepts UDP payloads of up to `size` bytes."""
-        self.ask(PathLimit(link, size))
+        self.submit_to_transport(PathLimit(link, size))
 
     @property
-    def more_parts(self) -> dict[str, object]:
+    def extra_components(self) -> dict[str, object]:
         """The transport, for memory measurement."""
-        return {"transport": self.machine}
+        return {"transport": self.transport}
 
     # -- pauses -----------------------------------------------------------------------------------
 
@@ -171,10 +173,10 @@ class LinkedNode(SimulatedNode):
 
     def resume(self) -> None:
         """Resume the process, notifying the transport first if it detects a long pause."""
-        if self.paused and self.machine is not None:
+        if self.paused and self.transport is not None:
             self._clock.run()
             if self._clock.now - self._paused_at > self.settings.token_timeout_ns // 2:
-                self.machine.submit(Paused(), self._clock.now)
+                self.transport.submit(Paused(), self._clock.now)
         super().resume()
 
     # -- input -------------------------------------------------------------------------------------
@@ -195,23 +197,23 @@ class LinkedNode(SimulatedNode):
         if self.paused:
             return
         if self._cost_ns:
-            self._work_later()
+            self._schedule_processing()
         elif not self._is_reading:
             self._is_reading = True
-            self.world.scheduler.after(self._read_ns, self._read_all, self.who.life)
+            self.world.scheduler.after(self._read_ns, self._read_all, self.process.incarnation)
 
     def _refuse(self, origin: Origin) -> None:
         """Answer a packet for a stopped daemon with a rate-limited port-unreachable error."""
         node, now = origin.node, self._now
         if node is None or node == self.node:
             return
-        last = self._hinted.get((node, origin.link), -HINT_PAUSE_NS)
-        if now - last >= HINT_PAUSE_NS:
-            self._hinted[node, origin.link] = now
-            self.hint(node, self.node, origin.link)
+        last = self._last_unreachable.get((node, origin.link), -UNREACHABLE_INTERVAL_NS)
+        if now - last >= UNREACHABLE_INTERVAL_NS:
+            self._last_unreachable[node, origin.link] = now
+            self.on_closed_port(node, self.node, origin.link)
 
-    def _read_all(self, life: int) -> None:
-        if life != self.who.life or self.totem is None:
+    def _read_all(self, incarnation: int) -> None:
+        if incarnation != self.process.incarnation or self.totem is None:
             return
         self._is_reading = False
         if not self.paused and not self._cost_ns:
@@ -219,24 +221,24 @@ class LinkedNode(SimulatedNode):
 
     def _read(self, datagram: bytes, source: Any) -> None:
         """Read this packet and any that directly follow it from the same address, as one batch."""
-        machine, inbox = self.machine, self._inbox
-        if machine is None:
+        transport, inbox = self.transport, self._inbox
+        if transport is None:
             return
         batch = [datagram]
         while inbox and len(batch) < READ_PER_WAKE_MAX and inbox[0][1] == source:
             batch.append(self._take()[0])
         self._begin_read()
-        self._is_ring_touched = False
+        self._ring_has_input = False
         now, frame = self._clock.now, None
-        if source.node is not None and len(batch) == 1 and self.world.takes_short_way():
-            frame = machine.receive_alone(datagram, source.node, source.link, now)
+        if source.node is not None and len(batch) == 1 and self.world.uses_transport_fast_path():
+            frame = transport.receive_alone(datagram, source.node, source.link, now)
         if frame is not None:
             self._accept(frame, source.node)
         else:
-            machine.receive(batch, source.address, source.node, source.link, now)
-            self._carry_transport()
-        if self._is_ring_touched:
-            self._carry()
+            transport.receive(batch, source.address, source.node, source.link, now)
+            self._drive_transport()
+        if self._ring_has_input:
+            self._drive()
 
     def _catch_up(self) -> None:
         while True:
@@ -253,83 +255,85 @@ class LinkedNode(SimulatedNode):
 
     # -- driver loop -------------------------------------------------------------------------------
 
-    def _carry_transport(self) -> None:
+    def _drive_transport(self) -> None:
         """Execute the transport's effects in order. The ring's resulting effects run later."""
-        machine = self.machine
-        if machine is not None:
-            carry_out(machine.drain, self._carry_out, lambda: self.machine is machine)
+        transport = self.transport
+        if transport is not None:
+            carry_out(transport.drain, self._execute, lambda: self.transport is transport)
 
     def _due(self) -> int | None:
         due = super()._due()
-        own: int | None = self.machine.deadline() if self.machine is not None else None
+        own: int | None = self.transport.deadline() if self.transport is not None else None
         return own if due is None or (own is not None and own < due) else due
 
     def _expire_due(self) -> None:
-        machine = self.machine
-        if machine is not None:
+        transport = self.transport
+        if transport is not None:
             now = self._clock.now
-            due = machine.deadline()
+            due = transport.deadline()
             if due is not None and due <= now:
-                machine.expire(now)
-                self._carry_transport()
+                transport.expire(now)
+                self._drive_transport()
         super()._expire_due()
 
     # -- effect handlers ---------------------------------------------------------------------------
 
     def _send_to(self, effect: SendTo) -> None:
-        self._tap.passed(effect.datagram)
+        self._observer.token_sent(effect.datagram)
         self.frames_sent += 1
-        self._entrust(effect.target, [effect.datagram])
-        self._submit(effect, [effect.datagram], effect.target)
+        self._report_submitted(effect.target, [effect.datagram])
+        self._send_frames(effect, [effect.datagram], effect.target)
 
     def _send_all(self, effect: SendAll) -> None:
-        self._tap.sent(effect.datagrams)
+        self._observer.sent(effect.datagrams)
         self.frames_sent += len(effect.datagrams) * (len(self.world.members) - 1)
-        self._entrust(EVERYBODY, effect.datagrams)
+        self._report_submitted(EVERYBODY, effect.datagrams)
         self._is_sending_all = True
-        self._submit(effect, effect.datagrams, EVERYBODY)
+        self._send_frames(effect, effect.datagrams, EVERYBODY)
         self._is_sending_all = False
 
-    def _submit(self, effect: SendTo | SendAll, datagrams: Sequence[bytes], target: NodeId) -> None:
-        machine = self.machine
-        if machine is None:
+    def _send_frames(
+        self, effect: SendTo | SendAll, datagrams: Sequence[bytes], target: NodeId
+    ) -> None:
+        transport = self.transport
+        if transport is None:
             return
-        if len(datagrams) == 1 and self.world.takes_short_way():
-            alone = machine.send_alone(datagrams[0], self._clock.now, target)
-            if alone is not None:
-                self._carry_out(alone)
+        if len(datagrams) == 1 and self.world.uses_transport_fast_path():
+            fast_effect = transport.send_alone(datagrams[0], self._clock.now, target)
+            if fast_effect is not None:
+                self._execute(fast_effect)
                 return
-        machine.submit(effect, self._clock.now)
-        self._carry_transport()
+        transport.submit(effect, self._clock.now)
+        self._drive_transport()
 
-    def _entrust(self, target: NodeId, frames: Sequence[bytes]) -> None:
-        for listener in self._trustees:
+    def _report_submitted(self, target: NodeId, frames: Sequence[bytes]) -> None:
+        for listener in self._submit_listeners:
             for frame in frames:
-                listener(trace.Entrusted(self._now, self.who, target, frame))
+                listener(trace.FrameSubmitted(self._now, self.process, target, frame))
 
     def _transmit(self, effect: Transmit) -> None:
-        copies = [(way, packet) for way in effect.ways for packet in effect.packets]
+        copies = [(path, packet) for path in effect.ways for packet in effect.packets]
         if self._is_sending_all and self.crash_in_send is not None:
             skips, choice = self.crash_in_send
             if not skips:
-                self._put_some(copies, len(effect.packets), choice)
+                self._send_partially(copies, len(effect.packets), choice)
                 return
             self.crash_in_send = (skips - 1, choice)
-        for way, packet in copies:
-            self._put(way, packet)
+        for path, packet in copies:
+            self._send_packet(path, packet)
 
-    def _put_some(self, copies: list[tuple[Path, bytes]], count: int, choice: int) -> None:
+    def _send_partially(self, copies: list[tuple[Path, bytes]], count: int, choice: int) -> None:
         """Send some of the packets, ordered by path or by packet, and then crash."""
         if choice & 1:
             copies = [copy for first in range(count) for copy in copies[first::count]]
-        for way, packet in copies[: (choice >> 1) % (len(copies) or 1)]:
-            self._put(way, packet)
+        for path, packet in copies[: (choice >> 1) % (len(copies) or 1)]:
+            self._send_packet(path, packet)
         self.crash()
 
-    def _put(self, way: Path, packet: bytes) -> None:
-        target, link = way
-        for listener in self._packeteers:
-            listener(trace.PacketSent(self._now, self.who, target, link, packet))
+    def _send_packet(self, path: Path, packet: bytes) -> None:
+        target, link = path
+        for listener in self._packet_listeners:
+            listener(trace.PacketSent(self._now, self.process, target, link, packet))
         self.fabric.send(self.node, target, link, packet)
 
     def _arrived(self, effect: FramesReceived) -> None:
@@ -338,30 +342,30 @@ class LinkedNode(SimulatedNode):
                 return
             self._accept(bytes(frame), effect.node)
 
-    def _hand_on(self, datagram: bytes, source: NodeId) -> None:
+    def _pass_to_ring(self, datagram: bytes, source: NodeId) -> None:
         """Pass a frame that the transport has accepted to the ring."""
         core = self.core
         assert core is not None
-        if self._accepters:
+        if self._accept_listeners:
             seal = self._seal_of(datagram)
-            for listener in self._accepters:
-                listener(trace.Accepted(self._now, self.who, source, datagram, seal))
-        self._tap.read(datagram)
-        self._is_ring_touched = self._is_fed = True
+            for listener in self._accept_listeners:
+                listener(trace.FrameAccepted(self._now, self.process, source, datagram, seal))
+        self._observer.read(datagram)
+        self._ring_has_input = self._has_input = True
         core.receive(datagram, source, self._clock.now)
 
     def _peer_gone(self, effect: Any) -> None:
         """Tell the ring that the transport considers a node down."""
-        self._is_ring_touched = self._is_fed = True
+        self._ring_has_input = self._has_input = True
         if self.core is not None:
             self.core.submit(NodeDown(effect.node), self._clock.now)
 
     def _leave_done(self, effect: Left) -> None:
-        if self.machine is not None:
-            self.machine.submit(Farewell(), self._clock.now)
-            self._carry_transport()
+        if self.transport is not None:
+            self.transport.submit(Farewell(), self._clock.now)
+            self._drive_transport()
         super()._leave_done(effect)
 
 
-def _say_nothing(source: NodeId, node: NodeId, link: int) -> None:
+def _ignore_closed_port(source: NodeId, node: NodeId, link: int) -> None:
     """Send no port-unreachable error, as when the whole host is down."""

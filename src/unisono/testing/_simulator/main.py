@@ -17,9 +17,9 @@ from typing import Final
 
 from unisono._linux.command import between, finish
 from unisono.testing._simulator.fault_profiles import NODES_DRAWN_MAX, load_fault_profiles
-from unisono.testing._simulator.picture import Recorder, render
+from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.plan import STACKS, draw_plan
-from unisono.testing._simulator.plan_words import write_scenario
+from unisono.testing._simulator.plan_text import write_scenario
 from unisono.testing._simulator.report import Tally, counters, describe, explain
 from unisono.testing._simulator.run import Outcome, Request, run_plan, run_seed
 from unisono.testing._simulator.shrink import SECONDS, shrink
@@ -33,13 +33,13 @@ EXIT_STATUSES: Final = {0: "all checks passed", 1: "a check failed", 2: "invalid
 
 def build_parser() -> argparse.ArgumentParser:
     """Return the argument parser."""
-    kinds = "\n".join(f"  {kind.name:<12}{kind.summary}" for kind in load_fault_profiles())
+    profile_lines = "\n".join(f"  {kind.name:<12}{kind.summary}" for kind in load_fault_profiles())
     parser = argparse.ArgumentParser(
         prog="unisono-sim",
         description="Run the cluster protocol on simulated nodes, with virtual time and injected\n"
         "faults, and check its guarantees. Runs are deterministic: the same seed\n"
         "always produces the same run.",
-        epilog=f"fault profiles, for --profile:\n{kinds}",
+        epilog=f"fault profiles, for --profile:\n{profile_lines}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--seed", type=int, default=1, metavar="N", help="first seed (default 1)")
@@ -113,7 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(options: argparse.Namespace) -> int:
     if options.html is not None or options.shrink is not None:
-        return _look_into(options)
+        return _inspect_seed(options)
     requests = [
         Request(seed, options.nodes, options.stack, options.profile)
         for seed in range(options.seed, options.seed + options.seeds)
@@ -121,7 +121,7 @@ def _run(options: argparse.Namespace) -> int:
     jobs = min(options.jobs or os.cpu_count() or 1, len(requests))
     begin = time.perf_counter()
     if jobs > 1 and not options.trace:
-        with get_context("spawn").Pool(jobs, _leave_ctrl_c_to_parent) as pool:
+        with get_context("spawn").Pool(jobs, _ignore_sigint) as pool:
             tally = _report(pool.imap(run_seed, requests, chunksize=4), options)
     else:
         watcher = _print_record if options.trace else None
@@ -133,24 +133,24 @@ def _run(options: argparse.Namespace) -> int:
     return 1 if tally.failed else 0
 
 
-def _leave_ctrl_c_to_parent() -> None:
+def _ignore_sigint() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-def _look_into(options: argparse.Namespace) -> int:
+def _inspect_seed(options: argparse.Namespace) -> int:
     """Run a single seed, then render it as a page or shrink it as requested."""
     plan = draw_plan(Request(options.seed, options.nodes, options.stack, options.profile))
     recorder = Recorder()
     outcome = run_plan(plan, recorder)
     print(describe(outcome))
     if not outcome.ok:
-        print(explain(outcome, _again(outcome, options)))
+        print(explain(outcome, _reproduce_command(outcome, options)))
     if options.html is not None:
         options.html.write_text(render(recorder, outcome), encoding="utf-8")
         print(f"wrote {options.html}: open it in a browser")
     if options.shrink is not None and not outcome.ok:
-        small = shrink(plan, outcome.name, seconds=options.seconds, progress=print)
-        scenario = write_scenario(small, run_plan(small), origin=f"--seed {options.seed}")
+        shrunk = shrink(plan, outcome.name, seconds=options.seconds, progress=print)
+        scenario = write_scenario(shrunk, run_plan(shrunk), origin=f"--seed {options.seed}")
         options.shrink.write_text(scenario, encoding="utf-8")
         print(f"wrote {options.shrink}")
     return 0 if outcome.ok else 1
@@ -170,18 +170,18 @@ def _report(outcomes: Iterable[Outcome], options: argparse.Namespace) -> Tally:
                 f"  counts {counters(outcome.counts)}\n  log events {counters(outcome.log_events)}"
             )
         if not outcome.ok:
-            print(explain(outcome, _again(outcome, options)))
+            print(explain(outcome, _reproduce_command(outcome, options)))
         sys.stdout.flush()
     return tally
 
 
-def _again(outcome: Outcome, options: argparse.Namespace) -> str:
-    again = f"unisono-sim --seed {outcome.seed}"
-    again += f" --nodes {options.nodes}" if options.nodes else ""
-    again += f" --stack {options.stack}" if options.stack else ""
-    again += f" --profile {options.profile}" if options.profile else ""
+def _reproduce_command(outcome: Outcome, options: argparse.Namespace) -> str:
+    command = f"unisono-sim --seed {outcome.seed}"
+    command += f" --nodes {options.nodes}" if options.nodes else ""
+    command += f" --stack {options.stack}" if options.stack else ""
+    command += f" --profile {options.profile}" if options.profile else ""
     commit = f"   (commit {options.commit})" if options.commit else ""
-    return f"{again} --trace{commit}"
+    return f"{command} --trace{commit}"
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ def size_of(key: int) -> int:
     return key >> _SIZE_SHIFT
 
 
-class Mint:
+class PayloadGenerator:
     """A generator of unique payloads."""
 
     __slots__ = ("_next",)
@@ -36,7 +36,7 @@ class Mint:
     def __init__(self) -> None:
         self._next: dict[int, int] = {}
 
-    def make(self, size: int) -> bytes:
+    def generate(self, size: int) -> bytes:
         """Return a new payload of `size` bytes, or a longer one if that size is exhausted."""
         width = min(size, NUMBER_BYTES)
         while True:

@@ -80,7 +80,7 @@ class NetworkOptions:
     """The queue size of a bandwidth-limited link. Any excess is dropped."""
 
     @property
-    def is_rough(self) -> bool:
+    def needs_slow_path(self) -> bool:
         """Whether any fault other than loss, delay, reordering or duplication is enabled."""
         return bool(
             self.tail_shape or self.replay or self.burst or self.corrupt or self.capacity_bytes_s
@@ -103,7 +103,7 @@ class Rule:
 
 
 @dataclass(frozen=True, slots=True)
-class Sieve:
+class LossFilter:
     """A persistent loss rate for matching datagrams. None matches any kind or node."""
 
     kind: IntEnum | None
@@ -130,7 +130,7 @@ class Network:
     """All links of one cluster. `classify` gives a datagram's type for rules and loss filters."""
 
     __slots__ = (
-        "_bad",
+        "_in_burst",
         "_busy_until",
         "_clogs",
         "_cut",
@@ -139,14 +139,14 @@ class Network:
         "_in_flight",
         "_inlets",
         "_last_arrival",
-        "_name",
+        "_classify",
         "_pair_options",
         "_random",
-        "_rough",
+        "_uses_slow_path",
         "_rules",
         "_scheduler",
         "_serial",
-        "_sieves",
+        "_loss_filters",
         "delivered",
         "lost",
         "options",
@@ -161,9 +161,9 @@ class Network:
         scheduler: Scheduler,
         random: Random,
         options: NetworkOptions,
-        name: Callable[[bytes], IntEnum | None] = kind_of,
+        classify: Callable[[bytes], IntEnum | None] = kind_of,
     ) -> None:
-        self._name = name
+        self._classify = classify
         self.options = options
         self.sent = 0
         self.delivered = 0
@@ -183,13 +183,13 @@ class Network:
         self._flaps: dict[tuple[Link, ...], tuple[int, bool]] = {}
         self._serial = 0
         self._rules: list[Rule] = []
-        self._sieves: list[Sieve] = []
+        self._loss_filters: list[LossFilter] = []
         self._pair_options: dict[Link, NetworkOptions] = {}
-        self._bad: set[Link] = set()
+        self._in_burst: set[Link] = set()
         self._busy_until: dict[Link, int] = {}
         self._last_arrival: dict[Link, int] = {}
         self._in_flight: dict[Link, int] = {}
-        self._rough = options.is_rough
+        self._uses_slow_path = options.needs_slow_path
 
     def attach(self, node: NodeId, inlet: Inlet) -> None:
         """Register `inlet(datagram, source)` to receive the datagrams for `node`."""
@@ -223,7 +223,7 @@ class Network:
 
     def join(self, links: Iterable[Link]) -> None:
         """Undo one cut on each of `links`."""
-        _end(self._cut, links)
+        _decrement(self._cut, links)
 
     def partition(self, sides: Iterable[Iterable[NodeId]]) -> None:
         """Cut all links between nodes that share no side."""
@@ -256,23 +256,23 @@ class Network:
         else:
             self.join(links)
         self._flaps[links] = (serial, down)
-        self._scheduler.after(period, self._flap_on, links, period, serial)
+        self._scheduler.after(period, self._on_flap_timer, links, period, serial)
 
-    def _flap_on(self, links: tuple[Link, ...], period: int, serial: int) -> None:
+    def _on_flap_timer(self, links: tuple[Link, ...], period: int, serial: int) -> None:
         current, is_down = self._flaps.get(links, (0, False))
         if current == serial:
             self._toggle(links, period, serial, not is_down)
 
     def clog(self, links: Iterable[Link]) -> None:
-        """Hold back all datagrams on `links`. Clogs are counted, and each needs its own `unclog`."""
+        """Hold back all datagrams on `links`. Each clog needs its own `unclog`."""
         for link in links:
             self._clogs[link] = self._clogs.get(link, 0) + 1
             self._held.setdefault(link, [])
 
     def unclog(self, links: Iterable[Link]) -> None:
-        """Undo one clog on each of `links`, delivering the held datagrams of freed links in order."""
+        """Undo one clog on each of `links`, releasing the held datagrams in order."""
         links = list(links)
-        _end(self._clogs, links)
+        _decrement(self._clogs, links)
         for link in links:
             if link not in self._clogs:
                 for datagram in self._held.pop(link, ()):
@@ -285,72 +285,72 @@ class Network:
 
     @property
     def last_arrival(self) -> int:
-        """The arrival time of the last datagram in flight, ignoring duplicated and reordered ones."""
+        """The arrival time of the last datagram in flight, ignoring out-of-order ones."""
         return max(self.replays_until, *self._last_arrival.values(), 0)
 
     @property
-    def holds_the_past(self) -> bool:
+    def has_stale_datagrams(self) -> bool:
         """Whether replayed or clogged datagrams may still arrive."""
         return bool(self.replays or self._held)
 
     # -- datagram faults ---------------------------------------------------------------------------
 
-    def change(self, **named: float) -> None:
+    def change(self, **changes: float) -> None:
         """Change fields of the options of the whole network."""
-        self.options = replace(self.options, **named)  # type: ignore[arg-type]  # The caller supplies the field names.
-        self._look()
+        self.options = replace(self.options, **changes)  # type: ignore[arg-type]  # The caller supplies the field names.
+        self._update_slow_path()
 
-    def change_link(self, link: Link, **named: float) -> None:
+    def change_link(self, link: Link, **changes: float) -> None:
         """Override option fields for one link, or remove its overrides if none are given."""
-        if named:
+        if changes:
             options = self._pair_options.get(link, self.options)
-            options = replace(options, **named)  # type: ignore[arg-type]  # The caller supplies the field names.
+            options = replace(options, **changes)  # type: ignore[arg-type]  # The caller supplies the field names.
             self._pair_options[link] = options
         else:
             self._pair_options.pop(link, None)
-        self._look()
+        self._update_slow_path()
 
-    def add_sieve(self, sieve: Sieve) -> None:
+    def add_loss_filter(self, loss_filter: LossFilter) -> None:
         """Start dropping a fraction of the datagrams that the filter matches."""
-        self._sieves.append(sieve)
-        self._look()
+        self._loss_filters.append(loss_filter)
+        self._update_slow_path()
 
-    def remove_sieve(self, sieve: Sieve) -> None:
+    def remove_loss_filter(self, loss_filter: LossFilter) -> None:
         """Remove the filter if it is present."""
-        if sieve in self._sieves:
-            self._sieves.remove(sieve)
-            self._look()
+        if loss_filter in self._loss_filters:
+            self._loss_filters.remove(loss_filter)
+            self._update_slow_path()
 
     def add_rule(self, rule: Rule) -> None:
         """Apply a scripted fault to the next datagrams that it matches."""
         self._rules.append(rule)
-        self._look()
+        self._update_slow_path()
 
     def record(self) -> None:
         """Start capturing datagrams in `recorded`."""
         if self.recorded is None:
             self.recorded = deque(maxlen=RECORDED_MAX)
-            self._look()
+            self._update_slow_path()
 
-    def calm(self, options: NetworkOptions) -> None:
+    def clear_faults(self, options: NetworkOptions) -> None:
         """End all faults and apply `options` to every link. Replays in flight still arrive."""
         self.heal()
         self.unclog([link for link, times in self._clogs.items() for _ in range(times)])
         self._rules.clear()
-        self._sieves.clear()
+        self._loss_filters.clear()
         self._pair_options.clear()
-        self._bad.clear()
+        self._in_burst.clear()
         self.recorded = None
         self.options = options
-        self._look()
+        self._update_slow_path()
 
-    def _look(self) -> None:
-        self._rough = bool(
+    def _update_slow_path(self) -> None:
+        self._uses_slow_path = bool(
             self._rules
-            or self._sieves
+            or self._loss_filters
             or self._pair_options
             or self.recorded is not None
-            or self.options.is_rough
+            or self.options.needs_slow_path
         )
 
     # -- datagrams --------------------------------------------------------------------------------
@@ -361,17 +361,17 @@ class Network:
         self.sent += 1
         if link in self._cut:
             self.lost += 1
-        elif self._rough:
-            self._send_rough(link, datagram)
+        elif self._uses_slow_path:
+            self._send_slow_path(link, datagram)
         else:
             options = self.options
             if options.loss and self._random.random() < options.loss:
                 self.lost += 1
                 return
-            self._launch(link, datagram, options)
+            self._schedule_arrival(link, datagram, options)
             if options.duplicate and self._random.random() < options.duplicate:
                 late = int(self._random.random() * options.duplicate_ns)
-                self._launch(link, datagram, options, late=max(1, late))
+                self._schedule_arrival(link, datagram, options, late=max(1, late))
 
     def send_all(self, source: NodeId, datagrams: list[bytes]) -> None:
         """Send the datagrams, in order, to every other node."""
@@ -385,7 +385,7 @@ class Network:
         targets = [target for target in self._inlets if target != source]
         return [(target, datagram) for target in targets for datagram in datagrams]
 
-    def _send_rough(self, link: Link, datagram: bytes) -> None:
+    def _send_slow_path(self, link: Link, datagram: bytes) -> None:
         """Send a datagram through the slow path, which implements the less common faults."""
         options = self._pair_options.get(link, self.options)
         random = self._random
@@ -396,16 +396,18 @@ class Network:
         if action == "drop" or self._is_lost(link, datagram, options):
             self.lost += 1
             return
-        wait = self._wait_for_room(link, len(datagram), options)
+        wait = self._queueing_delay(link, len(datagram), options)
         if wait is None:
             self.lost += 1
             return
         if options.corrupt and random.random() < options.corrupt:
             datagram = corrupted(random, datagram)
-        self._launch(link, datagram, options, wait, rule.delay_ns if rule is not None else 0)
+        self._schedule_arrival(
+            link, datagram, options, wait, rule.delay_ns if rule is not None else 0
+        )
         if action == "duplicate" or (options.duplicate and random.random() < options.duplicate):
             late = int(random.random() * options.duplicate_ns)
-            self._launch(link, datagram, options, wait, max(1, late))
+            self._schedule_arrival(link, datagram, options, wait, max(1, late))
         if options.replay and random.random() < options.replay:
             self._replay(link, datagram, options)
 
@@ -413,24 +415,24 @@ class Network:
         random = self._random
         if options.loss and random.random() < options.loss:
             return True
-        if self._sieves:
-            kind = self._name(datagram)
-            for sieve in self._sieves:
-                if _matches(sieve, kind, link) and random.random() < sieve.loss:
+        if self._loss_filters:
+            kind = self._classify(datagram)
+            for loss_filter in self._loss_filters:
+                if _matches(loss_filter, kind, link) and random.random() < loss_filter.loss:
                     return True
         if not options.burst:
             return False
-        if link not in self._bad:
+        if link not in self._in_burst:
             if random.random() >= options.burst:
                 return False
-            self._bad.add(link)
+            self._in_burst.add(link)
         elif random.random() * options.burst_length < 1.0:
-            self._bad.remove(link)
+            self._in_burst.remove(link)
             return False
         return random.random() < options.burst_loss
 
-    def _wait_for_room(self, link: Link, size: int, options: NetworkOptions) -> int | None:
-        """Return the queueing and transmission delay in nanoseconds, or None if the queue is full."""
+    def _queueing_delay(self, link: Link, size: int, options: NetworkOptions) -> int | None:
+        """Return the queueing delay in nanoseconds, or None if the queue is full."""
         rate = options.capacity_bytes_s
         if not rate:
             return 0
@@ -442,34 +444,34 @@ class Network:
         return end - now
 
     def _matching_rule(self, link: Link, datagram: bytes) -> Rule | None:
-        kind = self._name(datagram)
+        kind = self._classify(datagram)
         for rule in self._rules:
             if _matches(rule, kind, link):
                 rule.count -= 1
                 if rule.count <= 0:
                     self._rules.remove(rule)
-                    self._look()
+                    self._update_slow_path()
                 return rule
         return None
 
-    def _launch(
+    def _schedule_arrival(
         self, link: Link, datagram: bytes, options: NetworkOptions, wait: int = 0, late: int = 0
     ) -> None:
         """Schedule an arrival. `wait` is queueing delay; `late` is delay that allows overtaking."""
-        flying = self._in_flight.get(link, 0)
-        if flying >= IN_FLIGHT_PER_PAIR_MAX:
+        in_flight = self._in_flight.get(link, 0)
+        if in_flight >= IN_FLIGHT_PER_PAIR_MAX:
             self.lost += 1
             return
-        self._in_flight[link] = flying + 1
+        self._in_flight[link] = in_flight + 1
         random = self._random
         if options.tail_shape:
-            share = random.paretovariate(options.tail_shape) - 1.0
+            fraction = random.paretovariate(options.tail_shape) - 1.0
             delay = wait + options.delay_min_ns
-            delay += min(int(share * options.delay_mean_ns), options.tail_ns_max)
+            delay += min(int(fraction * options.delay_mean_ns), options.tail_ns_max)
         else:
             # Equivalent to random.expovariate.
-            share = -log(1.0 - random.random())
-            delay = wait + options.delay_min_ns + int(share * options.delay_mean_ns)
+            fraction = -log(1.0 - random.random())
+            delay = wait + options.delay_min_ns + int(fraction * options.delay_mean_ns)
         arrival = self._scheduler.now + delay
         if late:
             arrival += late
@@ -513,7 +515,7 @@ class Network:
             self._inlets[link[1]](datagram, link[0])
 
 
-def _end(counts: dict[Link, int], links: Iterable[Link]) -> None:
+def _decrement(counts: dict[Link, int], links: Iterable[Link]) -> None:
     for link in links:
         times = counts.get(link, 0)
         if times > 1:
@@ -522,11 +524,11 @@ def _end(counts: dict[Link, int], links: Iterable[Link]) -> None:
             counts.pop(link, None)
 
 
-def _matches(wanted: Rule | Sieve, kind: IntEnum | None, link: Link) -> bool:
+def _matches(criteria: Rule | LossFilter, kind: IntEnum | None, link: Link) -> bool:
     return (
-        wanted.kind in (None, kind)
-        and wanted.source in (None, link[0])
-        and wanted.target in (None, link[1])
+        criteria.kind in (None, kind)
+        and criteria.source in (None, link[0])
+        and criteria.target in (None, link[1])
     )
 
 

@@ -13,17 +13,17 @@ from unisono.testing._simulator.fault import (
     FaultGenerator,
     FaultWindow,
     duration,
-    spread,
-    two,
+    log_uniform,
+    two_nodes,
 )
 
-LONG: Final = 5.0
+LONG_TIMEOUTS: Final = 5.0
 """The maximum duration of a partition or network degradation, in token timeouts."""
 KINDS_LOST: Final = ("token", "token", "mcast", "mcast", "join", "commit", "merge", "cancel", "")
 
 
-def _until(random: Random, window: FaultWindow, begin: int) -> int:
-    return begin + duration(random, window, LONG)
+def _end_time(random: Random, window: FaultWindow, begin: int) -> int:
+    return begin + duration(random, window, LONG_TIMEOUTS)
 
 
 # -- connectivity ----------------------------------------------------------------------------------
@@ -33,7 +33,7 @@ def _cut(random: Random, window: FaultWindow, begin: int, sides: list[list[NodeI
     frozen = tuple(tuple(side) for side in sides if side)
     return [
         Fault(begin, "partition", frozen),
-        Fault(_until(random, window, begin), "rejoin", frozen),
+        Fault(_end_time(random, window, begin), "rejoin", frozen),
     ]
 
 
@@ -75,12 +75,12 @@ def _cliques(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     circle = random.sample(list(window.nodes), len(window.nodes))
     width = random.randint(2, 3)
     around = [*circle, *circle[: width - 1]]
-    sides = [sorted(set(around[place : place + width])) for place in range(len(circle))]
+    sides = [sorted(set(around[index : index + width])) for index in range(len(circle))]
     return _cut(random, window, begin, sides)
 
 
 def _one_way(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    pair = two(random, window)
+    pair = two_nodes(random, window)
     return [
         Fault(begin, "cut_one_way", pair),
         Fault(begin + duration(random, window), "rejoin_one_way", pair),
@@ -89,7 +89,7 @@ def _one_way(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _broken_pair(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Cut one or both directions between two nodes for the rest of the fault phase."""
-    first, second = two(random, window)
+    first, second = two_nodes(random, window)
     cuts = [Fault(begin, "cut_one_way", (first, second))]
     if random.random() < 0.5:
         cuts.append(Fault(begin, "cut_one_way", (second, first)))
@@ -98,15 +98,15 @@ def _broken_pair(random: Random, window: FaultWindow, begin: int) -> list[Fault]
 
 def _flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Toggle a partition, or the link between two nodes, with a period of 1 ms to 5 s."""
-    first, second = two(random, window)
+    first, second = two_nodes(random, window)
     sides = _split(random, window, 2)
     if random.random() < 0.5:
-        sides = [[n for n in window.nodes if n != apart] for apart in (first, second)]
+        sides = [[n for n in window.nodes if n != excluded] for excluded in (first, second)]
     frozen = tuple(tuple(side) for side in sides if side)
-    period = int(MS * spread(random, 1, 5_000))
+    period = int(MS * log_uniform(random, 1, 5_000))
     return [
         Fault(begin, "flap", (period, *frozen)),
-        Fault(_until(random, window, begin), "unflap", frozen),
+        Fault(_end_time(random, window, begin), "unflap", frozen),
     ]
 
 
@@ -115,7 +115,7 @@ def _flap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _clog(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     node = random.choice(window.nodes)
-    links = (random.choice([two(random, window), (node, node)]),)
+    links = (random.choice([two_nodes(random, window), (node, node)]),)
     return [
         Fault(begin, "clog", links),
         Fault(begin + duration(random, window), "unclog", links),
@@ -127,25 +127,25 @@ def _swizzle(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     nodes = random.sample(list(window.nodes), random.randint(1, len(window.nodes)))
     step = duration(random, window, 1.0)
     faults = []
-    for place, node in enumerate(nodes):
-        faults.append(Fault(begin + place * step, "clog", ((node, node),)))
+    for index, node in enumerate(nodes):
+        faults.append(Fault(begin + index * step, "clog", ((node, node),)))
     end = begin + len(nodes) * step
-    for place, node in enumerate(random.sample(nodes, len(nodes))):
-        faults.append(Fault(end + place * step, "unclog", ((node, node),)))
+    for index, node in enumerate(random.sample(nodes, len(nodes))):
+        faults.append(Fault(end + index * step, "unclog", ((node, node),)))
     return faults
 
 
 def _capacity(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    rate = int(spread(random, 20_000, 5_000_000))
+    rate = int(log_uniform(random, 20_000, 5_000_000))
     backlog = random.choice((8_192, 65_536, 262_144))
-    return _worse_network(
+    return _degraded_network(
         random, window, begin, {"capacity_bytes_s": rate, "backlog_bytes": min(backlog, 4 * rate)}
     )
 
 
 def _tail(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    mean = int(MS * spread(random, 0.05, 5))
-    return _worse_network(
+    mean = int(MS * log_uniform(random, 0.05, 5))
+    return _degraded_network(
         random, window, begin, {"tail_shape": random.choice((1.1, 1.5, 2.5)), "delay_mean_ns": mean}
     )
 
@@ -153,28 +153,28 @@ def _tail(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 def _lag(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Add 0.05 ms to 3 s of latency to one node or one direction."""
     node = random.choice(window.nodes)
-    link = random.choice([two(random, window), (node, node)])
-    delay = ("delay_min_ns", int(MS * spread(random, 0.05, 3_000)))
+    link = random.choice([two_nodes(random, window), (node, node)])
+    delay = ("delay_min_ns", int(MS * log_uniform(random, 0.05, 3_000)))
     return [
         Fault(begin, "set_network_of_pair", (link, delay)),
-        Fault(_until(random, window, begin), "set_network_of_pair", (link,)),
+        Fault(_end_time(random, window, begin), "set_network_of_pair", (link,)),
     ]
 
 
 # -- loss and duplication --------------------------------------------------------------------------
 
 
-def _worse_network(
-    random: Random, window: FaultWindow, begin: int, worse: dict[str, float]
+def _degraded_network(
+    random: Random, window: FaultWindow, begin: int, degraded: dict[str, float]
 ) -> list[Fault]:
-    better = tuple((name, getattr(window.quiet, name)) for name in worse)
+    restored = tuple((name, getattr(window.quiet, name)) for name in degraded)
     return [
-        Fault(begin, "network", tuple(worse.items())),
-        Fault(_until(random, window, begin), "network", better),
+        Fault(begin, "network", tuple(degraded.items())),
+        Fault(_end_time(random, window, begin), "network", restored),
     ]
 
 
-def _rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _degradation(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Apply one or two of loss, reordering, duplication and delay to the whole network."""
     changes: dict[str, tuple[float, ...]] = {
         "loss": (0.01, 0.05, 0.2, 0.3, 0.4),
@@ -183,19 +183,19 @@ def _rain(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
         "delay_mean_ns": (1 * MS, 5 * MS, 20 * MS),
     }
     names = random.sample(sorted(changes), random.randint(1, 2))
-    worse: dict[str, float] = {name: random.choice(changes[name]) for name in names}
-    return _worse_network(random, window, begin, worse)
+    degraded: dict[str, float] = {name: random.choice(changes[name]) for name in names}
+    return _degraded_network(random, window, begin, degraded)
 
 
 def _bursts(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Drop datagrams in bursts (Gilbert-Elliott model)."""
-    return _worse_network(
+    return _degraded_network(
         random,
         window,
         begin,
         {
-            "burst": spread(random, 0.001, 0.1),
-            "burst_length": int(spread(random, 2, 100)),
+            "burst": log_uniform(random, 0.001, 0.1),
+            "burst_length": int(log_uniform(random, 2, 100)),
             "burst_loss": random.choice((0.5, 0.9, 1.0)),
         },
     )
@@ -203,23 +203,23 @@ def _bursts(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _replays(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Replay datagrams up to 60 s later, long after their ring has gone."""
-    share = spread(random, 0.003, 0.1)
-    late = int(SECOND * spread(random, 1.1, 60))
-    return _worse_network(random, window, begin, {"replay": share, "replay_ns": late})
+    fraction = log_uniform(random, 0.003, 0.1)
+    delay_ns = int(SECOND * log_uniform(random, 1.1, 60))
+    return _degraded_network(random, window, begin, {"replay": fraction, "replay_ns": delay_ns})
 
 
-def _sieve(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _selective_loss(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Drop one kind of datagram everywhere, from one node, to one node or between two."""
-    source, target = two(random, window)
+    source, target = two_nodes(random, window)
     if random.random() < 0.5:
         source = NodeId(0)
     if random.random() < 0.5:
         target = NodeId(0)
     loss = random.choice((0.3, 0.8, 1.0))
-    sieve = (random.choice(KINDS_LOST), source, target, loss)
+    loss_filter = (random.choice(KINDS_LOST), source, target, loss)
     return [
-        Fault(begin, "sieve", sieve),
-        Fault(_until(random, window, begin), "unsieve", sieve),
+        Fault(begin, "add_loss_filter", loss_filter),
+        Fault(_end_time(random, window, begin), "remove_loss_filter", loss_filter),
     ]
 
 
@@ -236,8 +236,8 @@ NETWORK_FAULTS: Final[dict[str, FaultGenerator]] = {
     "capacity": _capacity,
     "tail": _tail,
     "lag": _lag,
-    "rain": _rain,
+    "rain": _degradation,
     "bursts": _bursts,
     "replays": _replays,
-    "sieve": _sieve,
+    "sieve": _selective_loss,
 }

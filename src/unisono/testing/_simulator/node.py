@@ -80,17 +80,17 @@ KEPT_MAX: Final = 512
 SHOWN: Final = (Delivered, ConfigurationChanged, Multicast, SyncFinished, RingLost)
 """The events between ring and services that the core exposes for the trace."""
 
-News: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
+Notification: TypeAlias = ClientGone | ClientBehind | ConfigurationRead | ReloadAsked
 """Inputs that reach the services even while client requests are paused."""
 
 
 class IpcInterface(Protocol):
     """The interface between a simulated node and its clients."""
 
-    def carry(self, effect: Reply | Notify | Disconnect) -> None:
+    def handle_effect(self, effect: Reply | Notify | Disconnect) -> None:
         """Deliver an effect to its client."""
 
-    def daemon_gone(self) -> None:
+    def on_daemon_exit(self) -> None:
         """Notify all clients that their daemon has exited."""
 
     @property
@@ -119,9 +119,9 @@ class World:
     """The highest expected votes that each node has stored on disk."""
     short_way: ShortWay | None = None
     """The ring's fast path, or None to use the core's default."""
-    takes_short_way: Callable[[], bool] = bool
+    uses_transport_fast_path: Callable[[], bool] = bool
     """Decides whether the next datagram may use the transport's fast path."""
-    relays: Callable[[], bool] = bool
+    uses_core_fast_path: Callable[[], bool] = bool
     """Decides whether the next client request may use the node core's fast path."""
 
 
@@ -138,11 +138,11 @@ class Trap:
 
 
 @dataclass(slots=True)
-class Waiting:
+class PendingRequest:
     """A client request that the daemon has not read yet. `on_read` is called when it does."""
 
     request: Any
-    taken: Callable[[], None] | None = None
+    on_read: Callable[[], None] | None = None
 
     @property
     def client(self) -> ClientId | None:
@@ -163,9 +163,9 @@ class SimulatedNode:
         node: NodeId,
         world: World,
         settings: RingSettings,
-        make_group: Callable[[NodeId, RingSettings], Services],
+        create_services: Callable[[NodeId, RingSettings], Services],
         *,
-        lives_before: int = 0,
+        previous_incarnations: int = 0,
     ) -> None:
         self.node = node
         self.world = world
@@ -173,13 +173,13 @@ class SimulatedNode:
         """The ring settings for the next start."""
         self.known = world.members
         """The nodelist for the next start."""
-        self.taken_up = (settings, world.members)
+        self.active_config = (settings, world.members)
         """The ring settings and nodelist that were used at the last start."""
         self.stored_ring_seq: int | None = None
         self.stored_before: deque[int] = deque(maxlen=STORES_KEPT)
-        self.who = trace.Process(node, lives_before)
+        self.process = trace.Process(node, previous_incarnations)
         self.totem: Totem | None = None
-        self.group: Services = make_group(node, settings)
+        self.services: Services = create_services(node, settings)
         self.ipc: IpcInterface | None = None
         self.paused = False
         self.crash_after: int | None = None
@@ -189,16 +189,16 @@ class SimulatedNode:
         self.trap: Trap | None = None
         self._held: set[ClientId] = set()
         """The clients whose requests are currently not being read."""
-        self.waiting: deque[Waiting] = deque()
-        self._make_group = make_group
+        self.waiting: deque[PendingRequest] = deque()
+        self._create_services = create_services
         self.core: NodeCore | None = None
         self._effects: deque[Any] = deque()
-        self._news: deque[News] = deque()
+        self._notifications: deque[Notification] = deque()
         self.file = ConfigurationFile()
         self._syncing = False
         self._clean = False
-        self._carrying = False
-        self._is_fed = False
+        self._is_driving = False
+        self._has_input = False
         """Whether the core has received input since it was last drained."""
         self._inbox: deque[tuple[bytes, Any]] = deque()
         """The unread datagrams and their sources."""
@@ -207,11 +207,11 @@ class SimulatedNode:
         self._current: RingId = NO_RING
         self._timer_at: int | None = None
         self._cost_ns = 0
-        self._is_working = False
+        self._is_processing = False
         self._batch = 0
         self._clock = NodeClock(world.scheduler)
-        self._tap = PacketObserver(self.who, world.trace, world.scheduler, world.epochs)
-        self._sayers = world.trace.subscribers(trace.MessageSent)
+        self._observer = PacketObserver(self.process, world.trace, world.scheduler, world.epochs)
+        self._message_listeners = world.trace.subscribers(trace.MessageSent)
         self._handlers: dict[type, Callable[[Any], None]] = {
             SendTo: self._send_to,
             SendAll: self._send_all,
@@ -229,14 +229,14 @@ class SimulatedNode:
             Disconnect: self._client_effect,
             HoldClient: lambda effect: self._held.add(effect.client),
             ReleaseClient: lambda effect: self._held.discard(effect.client),
-            AnswerClients: self._nothing,
-            PauseClients: self._nothing,
-            ResumeClients: self._nothing,
+            AnswerClients: self._ignore,
+            PauseClients: self._ignore,
+            ResumeClients: self._ignore,
             ShutDown: self._shut_down,
             StoreExpectedVotes: self._store_expected_votes,
             ReadConfiguration: self._read_configuration,
             SettingsChanged: self._settings_changed,
-            CryptoStepDue: self._nothing,
+            CryptoStepDue: self._ignore,
         }
         world.network.attach(node, self.arrive)
 
@@ -253,7 +253,7 @@ class SimulatedNode:
         return not self.waiting and is_empty
 
     @property
-    def deaf_ns(self) -> int:
+    def backoff_remaining_ns(self) -> int:
         """The time until the ring's last join back-off expires."""
         return 0 if self.totem is None else max(0, self.totem.listens_to_all_at - self._clock.now)
 
@@ -263,12 +263,12 @@ class SimulatedNode:
         return self._current.rep
 
     @property
-    def more_parts(self) -> dict[str, object]:
+    def extra_components(self) -> dict[str, object]:
         """Components other than the ring and services whose memory is measured, by name."""
         return {}
 
     def is_involved_with(self, node: NodeId) -> bool:
-        """Return True if the daemon is on or forming a ring of `node`, or may yet read about one."""
+        """Return True if the daemon may still act on a ring that `node` created."""
         if self.totem is None:
             return False
         reps = (self._current.rep, self.totem.ring.rep)
@@ -297,26 +297,30 @@ class SimulatedNode:
             self.world.epochs[self.node] = self.world.epochs.get(self.node, 0) + 1
             self.world.expected_votes.pop(self.node, None)
             before.clear()
-        self.who = trace.Process(self.node, self.who.life + 1)
+        self.process = trace.Process(self.node, self.process.incarnation + 1)
         ring_seq = (self.stored_ring_seq or 0) + 1
-        self._tap.begin(self.who)
-        self._add(trace.Booted(self._now, self.who, ring_seq, kept, _what(self.settings)))
+        self._observer.begin(self.process)
+        self._add(
+            trace.Booted(
+                self._now, self.process, ring_seq, kept, _summarise_settings(self.settings)
+            )
+        )
         self.totem = Totem(self.settings, self.node, ring_seq, known=self.known)
-        self.taken_up = (self.settings, self.known)
-        self.group = self._make_group(self.node, self.settings)
+        self.active_config = (self.settings, self.known)
+        self.services = self._create_services(self.node, self.settings)
         self._effects.clear()
-        self._news.clear()
+        self._notifications.clear()
         self._rings.clear()
         self._current = NO_RING
         self._syncing = self._clean = self.paused = False
         self._empty_inbox()
         self._held.clear()
-        self._is_working = False
+        self._is_processing = False
         self._timer_at = None
         ipc = self.ipc
         self.core = NodeCore(
             self.totem,
-            self.group,
+            self.services,
             queues=tuple if ipc is None else ipc.queues,
             bounds=BOUNDS if ipc is None else ipc.bounds,
             shown=SHOWN,
@@ -335,11 +339,11 @@ class SimulatedNode:
         self._effects.clear()
         self._empty_inbox()
         self.waiting.clear()
-        self._add(trace.Crashed(self._now, self.who, self._clean))
+        self._add(trace.Crashed(self._now, self.process, self._clean))
         if self.ipc is not None:
-            self.ipc.daemon_gone()
+            self.ipc.on_daemon_exit()
 
-    def spare(self) -> None:
+    def cancel_crash(self) -> None:
         """Cancel any pending crash."""
         self.crash_after = self.crash_in_send = self.trap = None
 
@@ -352,10 +356,10 @@ class SimulatedNode:
         self.submit(Throttle(level))
 
     def submit(self, request: Any) -> None:
-        """Submit a request from the daemon itself. It is dropped if the daemon is paused or down."""
+        """Submit a request from the daemon itself, unless it is paused or down."""
         if self.core is not None and not self.paused:
             self.core.submit(request, self._clock.now)
-            self._carry()
+            self._drive()
 
     def pause(self, *, clock_too: bool = False) -> None:
         """Suspend the process (SIGSTOP), so that datagrams queue up and timers do not fire.
@@ -375,7 +379,7 @@ class SimulatedNode:
         self.paused = False
         self._clock.run()
         if self._cost_ns and self._inbox:
-            self._work_later()
+            self._schedule_processing()
             return
         self._catch_up()
 
@@ -415,17 +419,17 @@ class SimulatedNode:
         self._inbox_bytes -= len(datagram)
         return datagram, source
 
-    def _work_later(self) -> None:
-        if not self._is_working:
-            self._is_working = True
-            life = self.who.life
-            self.world.scheduler.after(self._cost_ns, self._work, life)
+    def _schedule_processing(self) -> None:
+        if not self._is_processing:
+            self._is_processing = True
+            incarnation = self.process.incarnation
+            self.world.scheduler.after(self._cost_ns, self._process_next, incarnation)
 
-    def _work(self, life: int) -> None:
+    def _process_next(self, incarnation: int) -> None:
         """Process one datagram on a slow node, checking the timers after each batch."""
-        if life != self.who.life or self.totem is None:
+        if incarnation != self.process.incarnation or self.totem is None:
             return
-        self._is_working = False
+        self._is_processing = False
         if self.paused or not self._inbox:
             return
         self._read(*self._take())
@@ -434,36 +438,42 @@ class SimulatedNode:
             self._batch = 0
             self._expire_due()
         if self._inbox and self._cost_ns:
-            self._work_later()
+            self._schedule_processing()
 
-    def offer(self, waiting: Waiting) -> None:
+    def offer(self, waiting: PendingRequest) -> None:
         """Queue a client request, which the daemon reads once it accepts requests."""
         if self.totem is None:
             return
         self.waiting.append(waiting)
-        if not self._carrying and not self.paused:
-            self._carry()
+        if not self._is_driving and not self.paused:
+            self._drive()
 
-    def tell(self, news: News) -> None:
+    def post_notification(self, notification: Notification) -> None:
         """Pass a notification to the core, even while client requests are paused."""
         if self.totem is not None:
-            self._news.append(news)
-            if not self._carrying and not self.paused:
-                self._carry()
+            self._notifications.append(notification)
+            if not self._is_driving and not self.paused:
+                self._drive()
 
     @property
     def is_reloading(self) -> bool:
         """Whether this daemon is taking part in a configuration reload."""
-        return self.running and isinstance(self.group, ServiceManager) and self.group.is_reloading
+        return (
+            self.running
+            and isinstance(self.services, ServiceManager)
+            and self.services.is_reloading
+        )
 
     def hang_up(self) -> None:
         """Request a configuration reload (SIGHUP). This does nothing on a node without services."""
-        if isinstance(self.group, ServiceManager):
-            self.tell(ReloadAsked())
+        if isinstance(self.services, ServiceManager):
+            self.post_notification(ReloadAsked())
 
     def withdraw(self, client: ClientId) -> None:
         """Discard the requests from `client` that the daemon has not read."""
-        self.waiting = deque(each for each in self.waiting if each.request.client != client)
+        self.waiting = deque(
+            pending for pending in self.waiting if pending.request.client != client
+        )
 
     def arrive(self, datagram: bytes, source: NodeId) -> None:
         """Receive a datagram from the network."""
@@ -475,7 +485,7 @@ class SimulatedNode:
             self._inbox.append((datagram, source))
             self._inbox_bytes += len(datagram)
             if not self.paused:
-                self._work_later()
+                self._schedule_processing()
 
     def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
         """Wrap the callback through which datagrams reach the ring."""
@@ -488,26 +498,26 @@ class SimulatedNode:
     def _read(self, datagram: bytes, source: NodeId) -> None:
         core = self.core
         if core is not None:
-            self._tap.read(datagram)
+            self._observer.read(datagram)
             core.receive(datagram, source, self._clock.now)
-            self._carry()
+            self._drive()
 
-    def _carry(self) -> None:
+    def _drive(self) -> None:
         """Execute effects and read client requests until neither is left, then set the timer."""
-        assert not self._carrying, "the driver is not reentrant"
-        self._carrying = self._is_fed = True
+        assert not self._is_driving, "the driver is not reentrant"
+        self._is_driving = self._has_input = True
         effects = self._effects
         budget = EFFECTS_PER_CALL_MAX
         now = self._clock.now
         while (core := self.core) is not None:
-            if self._is_fed:
-                self._is_fed = False
+            if self._has_input:
+                self._has_input = False
                 effects.extend(core.drain(now))
                 if core.refused:
                     self._measure("kept multicasts", core.refused, KEPT_MAX)
             if self.trap is not None:
-                self._look_at_trap(self.trap)
-            if not effects and not self._hear_news(core) and not self._read_client(core):
+                self._check_trap(self.trap)
+            if not effects and not self._submit_notification(core) and not self._read_client(core):
                 self._set_timer()
                 break
             while effects:
@@ -517,10 +527,10 @@ class SimulatedNode:
                         f"node {self.node} produced more than {EFFECTS_PER_CALL_MAX} effects "
                         f"in one step; next: {effects[0]}"
                     )
-                self._carry_out(effects.popleft())
-        self._carrying = False
+                self._execute(effects.popleft())
+        self._is_driving = False
 
-    def _carry_out(self, effect: Any) -> None:
+    def _execute(self, effect: Any) -> None:
         if self.crash_after is not None:
             if self.crash_after <= 0:
                 self.crash()
@@ -528,7 +538,7 @@ class SimulatedNode:
             self.crash_after -= 1
         self._handlers[type(effect)](effect)
 
-    def _look_at_trap(self, trap: Trap) -> None:
+    def _check_trap(self, trap: Trap) -> None:
         assert self.totem is not None
         state = self.totem.state
         in_sync = state is State.OPERATIONAL and self._syncing
@@ -538,11 +548,11 @@ class SimulatedNode:
             self.trap = None
             self.crash_after = trap.effects
 
-    def _hear_news(self, core: NodeCore) -> bool:
-        if not self._news:
+    def _submit_notification(self, core: NodeCore) -> bool:
+        if not self._notifications:
             return False
-        core.submit(self._news.popleft(), self._clock.now)
-        self._is_fed = True
+        core.submit(self._notifications.popleft(), self._clock.now)
+        self._has_input = True
         return True
 
     def _read_client(self, core: NodeCore) -> bool:
@@ -550,22 +560,24 @@ class SimulatedNode:
         if not self.waiting or core.paused:
             return False
         held = self._held
-        at = next((at for at, each in enumerate(self.waiting) if each.client not in held), None)
+        at = next(
+            (at for at, pending in enumerate(self.waiting) if pending.client not in held), None
+        )
         if at is None:
             return False
         waiting = self.waiting[at]
         del self.waiting[at]
-        if waiting.taken is not None:
-            waiting.taken()
+        if waiting.on_read is not None:
+            waiting.on_read()
         request, now = waiting.request, self._clock.now
-        is_alone = (
+        used_fast_path = (
             isinstance(request, ClientRequest)
-            and self.world.relays()
+            and self.world.uses_core_fast_path()
             and core.relay(request.client, request.message, now)
         )
-        if not is_alone:
+        if not used_fast_path:
             core.submit(request, now)
-        self._is_fed = True
+        self._has_input = True
         return True
 
     def _set_timer(self) -> None:
@@ -577,14 +589,14 @@ class SimulatedNode:
         timer_at = self._timer_at
         if timer_at is None or due < timer_at:
             self._timer_at = due
-            self.world.scheduler.at(due, self._wake, self.who.life, due)
+            self.world.scheduler.at(due, self._wake, self.process.incarnation, due)
 
     def _due(self) -> int | None:
         """Return the core's next deadline, or None if there is none."""
         return None if self.core is None else self.core.deadline()
 
-    def _wake(self, life: int, due: int) -> None:
-        if life != self.who.life or due != self._timer_at:
+    def _wake(self, incarnation: int, due: int) -> None:
+        if incarnation != self.process.incarnation or due != self._timer_at:
             return
         self._timer_at = None
         if not self.paused and not (self._cost_ns and self._inbox):
@@ -598,19 +610,19 @@ class SimulatedNode:
         due = core.deadline()
         if due is not None and due <= now:
             core.expire(now)
-        elif not (self._news or self.waiting or self._is_fed):
+        elif not (self._notifications or self.waiting or self._has_input):
             self._set_timer()
             return
-        self._carry()
+        self._drive()
 
     # -- effect handlers ---------------------------------------------------------------------------
 
     def _send_to(self, effect: SendTo) -> None:
-        self._tap.passed(effect.datagram)
+        self._observer.token_sent(effect.datagram)
         self.world.network.send(self.node, effect.target, effect.datagram)
 
     def _send_all(self, effect: SendAll) -> None:
-        self._tap.sent(effect.datagrams)
+        self._observer.sent(effect.datagrams)
         if self.crash_in_send is None:
             self.world.network.send_all(self.node, effect.datagrams)
         else:
@@ -647,16 +659,16 @@ class SimulatedNode:
     def _deliver(self, effect: Delivered) -> None:
         key = key_of(effect.group, effect.payload)
         ring = self._rings.get(effect.ring)
-        self._add(trace.Delivered(self._now, self.who, effect.origin, key, ring, effect.seq))
+        self._add(trace.Delivered(self._now, self.process, effect.origin, key, ring, effect.seq))
         if effect.group in TAPPED_GROUPS:
             current = self._rings.get(self._current)
-            self._tap.delivered(effect.origin, effect.group, effect.payload, current)
+            self._observer.delivered(effect.origin, effect.group, effect.payload, current)
 
     def _install(self, effect: ConfigurationChanged) -> None:
         regular = effect.kind is ConfigurationKind.REGULAR
         ring = self._rings.get(effect.ring)
         if ring is None:
-            ring = self._rings[effect.ring] = self._tap.named(effect.ring)
+            ring = self._rings[effect.ring] = self._observer.identify(effect.ring)
         if regular:
             # Forget the old ring: none of its messages may be delivered from now on.
             self._current = effect.ring
@@ -664,30 +676,30 @@ class SimulatedNode:
         self._syncing = True
         self._add(
             trace.Installed(
-                self._now, self.who, regular, ring, effect.members, effect.left, effect.joined
+                self._now, self.process, regular, ring, effect.members, effect.left, effect.joined
             )
         )
 
     def _sent(self, effect: Multicast) -> None:
         key = key_of(effect.group, effect.payload)
         safe = effect.guarantee is Guarantee.SAFE
-        self._add(trace.Sent(self._now, self.who, key, safe, self._syncing))
-        for listener in self._sayers:
-            listener(trace.MessageSent(self._now, self.who, bytes(effect.payload)))
+        self._add(trace.Sent(self._now, self.process, key, safe, self._syncing))
+        for listener in self._message_listeners:
+            listener(trace.MessageSent(self._now, self.process, bytes(effect.payload)))
         if effect.group in TAPPED_GROUPS:
             current = self._rings.get(self._current)
-            self._tap.submitted(effect.group, effect.payload, current)
+            self._observer.submitted(effect.group, effect.payload, current)
 
     def _sync_finished(self, effect: SyncFinished) -> None:
         assert self.totem is not None
         if effect.ring != self._current:
             return
         self._syncing = False
-        self._add(trace.Synced(self._now, self.who, effect.all_unisono))
+        self._add(trace.Synced(self._now, self.process, effect.all_unisono))
         # Otherwise the core is already on a later ring.
-        if self.group.agreed and self.totem.ring == effect.ring:
-            self._tap.judged(self.group)
-        self._tap.claimed(self.group)
+        if self.services.agreed and self.totem.ring == effect.ring:
+            self._observer.quorum_evaluated(self.services)
+        self._observer.quorum_reported(self.services)
         self._measure("send queue permille", int(self.totem.queue_level * 1000), 1000)
 
     def _on_log(self, effect: Log) -> None:
@@ -698,10 +710,10 @@ class SimulatedNode:
         self._empty_inbox()
 
     def _ring_lost(self, effect: RingLost) -> None:
-        if isinstance(self.group, ServiceManager):
-            self._tap.claimed(self.group)
+        if isinstance(self.services, ServiceManager):
+            self._observer.quorum_reported(self.services)
 
-    def _nothing(self, effect: Any) -> None:
+    def _ignore(self, effect: Any) -> None:
         """Ignore an effect that matters only to the real driver."""
 
     def _leave_done(self, effect: Left) -> None:
@@ -712,31 +724,31 @@ class SimulatedNode:
         assert self.ipc is not None, (
             f"node {self.node} has no clients, but the core produced {effect}"
         )
-        self.ipc.carry(effect)
+        self.ipc.handle_effect(effect)
 
     def _read_configuration(self, effect: ReadConfiguration) -> None:
-        assert isinstance(self.group, ServiceManager), (
+        assert isinstance(self.services, ServiceManager), (
             "a configuration reload requires the services layer"
         )
-        life, running = self.who, self.group.settings
+        incarnation, running = self.process, self.services.settings
 
         def read() -> None:
-            if self.who == life:
-                self.tell(self.file.read(effect, running))
+            if self.process == incarnation:
+                self.post_notification(self.file.read(effect, running))
 
         self.world.scheduler.after(READING_NS, read)
 
     def _settings_changed(self, effect: SettingsChanged) -> None:
         assert self.core is not None
         self.settings = effect.changes.settings.ring
-        self._add(trace.Reconfigured(self._now, self.who, _what(self.settings)))
+        self._add(trace.Reconfigured(self._now, self.process, _summarise_settings(self.settings)))
         self.core.submit(Reconfigure(self.settings, self.known), self._clock.now)
-        self._is_fed = True
+        self._has_input = True
 
     def _shut_down(self, effect: ShutDown) -> None:
         if effect.clean and self.core is not None:
             self.core.submit(Leave(), self._clock.now)
-            self._is_fed = True
+            self._has_input = True
         else:
             self.crash()
 
@@ -750,12 +762,12 @@ class SimulatedNode:
         self.world.trace.add(record)
 
     def _measure(self, what: str, value: int, bound: int) -> None:
-        self._add(trace.Measured(self._now, self.who, what, value, bound))
+        self._add(trace.Measured(self._now, self.process, what, value, bound))
 
     def _empty_inbox(self) -> None:
         self._inbox.clear()
         self._inbox_bytes = 0
 
 
-def _what(settings: RingSettings) -> str:
+def _summarise_settings(settings: RingSettings) -> str:
     return f"token={settings.token_timeout_ns // MS} window={settings.window_size}"

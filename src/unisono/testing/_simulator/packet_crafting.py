@@ -26,11 +26,11 @@ def counterfeit(
     kind: str, sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int
 ) -> bytes:
     """Return a datagram of `kind` for `ring`, with its other fields derived from `number`."""
-    return _MAKERS[kind](sender, ring, members, number & U32)
+    return _BUILDERS[kind](sender, ring, members, number & U32)
 
 
 def _chosen(members: Sequence[NodeId], number: int) -> list[NodeId]:
-    return [node for place, node in enumerate(members) if number >> (place % 32) & 1]
+    return [node for index, node in enumerate(members) if number >> (index % 32) & 1]
 
 
 def _join(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
@@ -80,7 +80,7 @@ def _mcast(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int)
     return srp.encode_mcast_header(message) + body
 
 
-_MAKERS: Final[dict[str, Callable[[NodeId, RingId, Sequence[NodeId], int], bytes]]] = {
+_BUILDERS: Final[dict[str, Callable[[NodeId, RingId, Sequence[NodeId], int], bytes]]] = {
     "join": _join,
     "leave": _leave,
     "merge": _merge,
@@ -89,4 +89,4 @@ _MAKERS: Final[dict[str, Callable[[NodeId, RingId, Sequence[NodeId], int], bytes
     "commit": _commit,
     "mcast": _mcast,
 }
-KINDS: Final = tuple(_MAKERS)
+KINDS: Final = tuple(_BUILDERS)

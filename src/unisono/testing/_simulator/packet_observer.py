@@ -27,7 +27,7 @@ assert _TOKEN_FACTS.size == srp.TOKEN_LAYOUT.size
 assert _MCAST_FACTS.size == srp.MCAST_LAYOUT.size
 assert _COMMIT_FACTS.size == srp.COMMIT_LAYOUT.size
 _MCAST: Final = bytes((srp.TYPE_MCAST,))
-UNHEARD_MAX: Final = 1_024
+UNREPORTED_MAX: Final = 1_024
 _new: Final = tuple.__new__
 """Constructs the most frequent facts in half the time of the NamedTuple constructor."""
 _KIND: Final = 3
@@ -44,122 +44,126 @@ class PacketObserver:
     """The observer of one node. `process` is the node's current incarnation."""
 
     __slots__ = (
-        "_claimants",
+        "_report_listeners",
         "_epochs",
-        "_hearers",
-        "_judges",
-        "_numberers",
+        "_mcast_received_listeners",
+        "_quorum_listeners",
+        "_mcast_sent_listeners",
         "_ring",
-        "_round_hearers",
-        "_round_senders",
+        "_round_delivered_listeners",
+        "_round_sent_listeners",
         "_scheduler",
-        "_tokeners",
-        "_unheard",
-        "_voters",
-        "who",
+        "_token_listeners",
+        "_unreported",
+        "_vote_listeners",
+        "process",
     )
 
     def __init__(
-        self, who: trace.Process, book: trace.Trace, scheduler: Scheduler, epochs: dict[NodeId, int]
+        self,
+        process: trace.Process,
+        event_trace: trace.Trace,
+        scheduler: Scheduler,
+        epochs: dict[NodeId, int],
     ) -> None:
-        self.who = who
+        self.process = process
         self._scheduler = scheduler
         self._epochs = epochs
         self._ring = trace.Ring(NO_RING.rep, NO_RING.seq, 0)
-        self._unheard: list[bytes] = []
+        self._unreported: list[bytes] = []
         """Multicasts that have been read but not yet reported."""
-        self._tokeners = book.subscribers(trace.TokenPassed)
-        self._numberers = book.subscribers(trace.Numbered)
-        self._hearers = book.subscribers(trace.Heard)
-        self._round_senders = book.subscribers(trace.RoundSent)
-        self._round_hearers = book.subscribers(trace.RoundHeard)
-        self._voters = book.subscribers(trace.Voted)
-        self._judges = book.subscribers(trace.Verdict)
-        self._claimants = book.subscribers(trace.Claimed)
+        self._token_listeners = event_trace.subscribers(trace.TokenPassed)
+        self._mcast_sent_listeners = event_trace.subscribers(trace.McastSent)
+        self._mcast_received_listeners = event_trace.subscribers(trace.McastsReceived)
+        self._round_sent_listeners = event_trace.subscribers(trace.RoundSent)
+        self._round_delivered_listeners = event_trace.subscribers(trace.RoundDelivered)
+        self._vote_listeners = event_trace.subscribers(trace.VotesDelivered)
+        self._quorum_listeners = event_trace.subscribers(trace.QuorumEvaluated)
+        self._report_listeners = event_trace.subscribers(trace.QuorumReported)
 
-    def begin(self, who: trace.Process) -> None:
+    def begin(self, process: trace.Process) -> None:
         """Reset the observer for a new incarnation."""
-        self.who = who
+        self.process = process
         self._enter(*NO_RING)
 
-    def named(self, ring: RingId) -> trace.Ring:
+    def identify(self, ring: RingId) -> trace.Ring:
         """Return the trace's identifier for a ring that this node is installing."""
         if self._ring.seq != ring.seq or self._ring.rep != ring.rep:
             self._enter(ring.rep, ring.seq)
         return self._ring
 
     def _enter(self, rep: NodeId, seq: int) -> None:
-        self._unheard.clear()
+        self._unreported.clear()
         self._ring = trace.Ring(rep, RingSeq(seq), self._epochs.get(rep, 0))
 
     # -- datagrams --------------------------------------------------------------------------------
 
-    def passed(self, datagram: bytes) -> None:
+    def token_sent(self, datagram: bytes) -> None:
         """Observe a token or commit token that the node sends to its successor."""
-        if not self._tokeners:
+        if not self._token_listeners:
             return
         if datagram[_KIND] == srp.TYPE_TOKEN:
             seq, token_seq, aru, rep, ring_seq, rtr = _TOKEN_FACTS.unpack_from(datagram)
             ring = self._ring
             if ring.seq != ring_seq or ring.rep != rep:
                 self._enter(rep, ring_seq)
-            if self._unheard:
-                self._hear()
-            now, who = self._scheduler.now, self.who
+            if self._unreported:
+                self._report_received()
+            now, process = self._scheduler.now, self.process
             fact = _new(
                 trace.TokenPassed,
-                (now, who, self._ring, token_seq, seq, aru, rtr, datagram),
+                (now, process, self._ring, token_seq, seq, aru, rtr, datagram),
             )
-            for listener in self._tokeners:
+            for listener in self._token_listeners:
                 listener(fact)
         elif datagram[_KIND] == srp.TYPE_COMMIT:
-            self.named(RingId(*_COMMIT_FACTS.unpack_from(datagram)))
+            self.identify(RingId(*_COMMIT_FACTS.unpack_from(datagram)))
 
     def sent(self, datagrams: list[bytes]) -> None:
         """Observe datagrams that the node multicasts."""
-        if not self._numberers or datagrams[0][_KIND] != srp.TYPE_MCAST:
+        if not self._mcast_sent_listeners or datagrams[0][_KIND] != srp.TYPE_MCAST:
             return
-        now, who = self._scheduler.now, self.who
+        now, process = self._scheduler.now, self.process
         for datagram in datagrams:
             seq, rep, ring_seq = _MCAST_FACTS.unpack_from(datagram)
             ring = self._ring
             if ring.seq != ring_seq or ring.rep != rep:
                 self._enter(rep, ring_seq)
-            fact = _new(trace.Numbered, (now, who, self._ring, seq, datagram))
-            for listener in self._numberers:
+            fact = _new(trace.McastSent, (now, process, self._ring, seq, datagram))
+            for listener in self._mcast_sent_listeners:
                 listener(fact)
 
     def read(self, datagram: bytes) -> None:
         """Observe a datagram that the node reads. Only multicasts are of interest."""
-        if datagram[_KIND : _KIND + 1] == _MCAST and self._hearers:
-            self._unheard.append(datagram)
-            if len(self._unheard) >= UNHEARD_MAX:
-                self._hear()
+        if datagram[_KIND : _KIND + 1] == _MCAST and self._mcast_received_listeners:
+            self._unreported.append(datagram)
+            if len(self._unreported) >= UNREPORTED_MAX:
+                self._report_received()
 
-    def _hear(self) -> None:
+    def _report_received(self) -> None:
         """Report the current ring's multicasts that were read since the last report."""
         ring = self._ring
         unpack = _MCAST_FACTS.unpack_from
         seqs = []
-        for datagram in self._unheard:
+        for datagram in self._unreported:
             if len(datagram) >= srp.MCAST_HEADER_BYTES:
                 seq, rep, ring_seq = unpack(datagram)
                 if ring_seq == ring.seq and rep == ring.rep:
                     seqs.append(seq)
-        self._unheard.clear()
+        self._unreported.clear()
         if seqs:
-            fact = trace.Heard(self.who, ring, seqs)
-            for listener in self._hearers:
+            fact = trace.McastsReceived(self.process, ring, seqs)
+            for listener in self._mcast_received_listeners:
                 listener(fact)
 
     # -- messages ---------------------------------------------------------------------------------
 
     def submitted(self, group: bytes, payload: Buffer, current: trace.Ring | None) -> None:
         """Observe a message that the node submits while ring `current` is installed."""
-        if group in _ROUND_GROUPS and self._round_senders and current is not None:
+        if group in _ROUND_GROUPS and self._round_sent_listeners and current is not None:
             if _round_of(group, payload) == (current.rep, current.seq):
-                fact = trace.RoundSent(self._scheduler.now, self.who, current)
-                for listener in self._round_senders:
+                fact = trace.RoundSent(self._scheduler.now, self.process, current)
+                for listener in self._round_sent_listeners:
                     listener(fact)
 
     def delivered(
@@ -167,32 +171,32 @@ class PacketObserver:
     ) -> None:
         """Observe a message that the node delivers while ring `current` is installed."""
         if group == GROUP_SERVICES:
-            if self._voters and ID.unpack_from(payload)[0] == votequorum.NODEINFO:
+            if self._vote_listeners and ID.unpack_from(payload)[0] == votequorum.NODEINFO:
                 self._vote(origin, payload)
-        elif group in _ROUND_GROUPS and self._round_hearers and current is not None:
+        elif group in _ROUND_GROUPS and self._round_delivered_listeners and current is not None:
             if _round_of(group, payload) == (current.rep, current.seq):
-                fact = trace.RoundHeard(self._scheduler.now, self.who, current, origin)
-                for listener in self._round_hearers:
+                fact = trace.RoundDelivered(self._scheduler.now, self.process, current, origin)
+                for listener in self._round_delivered_listeners:
                     listener(fact)
 
-    def claimed(self, group: object) -> None:
+    def quorum_reported(self, group: object) -> None:
         """Report the quorum state that the services currently show their clients."""
-        if self._claimants and isinstance(group, ServiceManager):
-            fact = trace.Claimed(self._scheduler.now, self.who, group.quorate)
-            for listener in self._claimants:
+        if self._report_listeners and isinstance(group, ServiceManager):
+            fact = trace.QuorumReported(self._scheduler.now, self.process, group.quorate)
+            for listener in self._report_listeners:
                 listener(fact)
 
-    def judged(self, group: object) -> None:
+    def quorum_evaluated(self, group: object) -> None:
         """Report the vote count at the end of a sync, if votequorum is enabled."""
-        if not self._judges or not isinstance(group, ServiceManager):
+        if not self._quorum_listeners or not isinstance(group, ServiceManager):
             return
         status = group.status()
         votes = status.get("votes")
         if votes is not None:
             total, expected, quorum = votes["total"], votes["expected"], votes["quorum"]
             now, quorate = self._scheduler.now, group.quorate
-            fact = trace.Verdict(now, self.who, quorate, total, expected, quorum)
-            for listener in self._judges:
+            fact = trace.QuorumEvaluated(now, self.process, quorate, total, expected, quorum)
+            for listener in self._quorum_listeners:
                 listener(fact)
 
     def _vote(self, origin: NodeId, payload: Buffer) -> None:
@@ -200,16 +204,16 @@ class PacketObserver:
         if info.node_id != origin:
             return
         flags = votequorum.NodeFlag
-        fact = trace.Voted(
+        fact = trace.VotesDelivered(
             self._scheduler.now,
-            self.who,
+            self.process,
             origin,
             info.votes,
             info.expected_votes,
             bool(info.flags & flags.QUORATE),
             bool(info.flags & flags.WAIT_FOR_ALL_STATUS),
         )
-        for listener in self._voters:
+        for listener in self._vote_listeners:
             listener(fact)
 
 

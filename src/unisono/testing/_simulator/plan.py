@@ -43,7 +43,7 @@ STACKS: Final = (CLEAR, KNET, RING, SECURE, SERVICES)
 SECURE_EVERY: Final = 4
 """Every n-th seed uses the secure transport, unless a stack is requested."""
 SECURE_NODES_MAX: Final = 6
-WAYS_MAX: Final = 72
+PATHS_MAX: Final = 72
 """The limit on links times nodes squared, since heartbeats dominate the cost of these runs."""
 LATE_START_CHANCE: Final = 0.2
 
@@ -94,45 +94,45 @@ class Plan:
 def draw_plan(request: Request) -> Plan:
     """Generate the plan for a seed."""
     random = Random(f"{request.seed}/plan")
-    asked = _asked_stack(request)
-    is_linked = asked in (SECURE, KNET)
-    kind = draw_fault_profile(random, request.profile, asked if is_linked else "")
-    least, most = kind.nodes
+    requested = _requested_stack(request)
+    is_linked = requested in (SECURE, KNET)
+    profile = draw_fault_profile(random, request.profile, requested if is_linked else "")
+    minimum, maximum = profile.nodes
     if is_linked and not request.profile:
-        most = min(most, SECURE_NODES_MAX)
-    id_max = HOST_MAX if asked == KNET else (1 << 31) - 1
-    nodes = _draw_nodes(random, request.nodes, (least, most), id_max)
+        maximum = min(maximum, SECURE_NODES_MAX)
+    id_max = HOST_MAX if requested == KNET else (1 << 31) - 1
+    nodes = _draw_nodes(random, request.nodes, (minimum, maximum), id_max)
     quiet = NetworkOptions(
         delay_min_ns=random.choice((20_000, 50_000, 300_000)),
         delay_mean_ns=random.choice((10_000, 50_000, 300_000)),
     )
-    settings = _draw_settings(random, kind.token_ms)
+    settings = _draw_settings(random, profile.token_ms)
     drawn = random.choice(CLEAR_STACKS)
-    stack = drawn if asked == CLEAR else asked
+    stack = drawn if requested == CLEAR else requested
     secure_options, knet_options = SecureOptions(), KnetOptions()
-    if asked == KNET:
+    if requested == KNET:
         knet_options, settings = _draw_knet_options(
             Random(f"{request.seed}/knet"), settings, len(nodes)
         )
-    if asked == SECURE:
+    if requested == SECURE:
         secure_options, settings = _draw_secure_options(
             Random(f"{request.seed}/armour"), settings, len(nodes)
         )
     is_stream, votequorum = random.random() < 0.7, random.random() < 0.5
-    length = random.randint(*kind.length_tokens) * settings.token_timeout_ns
+    length = random.randint(*profile.length_tokens) * settings.token_timeout_ns
     starts = tuple((_draw_start(random, length), node) for node in nodes)
     window = FaultWindow(nodes, length, settings.token_timeout_ns, settings.consensus_ns, quiet)
-    faults = tuple(fault for fault in plan_faults(random, window, kind) if fault.time < length)
-    moments = [fault.time for fault in faults]
+    faults = tuple(fault for fault in plan_faults(random, window, profile) if fault.time < length)
+    fault_times = [fault.time for fault in faults]
     messages: Sequence[Message] = ()
     actions: Sequence[ClientAction] = ()
     if stack != RING:
-        actions = plan_clients(random, nodes, length, moments, kind.workload)
+        actions = plan_clients(random, nodes, length, fault_times, profile.workload)
     else:
-        messages = plan_messages(random, nodes, length, moments, kind.workload)
+        messages = plan_messages(random, nodes, length, fault_times, profile.workload)
     return Plan(
         seed=request.seed,
-        profile=kind.name,
+        profile=profile.name,
         nodes=tuple(nodes),
         stack=stack,
         is_stream=is_stream,
@@ -151,22 +151,22 @@ def draw_plan(request: Request) -> Plan:
     )
 
 
-def _asked_stack(request: Request) -> str:
+def _requested_stack(request: Request) -> str:
     """Return the stack that the request selects, or `CLEAR` if one is still to be chosen.
 
     Raises:
         FaultProfileError: If the requested profile needs a different stack.
     """
-    asked = request.stack
-    for kind in load_fault_profiles():
-        if kind.name == request.profile and kind.stack:
-            if asked not in ("", kind.stack):
+    requested = request.stack
+    for profile in load_fault_profiles():
+        if profile.name == request.profile and profile.stack:
+            if requested not in ("", profile.stack):
                 raise FaultProfileError(
-                    f"profile {kind.name} requires stack {kind.stack}, got {asked}"
+                    f"profile {profile.name} requires stack {profile.stack}, got {requested}"
                 )
-            asked = kind.stack
-    if asked:
-        return asked
+            requested = profile.stack
+    if requested:
+        return requested
     return SECURE if request.seed % SECURE_EVERY == SECURE_EVERY - 1 else CLEAR
 
 
@@ -178,7 +178,7 @@ def _draw_secure_options(
     interval = min(100 * MS, settings.token_timeout_ns // 4)
     links = random.choice((1, 1, 1, 2, 2, 3))
     secure_options = SecureOptions(
-        links=max(1, min(links, WAYS_MAX // nodes**2)),
+        links=max(1, min(links, PATHS_MAX // nodes**2)),
         link_mode=random.choice(("passive", "passive", "active", "rr")),
         cipher=random.choice(tuple(CIPHERS)),
         has_node_keys=random.random() < 0.2,
@@ -188,7 +188,7 @@ def _draw_secure_options(
         mtu_interval_ns=random.choice((2, 30)) * SECOND,
         path_bytes=paths[0],
         interface_bytes=paths[1],
-        lame_every=random.choice((0, 0, 0, 2, 3)),
+        single_link_every=random.choice((0, 0, 0, 2, 3)),
         hints=random.choice((0.0, 0.5, 1.0, 1.0)),
     )
     frame = random.choice((1_400, 1_400, 1_400, 3_000, 9_000, SECURE_FRAME_BYTES_MAX))
@@ -207,14 +207,14 @@ def _draw_knet_options(
          ("none", "none"))
     )  # fmt: skip
     knet_options = KnetOptions(
-        links=max(1, min(random.choice((1, 1, 2, 2, 3)), WAYS_MAX // nodes**2)),
+        links=max(1, min(random.choice((1, 1, 2, 2, 3)), PATHS_MAX // nodes**2)),
         link_mode=random.choice(("passive", "passive", "active", "rr")),
         priorities=random.choice(((1,), (1, 2, 1))),
         ping_interval_ns=interval,
         ping_timeout_ns=2 * interval,
         mtu_interval_ns=random.choice((2, 30)) * SECOND,
         interface_bytes=random.choice((1_472, 1_472, 8_972)),
-        lame_every=random.choice((0, 0, 0, 2, 3)),
+        single_link_every=random.choice((0, 0, 0, 2, 3)),
         hints=random.choice((0.0, 0.5, 1.0, 1.0)),
         cipher=cipher,
         hash=hash_name,

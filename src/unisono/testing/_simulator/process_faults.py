@@ -14,24 +14,24 @@ from unisono.testing._simulator.fault import (
     FaultGenerator,
     FaultWindow,
     duration,
-    spread,
-    two,
+    log_uniform,
+    two_nodes,
 )
 from unisono.testing._simulator.packet_crafting import KINDS
 
 EFFECTS_MAX: Final = 40
-MINUTES_10: Final = 600 * SECOND
+SLEEP_NS_MAX: Final = 600 * SECOND
 STATES: Final = ("gather", "commit", "recovery", "recovery", "sync", "sync")
 FIELD_VALUES: Final = (0, 1, 2, 30, 31, 0xFF, 0x7FFF_FFFF, 0x8000_0000, 0xFFFF_FFFF)
-AHEAD: Final = (0, 0, 0, -4, 4, 1 << 20, (1 << 32) - 1, 1 << 40, (1 << 62))
+RING_SEQ_OFFSETS: Final = (0, 0, 0, -4, 4, 1 << 20, (1 << 32) - 1, 1 << 40, (1 << 62))
 """Offsets of a forged ring sequence from the victim's: current, stale and impossible values."""
 
 
-def _again(
-    random: Random, window: FaultWindow, begin: int, kill: Fault, longer: int = 0
+def _with_restart(
+    random: Random, window: FaultWindow, begin: int, kill: Fault, extra_ns: int = 0
 ) -> list[Fault]:
     """Return the `kill` fault followed by a later restart of the same node."""
-    down = duration(random, window) + longer
+    down = duration(random, window) + extra_ns
     return [kill, Fault(begin + down, "start", (kill.arguments[0],))]
 
 
@@ -41,24 +41,24 @@ def _crash(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
         kill = Fault(begin, "kill_within", (node, random.randrange(EFFECTS_MAX)))
     else:
         kill = Fault(begin, "kill", (node,))
-    return _again(random, window, begin, kill)
+    return _with_restart(random, window, begin, kill)
 
 
 def _crash_in_send(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     node = random.choice(window.nodes)
-    place = (random.choice((0, 0, 1, 5)), random.randrange(1 << 16))
-    return _again(random, window, begin, Fault(begin, "kill_in_send", (node, *place)))
+    position = (random.choice((0, 0, 1, 5)), random.randrange(1 << 16))
+    return _with_restart(random, window, begin, Fault(begin, "kill_in_send", (node, *position)))
 
 
 def _crash_in_state(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Crash a node during a membership change, often triggered by crashing another node."""
-    node, other = two(random, window)
+    node, other = two_nodes(random, window)
     state, effects = random.choice(STATES), random.choice((0, 0, 1, 2, 3, 5, 8, 13))
     within = int(window.token_ns * random.choice((1, 3, 6)))
     trap = Fault(begin, "kill_in_state", (node, state, effects, within))
     faults = [trap, Fault(begin + within + duration(random, window), "start", (node,))]
     if random.random() < 0.6:
-        faults += _again(random, window, begin, Fault(begin, "kill", (other,)))
+        faults += _with_restart(random, window, begin, Fault(begin, "kill", (other,)))
     return faults
 
 
@@ -72,17 +72,17 @@ def _old_store(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 
 def _without_store(
-    random: Random, window: FaultWindow, begin: int, verb: str, how: tuple[int, ...]
+    random: Random, window: FaultWindow, begin: int, verb: str, extra_arguments: tuple[int, ...]
 ) -> list[Fault]:
     node = random.choice(window.nodes)
     # Stay down until no peer can still be forming a ring with the old sequence number.
     down = duration(random, window) + 3 * (window.token_ns + window.consensus_ns)
-    return [Fault(begin, "kill", (node,)), Fault(begin + down, verb, (node, *how))]
+    return [Fault(begin, "kill", (node,)), Fault(begin + down, verb, (node, *extra_arguments))]
 
 
 def _leave(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     node = random.choice(window.nodes)
-    return _again(random, window, begin, Fault(begin, "leave", (node,)))
+    return _with_restart(random, window, begin, Fault(begin, "leave", (node,)))
 
 
 def _stopped(
@@ -98,7 +98,7 @@ def _pause(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _sleep(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Pause a node for between one second and ten minutes."""
-    return _stopped(random, window, begin, "pause", int(spread(random, SECOND, MINUTES_10)))
+    return _stopped(random, window, begin, "pause", int(log_uniform(random, SECOND, SLEEP_NS_MAX)))
 
 
 def _freeze(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
@@ -110,7 +110,7 @@ def _leap(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Freeze a node, then jump its clock forward by up to a minute as it resumes."""
     node = random.choice(window.nodes)
     end = begin + duration(random, window, 1.0)
-    ahead = int(MS * spread(random, 1, 60_000))
+    ahead = int(MS * log_uniform(random, 1, 60_000))
     return [
         Fault(begin, "freeze", (node,)),
         Fault(end, "leap", (node, ahead)),
@@ -130,7 +130,7 @@ def _drift(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 def _slow(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     node = random.choice(window.nodes)
     return [
-        Fault(begin, "slow", (node, int(spread(random, 2, 1_000)))),
+        Fault(begin, "slow", (node, int(log_uniform(random, 2, 1_000)))),
         Fault(begin + duration(random, window, 5.0), "slow", (node, 1)),
     ]
 
@@ -145,11 +145,11 @@ def _pace(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Rewrite all files, possibly making one invalid, and trigger one or two reloads."""
-    node, other = two(random, window)
-    window_size, most = random.choice(((50, 17), (20, 5), (100, 40), (300, 300)))
+    node, other = two_nodes(random, window)
+    window_size, maximum = random.choice(((50, 17), (20, 5), (100, 40), (300, 300)))
     broken = random.choice((0, 0, 0, other))
     faults = [
-        Fault(begin, "write_files", (window_size, most, broken)),
+        Fault(begin, "write_files", (window_size, maximum, broken)),
         Fault(begin, "reload", (node,)),
     ]
     if random.random() < 0.3:
@@ -159,16 +159,16 @@ def _reload(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 
 def _configure(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Restart a node with different timeouts or an incomplete nodelist, and later revert."""
-    node, other = two(random, window)
+    node, other = two_nodes(random, window)
     token_ms = random.choice((0, 150, 400, 2_000))
-    strangers = (other,) if other != node and random.random() < 0.5 else ()
-    again = begin + duration(random, window)
-    back = again + duration(random, window, 5.0)
+    omitted = (other,) if other != node and random.random() < 0.5 else ()
+    restart_time = begin + duration(random, window)
+    back = restart_time + duration(random, window, 5.0)
     end = random.choice(("kill", "leave"))
     return [
         Fault(begin, end, (node,)),
-        Fault(begin, "configure", (node, token_ms, strangers)),
-        Fault(again, "start", (node,)),
+        Fault(begin, "configure", (node, token_ms, omitted)),
+        Fault(restart_time, "start", (node,)),
         Fault(back, end, (node,)),
         Fault(back, "configure", (node, 0, ())),
         Fault(back + duration(random, window), "start", (node,)),
@@ -178,11 +178,11 @@ def _configure(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
 # -- Byzantine faults ------------------------------------------------------------------------------
 
 
-def _with_listener(random: Random, window: FaultWindow, begin: int, verb: str) -> list[Fault]:
+def _captured_replays(random: Random, window: FaultWindow, begin: int, verb: str) -> list[Fault]:
     """Capture datagrams and replay some of them, unchanged or modified."""
     faults = [Fault(begin, "eavesdrop")]
     for _ in range(random.randint(1, 20)):
-        time = begin + duration(random, window, LISTENS)
+        time = begin + duration(random, window, CAPTURE_TIMEOUTS)
         arguments = [random.choice(window.nodes), random.randrange(1 << 16)]
         if verb == "tamper":
             arguments += [random.randrange(12), random.choice(FIELD_VALUES)]
@@ -190,15 +190,15 @@ def _with_listener(random: Random, window: FaultWindow, begin: int, verb: str) -
     return faults
 
 
-LISTENS: Final = 5.0
+CAPTURE_TIMEOUTS: Final = 5.0
 
 
 def _echo(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    return _with_listener(random, window, begin, "echo")
+    return _captured_replays(random, window, begin, "echo")
 
 
 def _tamper(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
-    return _with_listener(random, window, begin, "tamper")
+    return _captured_replays(random, window, begin, "tamper")
 
 
 def _forge(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
@@ -207,15 +207,21 @@ def _forge(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     faults = []
     for _ in range(random.randint(1, 6)):
         sender, rep = random.choice(window.nodes), random.choice((0, 0, *window.nodes))
-        about = (random.choice(KINDS), sender, rep, random.choice(AHEAD), random.getrandbits(32))
-        faults.append(Fault(begin, "forge", (victim, *about)))
-        begin += int(MS * spread(random, 0.01, 100))
+        arguments = (
+            random.choice(KINDS),
+            sender,
+            rep,
+            random.choice(RING_SEQ_OFFSETS),
+            random.getrandbits(32),
+        )
+        faults.append(Fault(begin, "forge", (victim, *arguments)))
+        begin += int(MS * log_uniform(random, 0.01, 100))
     return faults
 
 
 def _corrupt(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     return [
-        Fault(begin, "corrupt", (spread(random, 0.001, 0.3),)),
+        Fault(begin, "corrupt", (log_uniform(random, 0.001, 0.3),)),
         Fault(begin + duration(random, window), "corrupt", (0.0,)),
     ]
 
@@ -229,13 +235,13 @@ def _twin(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     ]
 
 
-def _forgetful(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
+def _forced_store_loss(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     """Restart a node with lost or stale storage while its peers still remember its rings."""
     node = random.choice(window.nodes)
     back = random.choice((0, 1, 2, 5))
     return [
         Fault(begin, "kill", (node,)),
-        Fault(begin + duration(random, window), "start_anyway", (node, back)),
+        Fault(begin + duration(random, window), "force_start", (node, back)),
     ]
 
 
@@ -256,11 +262,11 @@ PROCESS_FAULTS: Final[dict[str, FaultGenerator]] = {
     "configure": _configure,
     "reload": _reload,
 }
-LIES: Final[dict[str, FaultGenerator]] = {
+BYZANTINE_FAULTS: Final[dict[str, FaultGenerator]] = {
     "echo": _echo,
     "tamper": _tamper,
     "forge": _forge,
     "corrupt": _corrupt,
     "twin": _twin,
-    "forgetful": _forgetful,
+    "forgetful": _forced_store_loss,
 }

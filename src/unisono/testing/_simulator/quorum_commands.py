@@ -28,10 +28,10 @@ FORM_NS_MAX: Final = 60 * SECOND
 WAIT_SECONDS_MAX: Final = 86_400.0
 PROMPT: Final = "vqsim> "
 _KEPT_KEYS: Final = ("nodeid", "quorum_votes")
-_CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
+_QUIET_NETWORK: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 
 
-class Refused(Exception):
+class CommandError(Exception):
     """Raised when a command is invalid or cannot be executed."""
 
 
@@ -106,16 +106,16 @@ class QuorumCommands:
         nodes, self._text = read_quorum(text, file)
         self._file = file
         self._partition = dict.fromkeys(map(NodeId, nodes), 0)
-        self._fences = False
+        self._autofence_enabled = False
         self._cluster = Cluster(
             list(self._partition),
             seed="quorum",
             settings=ring_settings(TOKEN_MS),
-            options=_CALM,
+            options=_QUIET_NETWORK,
             checkers=(),
-            make_group=lambda node, _: ServiceManager(self._settings(node)),
+            create_services=lambda node, _: ServiceManager(self._settings(node)),
         )
-        self._verbs: dict[str, Callable[[list[str]], list[str]]] = {
+        self._handlers: dict[str, Callable[[list[str]], list[str]]] = {
             "up": self._up,
             "down": self._down,
             "move": self._move,
@@ -141,9 +141,9 @@ class QuorumCommands:
     def _running(self) -> Iterator[tuple[NodeId, int, ServiceManager]]:
         """Yield (node, partition, services) for each running node, ordered by partition."""
         for node, partition in sorted(self._partition.items(), key=lambda item: item[::-1]):
-            machine = self._cluster.nodes[node]
-            if machine.running and isinstance(machine.group, ServiceManager):
-                yield node, partition, machine.group
+            host = self._cluster.nodes[node]
+            if host.running and isinstance(host.services, ServiceManager):
+                yield node, partition, host.services
 
     def _ring(self, node: NodeId) -> RingId:
         totem = self._cluster.nodes[node].totem
@@ -173,28 +173,30 @@ class QuorumCommands:
             (rep, seq), members = node.ring, " ".join(map(str, node.members))
             verdict = f"q={int(node.quorate)} ring=[{rep}.{seq:x}] nodes=[{members}]"
             lines.append(f"{node.partition}:{node.node_id}: {verdict}")
-        return [*lines, f"#autofence: {'on' if self._fences else 'off'}"]
+        return [*lines, f"#autofence: {'on' if self._autofence_enabled else 'off'}"]
 
     # -- commands -------------------------------------------------------------------------------
 
-    def do(self, line: str) -> list[str]:
+    def execute(self, line: str) -> list[str]:
         """Execute a command and return its output lines. Raises CommandError on failure."""
-        verb, *words = line.split()
-        command = self._verbs.get(verb.lower())
+        verb, *args = line.split()
+        command = self._handlers.get(verb.lower())
         if command is None:
-            raise Refused(
-                f"unknown command {verb!r}: expected one of {', '.join(self._verbs)}, exit"
+            raise CommandError(
+                f"unknown command {verb!r}: expected one of {', '.join(self._handlers)}, exit"
             )
         try:
-            return command(words)
+            return command(args)
         except (ValueError, LookupError):
-            raise Refused(f"invalid arguments in {line.strip()!r}: see corosync-vqsim(8)") from None
+            raise CommandError(
+                f"invalid arguments in {line.strip()!r}: see corosync-vqsim(8)"
+            ) from None
 
-    def _up(self, words: list[str]) -> list[str]:
-        chosen = self._choose(words)
+    def _up(self, args: list[str]) -> list[str]:
+        chosen = self._choose(args)
         for node in chosen:
             if self._cluster.nodes[node].running:
-                raise Refused(
+                raise CommandError(
                     f"node {node} is already running in partition {self._partition[node]}"
                 )
         self._partition |= chosen
@@ -203,11 +205,11 @@ class QuorumCommands:
         self._form()
         return self.show()
 
-    def _down(self, words: list[str]) -> list[str]:
-        chosen = list(self._choose(words))
+    def _down(self, args: list[str]) -> list[str]:
+        chosen = list(self._choose(args))
         for node in chosen:
             if not self._cluster.nodes[node].running:
-                raise Refused(f"node {node} is not running")
+                raise CommandError(f"node {node} is not running")
         return self._stop(chosen, "on request")
 
     def _stop(self, nodes: list[NodeId], reason: str) -> list[str]:
@@ -215,15 +217,15 @@ class QuorumCommands:
             self._cluster.leave(node)
         self._run_until(lambda: not any(self._cluster.nodes[node].running for node in nodes))
         self._form()
-        gone = [f"{self._partition[node]}:{node}: Quit ({reason})" for node in nodes]
-        return gone + self.show()
+        quit_lines = [f"{self._partition[node]}:{node}: Quit ({reason})" for node in nodes]
+        return quit_lines + self.show()
 
-    def _move(self, words: list[str]) -> list[str]:
-        self._partition |= self._choose(words)
+    def _move(self, args: list[str]) -> list[str]:
+        self._partition |= self._choose(args)
         return self._regroup()
 
-    def _join(self, words: list[str]) -> list[str]:
-        target, *others = map(int, words)
+    def _join(self, args: list[str]) -> list[str]:
+        target, *others = map(int, args)
         for node, partition in self._partition.items():
             if partition in others:
                 self._partition[node] = target
@@ -232,34 +234,34 @@ class QuorumCommands:
     def _regroup(self) -> list[str]:
         self._form()
         verdicts = self.quorate()
-        losers = [NodeId(node) for node, is_quorate in verdicts.items() if not is_quorate]
-        if self._fences and losers and len(losers) < len(verdicts):
-            return self._stop(losers, "autofenced")
+        inquorate = [NodeId(node) for node, is_quorate in verdicts.items() if not is_quorate]
+        if self._autofence_enabled and inquorate and len(inquorate) < len(verdicts):
+            return self._stop(inquorate, "autofenced")
         return self.show()
 
-    def _autofence(self, words: list[str]) -> list[str]:
-        self._fences = {"on": True, "off": False}[words[0].lower()]
+    def _autofence(self, args: list[str]) -> list[str]:
+        self._autofence_enabled = {"on": True, "off": False}[args[0].lower()]
         return self.show()[-1:]
 
-    def _wait(self, words: list[str]) -> list[str]:
-        seconds = float(words[0])
+    def _wait(self, args: list[str]) -> list[str]:
+        seconds = float(args[0])
         if not 0 <= seconds <= WAIT_SECONDS_MAX:
             raise ValueError(f"expected 0 to {WAIT_SECONDS_MAX:g} seconds, got {seconds}")
         self._cluster.run_until(self._cluster.now + int(seconds * SECOND))
         return self.show()
 
     def _refuse_device(self, _: list[str]) -> list[str]:
-        raise Refused("quorum devices are not simulated")
+        raise CommandError("quorum devices are not simulated")
 
-    def _choose(self, words: list[str]) -> dict[NodeId, int]:
-        """Parse arguments such as `3 1:4,5` into a partition per node. The default partition is 0."""
+    def _choose(self, args: list[str]) -> dict[NodeId, int]:
+        """Parse arguments such as `3 1:4,5` into a partition per node, defaulting to 0."""
         chosen: dict[NodeId, int] = {}
-        for word in words:
+        for word in args:
             partition, _, listed = word.rpartition(":")
             chosen |= {NodeId(int(number)): int(partition or 0) for number in listed.split(",")}
         for node in chosen:
             if node not in self._partition:
-                raise Refused(f"node {node} is not in the nodelist")
+                raise CommandError(f"node {node} is not in the nodelist")
         if not chosen:
             raise ValueError("expected at least one node ID")
         return chosen
@@ -273,9 +275,9 @@ class QuorumCommands:
         self._cluster.partition(list(sides.values()))
         self._run_until(self._is_formed)
 
-    def _run_until(self, is_over: Callable[[], bool]) -> None:
+    def _run_until(self, predicate: Callable[[], bool]) -> None:
         end = self._cluster.now + FORM_NS_MAX
-        while not is_over() and self._cluster.now < end:
+        while not predicate() and self._cluster.now < end:
             self._cluster.run_until(self._cluster.now + STEP_NS)
 
     def _is_formed(self) -> bool:
@@ -289,43 +291,45 @@ class QuorumCommands:
         )
 
 
-def converse(commands: QuorumCommands, typed: TextIO, output: TextIO, *, as_json: bool) -> int:
+def run_session(
+    commands: QuorumCommands, input_file: TextIO, output: TextIO, *, as_json: bool
+) -> int:
     """Execute commands until the input ends. Return 1 if any failed, and 0 otherwise."""
-    is_terminal = typed.isatty()
+    is_terminal = input_file.isatty()
     prompt = "" if as_json else PROMPT if is_terminal else f"#{PROMPT}"
-    said, status = commands.show(), 0
+    lines, status = commands.show(), 0
     while True:
         if as_json:
-            said = [json.dumps([state._asdict() for state in commands.states()])]
-        output.write("".join(f"{text}\n" for text in said))
+            lines = [json.dumps([state._asdict() for state in commands.states()])]
+        output.write("".join(f"{text}\n" for text in lines))
         output.flush()
         sys.stdout.write(prompt)
         sys.stdout.flush()
-        line = typed.readline()
-        words = line.split()
+        line = input_file.readline()
+        args = line.split()
         if prompt and not is_terminal:
             sys.stdout.write(line or "\n")
-        if not line or (words and words[0] in {"exit", "quit", "q"}):
+        if not line or (args and args[0] in {"exit", "quit", "q"}):
             return status
         try:
-            said = commands.do(line) if words and not words[0].startswith("#") else []
-        except Refused as reason:
-            said, status = [], 1
+            lines = commands.execute(line) if args and not args[0].startswith("#") else []
+        except CommandError as reason:
+            lines, status = [], 1
             sys.stderr.write(f"ERR: {reason}\n")
 
 
-def run(file: str, output: str, form: str) -> int:
+def run(file: str, output: str, output_format: str) -> int:
     """Run commands from stdin, writing text or JSON to the file `output`, or to stdout if ""."""
-    as_json = form == "json"
+    as_json = output_format == "json"
     try:
         commands = QuorumCommands(Path(file).read_text(errors="surrogateescape"), file)
     except ConfigError as reason:
         sys.stderr.write(f"corosync-vqsim: {reason}\n")
         return 1
     if not output:
-        return converse(commands, sys.stdin, sys.stdout, as_json=as_json)
+        return run_session(commands, sys.stdin, sys.stdout, as_json=as_json)
     with Path(output).open("w") as written:
-        return converse(commands, sys.stdin, written, as_json=as_json)
+        return run_session(commands, sys.stdin, written, as_json=as_json)
 
 
 if __name__ == "__main__":

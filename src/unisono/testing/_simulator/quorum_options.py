@@ -20,13 +20,13 @@ def draw_quorum(random: Random, nodes: Sequence[NodeId]) -> QuorumSettings:
     """Choose quorum options, usually with wait_for_all, which the others need to be safe."""
     if random.random() < PLAIN_CHANCE:
         return QuorumSettings()
-    waits = random.random() < 0.7
-    breaks_ties = random.random() < 0.5 and (waits or len(nodes) % 2 == 0)
+    wait_for_all = random.random() < 0.7
+    breaks_ties = random.random() < 0.5 and (wait_for_all or len(nodes) % 2 == 0)
     downscale = random.random() < 0.2
     listed = tuple(random.sample(list(nodes), random.randint(1, len(nodes))))
     return QuorumSettings(
         two_node=not breaks_ties and len(nodes) == _TWO_NODES and random.random() < 0.5,
-        wait_for_all=waits,
+        wait_for_all=wait_for_all,
         last_man_standing=random.random() < 0.5,
         last_man_standing_window_ns=random.choice((100, 1_000, 10_000)) * MS,
         auto_tie_breaker=breaks_ties,

@@ -23,17 +23,17 @@ class RecordingCipher:
 
     def __init__(
         self,
-        who: trace.Process,
-        book: trace.Trace,
+        process: trace.Process,
+        event_trace: trace.Trace,
         clock: Callable[[], int],
         random: Random,
         cipher: Cipher,
     ) -> None:
-        self.opened: list[tuple[bytes, bytes]] = []
+        self.decrypted: list[tuple[bytes, bytes]] = []
         """The (key + nonce, plaintext) of each decryption since this list was last cleared."""
-        self._named: set[bytes] = set()
-        self._who = who
-        self._book = book
+        self._attributed: set[bytes] = set()
+        self._process = process
+        self._trace = event_trace
         self._clock = clock
         self._random = random
         self._cipher = cipher
@@ -46,17 +46,17 @@ class RecordingCipher:
         """Return `count` random bytes, reporting them as a secret if they are key-sized."""
         drawn = self._random.randbytes(count)
         if count == SECRET_BYTES:
-            self._book.emit(trace.Secret(self._who, "a generated key", drawn))
+            self._trace.emit(trace.Secret(self._process, "a generated key", drawn))
         return drawn
 
     def cipher(self, key: bytes) -> Aead:
         """Return a cipher for `key` that records its use."""
-        self._book.emit(trace.Secret(self._who, "an encryption key", key))
-        return _Noted(self, self._cipher(key), bytes(key))
+        self._trace.emit(trace.Secret(self._process, "an encryption key", key))
+        return _RecordingAead(self, self._cipher(key), bytes(key))
 
-    def note_sealed(self, key: bytes, nonce: bytes) -> None:
+    def record_encryption(self, key: bytes, nonce: bytes) -> None:
         """Report an encryption to the checkers."""
-        self._book.emit(trace.Sealed(self._clock(), self._who, key, nonce))
+        self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
 
     def seal_of(self, frame: bytes) -> bytes:
         """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
@@ -64,21 +64,21 @@ class RecordingCipher:
         If several decryptions had the same plaintext, prefer one that has not been returned before,
         since duplicates are decrypted before the receiver drops them.
         """
-        seals = [seal for seal, content in self.opened if content.endswith(frame)]
-        fresh = [seal for seal in seals if seal not in self._named]
-        if not fresh and any(_is_part(content, frame) for _, content in self.opened):
+        seals = [seal for seal, content in self.decrypted if content.endswith(frame)]
+        fresh = [seal for seal in seals if seal not in self._attributed]
+        if not fresh and any(_is_fragment(content, frame) for _, content in self.decrypted):
             return b""
         for seal in (fresh or seals)[:1]:
-            self._named.add(seal)
+            self._attributed.add(seal)
             return seal
         return b""
 
-    def forget(self) -> None:
+    def reset_attribution(self) -> None:
         """Forget which frames were accepted, after the node has been rolled back."""
-        self._named.clear()
+        self._attributed.clear()
 
 
-class _Noted:
+class _RecordingAead:
     """An AEAD wrapper that reports to a `RecordingCipher`."""
 
     __slots__ = ("_aead", "_key", "_recording")
@@ -88,19 +88,19 @@ class _Noted:
         self._aead = aead
         self._key = key
 
-    def __deepcopy__(self, memo: dict[int, Any]) -> "_Noted":
+    def __deepcopy__(self, memo: dict[int, Any]) -> "_RecordingAead":
         return self
 
     def encrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
-        self._recording.note_sealed(self._key, nonce)
+        self._recording.record_encryption(self._key, nonce)
         return self._aead.encrypt(nonce, data, associated_data)
 
     def decrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
         content = self._aead.decrypt(nonce, data, associated_data)
-        self._recording.opened.append((self._key + nonce, content))
+        self._recording.decrypted.append((self._key + nonce, content))
         return content
 
 
-def _is_part(content: bytes, frame: bytes) -> bool:
+def _is_fragment(content: bytes, frame: bytes) -> bool:
     """Return True if `content` looks like a separately encrypted fragment of `frame`."""
     return len(content) < len(frame) and content[-PROBE_BYTES:] in frame

@@ -49,11 +49,11 @@ def describe(outcome: Outcome) -> str:
     )
 
 
-def explain(outcome: Outcome, again: str) -> str:
+def explain(outcome: Outcome, command: str) -> str:
     """Return the last trace lines, the failure message and the command that reproduces it."""
     lines = [f"  {line}" for line in outcome.last[-LAST_LINES_SHOWN:]]
     lines.append(f"  {outcome.text}")
-    lines.append(f"  reproduce with: {again}")
+    lines.append(f"  reproduce with: {command}")
     return "\n".join(lines)
 
 

@@ -26,6 +26,11 @@ from unisono.testing._simulator.checkers import (
 )
 from unisono.testing._simulator.clients import SimulatedIpc, engine_settings
 from unisono.testing._simulator.cluster import Cluster
+from unisono.testing._simulator.fast_path import (
+    RandomFastPath,
+    choose_core_fast_path,
+    choose_transport_fast_path,
+)
 from unisono.testing._simulator.faults import apply, is_byzantine
 from unisono.testing._simulator.idle_check import check_idle
 from unisono.testing._simulator.knet_cluster import KnetCluster
@@ -34,7 +39,6 @@ from unisono.testing._simulator.plan import KNET, RING, SECURE, Plan, Request, d
 from unisono.testing._simulator.quorum_options import with_options
 from unisono.testing._simulator.scheduler import Livelock
 from unisono.testing._simulator.secure_cluster import SecureCluster
-from unisono.testing._simulator.short_way import DrawnShortWay, draw_relays, draw_way
 from unisono.testing._simulator.stub_services import StubServices
 from unisono.testing._simulator.workload import Message
 
@@ -85,8 +89,8 @@ def run_plan(
             tap(cluster)
     name = text = ""
     try:
-        _faulty_phase(plan, cluster)
-        _quiet_phase(plan, cluster)
+        _fault_phase(plan, cluster)
+        _recovery_phase(plan, cluster)
         cluster.conclude()
     except Violation as violation:
         name, text = violation.name, str(violation)
@@ -115,7 +119,7 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
     expected_votes: dict[NodeId, int] = {}
     transports: dict[NodeId, TransportSettings] = {}
 
-    def make_group(node: NodeId, ring: RingSettings) -> Services:
+    def create_services(node: NodeId, ring: RingSettings) -> Services:
         if plan.stack != RING:
             settings = engine_settings(node, plan.nodes, ring, votequorum=plan.votequorum)
             settings = replace(
@@ -126,26 +130,26 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
             return ServiceManager(settings, highest_expected=expected_votes.get(node, 0))
         return StubServices(node, is_stream=plan.is_stream)
 
-    make: Callable[..., Cluster] = Cluster
+    cluster_class: Callable[..., Cluster] = Cluster
     if plan.stack == SECURE:
-        make = partial(SecureCluster, secure_options=plan.secure_options)
+        cluster_class = partial(SecureCluster, secure_options=plan.secure_options)
     elif plan.stack == KNET:
-        make = partial(KnetCluster, knet_options=plan.knet_options)
-    cluster = make(
+        cluster_class = partial(KnetCluster, knet_options=plan.knet_options)
+    cluster = cluster_class(
         plan.nodes,
         seed=str(plan.seed),
         settings=plan.settings,
         options=plan.quiet,
         checkers=checkers,
-        make_group=make_group,
+        create_services=create_services,
     )
     cluster.world.expected_votes = expected_votes
     cluster.world.transports = transports
-    cluster.world.short_way = DrawnShortWay(plan.seed)
-    cluster.world.takes_short_way = draw_way(plan.seed)
-    cluster.world.relays = draw_relays(plan.seed)
+    cluster.world.short_way = RandomFastPath(plan.seed)
+    cluster.world.uses_transport_fast_path = choose_transport_fast_path(plan.seed)
+    cluster.world.uses_core_fast_path = choose_core_fast_path(plan.seed)
     if plan.stack != RING:
-        cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
+        cluster.ipc = {node: SimulatedIpc(host) for node, host in cluster.nodes.items()}
     return cluster
 
 
@@ -166,8 +170,8 @@ def _checkers(plan: Plan) -> list[Checker]:
 
 def _knet_checkers(plan: Plan) -> list[Checker]:
     """Return the knet checkers that apply, given the plan's crypto settings and faults."""
-    is_calm = all(map(is_harmless_for_knet, plan.faults))
-    return knet_checkers(is_calm=is_calm, has_clear=not _is_sealed(plan))
+    is_fault_free = all(map(is_harmless_for_knet, plan.faults))
+    return knet_checkers(is_fault_free=is_fault_free, has_clear=not _is_sealed(plan))
 
 
 def _is_sealed(plan: Plan) -> bool:
@@ -183,7 +187,7 @@ def _is_byzantine(plan: Plan) -> bool:
     )
 
 
-def _faulty_phase(plan: Plan, cluster: Cluster) -> None:
+def _fault_phase(plan: Plan, cluster: Cluster) -> None:
     """Schedule the node starts, faults and workload, and run to the end of the fault phase."""
     at = cluster.scheduler.at
     for time, node in plan.starts:
@@ -191,7 +195,7 @@ def _faulty_phase(plan: Plan, cluster: Cluster) -> None:
     for fault in plan.faults:
         at(fault.time, apply, fault, cluster)
     for action in plan.actions:
-        at(action.time, cluster.ipc[action.node].do, action, cluster.mint)
+        at(action.time, cluster.ipc[action.node].perform, action, cluster.payload_generator)
     for message in plan.messages:
         at(message.time, _send, cluster, message)
     cluster.run_until(plan.length_ns)
@@ -202,13 +206,13 @@ def _send(cluster: Cluster, message: Message) -> None:
         cluster.send(message.node, message.size, safe=message.safe)
 
 
-def _quiet_phase(plan: Plan, cluster: Cluster) -> None:
+def _recovery_phase(plan: Plan, cluster: Cluster) -> None:
     """Clear all faults, wait for a common view, and check that every node can still send."""
-    deadline = cluster.calm(plan.quiet)
-    if not cluster.run_until_together(deadline):
+    deadline = cluster.clear_faults(plan.quiet)
+    if not cluster.run_until_converged(deadline):
         return
     if _is_byzantine(plan):
-        cluster.judge_delivery_from_now()
+        cluster.enable_self_delivery_check()
     for node in cluster.nodes:
         if not cluster.ipc:
             cluster.send(node, 100, safe=False)
@@ -217,7 +221,7 @@ def _quiet_phase(plan: Plan, cluster: Cluster) -> None:
         server = cluster.ipc[node]
         client = server.pick(0) or server.open(b"red", is_stream=True)
         if client is not None:
-            client.send([cluster.mint.make(100)], safe=False)
-            client.send([cluster.mint.make(100)], safe=True)
+            client.send([cluster.payload_generator.generate(100)], safe=False)
+            client.send([cluster.payload_generator.generate(100)], safe=True)
     if cluster.run_until_settled(deadline + cluster.recovery_bound(plan.quiet)):
         check_idle(cluster)

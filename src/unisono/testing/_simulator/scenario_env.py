@@ -27,10 +27,10 @@ from unisono.testing._simulator.stub_services import StubServices
 from unisono.testing._simulator.trace_text import TraceText
 
 TOKEN_MS: Final = 1_000
-DEAF_ROTATIONS: Final = 2_500
+FAIL_RECV_ROTATIONS: Final = 2_500
 SETTLE_STEP_NS: Final = 20 * MS
 SETTLE_MAX_NS: Final = 120_000 * MS
-CALM: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
+QUIET_NETWORK: Final = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 """The default network of a scenario, with a fixed latency of 0.1 ms."""
 
 
@@ -38,16 +38,16 @@ class ScriptError(Exception):
     """Raised when a scenario script is invalid."""
 
 
-class HostEngine(ServiceManager):
+class ScenarioServices(ServiceManager):
     """A `ServiceManager` that can pose as Corosync by suppressing its extension messages."""
 
-    is_quiet = False
+    poses_as_corosync = False
 
     def drain(self) -> list[Any]:
         """Return the pending effects, without extension messages if `poses_as_corosync` is set."""
         effects = super().drain()
-        if self.is_quiet:
-            return [each for each in effects if getattr(each, "group", b"") != GROUP_EXTENSION]
+        if self.poses_as_corosync:
+            return [item for item in effects if getattr(item, "group", b"") != GROUP_EXTENSION]
         return effects
 
 
@@ -60,59 +60,59 @@ class ScenarioEnv:
         self.log_events: dict[LogEvent, int] = {}
         """The count of each log event when the `logged` command last reported it."""
         self.delivery_log = DeliveryLog(self.lines)
-        self.block_began = 0
+        self.block_start = 0
         """The virtual time at which the current block of commands started."""
-        self._context: Cluster | None = None
-        self._tap: Interceptor | None = None
+        self._cluster: Cluster | None = None
+        self._interceptor: Interceptor | None = None
 
     @property
     def cluster(self) -> Cluster:
         """The cluster created by the `nodes` command. Raises ScriptError if there is none yet."""
-        if self._context is None:
+        if self._cluster is None:
             raise ScriptError("the first command must be `nodes`")
-        return self._context
+        return self._cluster
 
     @property
-    def tap(self) -> Interceptor:
+    def interceptor(self) -> Interceptor:
         """The cluster's datagram interceptor. Raises ScriptError if there is no cluster yet."""
-        if self._tap is None:
+        if self._interceptor is None:
             raise ScriptError("the first command must be `nodes`")
-        return self._tap
+        return self._interceptor
 
-    def build(self, numbers: list[NodeId], words: list[str], options: dict[str, str]) -> None:
-        """Create the cluster for a `nodes` command, after checking and discarding any earlier one."""
+    def build(self, numbers: list[NodeId], args: list[str], options: dict[str, str]) -> None:
+        """Create the cluster for a `nodes` command, after checking any earlier one."""
         self.conclude()
-        self.lines.begin_anew()
+        self.lines.reset()
         self.delivery_log = DeliveryLog(self.lines)
         self.clients.clear()
         self.log_events.clear()
-        cluster = self._context = Cluster(
+        cluster = self._cluster = Cluster(
             numbers,
             seed="script",
             settings=replace(
                 ring_settings(int(options.get("token", TOKEN_MS))),
-                fail_recv_const=int(options.get("deaf", DEAF_ROTATIONS)),
+                fail_recv_const=int(options.get("deaf", FAIL_RECV_ROTATIONS)),
                 net_mtu_bytes=int(options.get("mtu", 1500)),
-                cancel_token_hold_on_retransmit="cancel_hold" in words,
+                cancel_token_hold_on_retransmit="cancel_hold" in args,
             ),
-            options=CALM,
-            checkers=_checkers(words),
-            make_group=_group_maker(numbers, words, options),
+            options=QUIET_NETWORK,
+            checkers=_checkers(args),
+            create_services=_services_factory(numbers, args, options),
         )
-        if "services" in words:
-            cluster.ipc = {node: SimulatedIpc(machine) for node, machine in cluster.nodes.items()}
-        cluster.trace.watch(self.lines.take)
-        cluster.trace.watch(self.delivery_log.take)
-        self._tap = Interceptor(cluster.network, cluster.nodes)
+        if "services" in args:
+            cluster.ipc = {node: SimulatedIpc(host) for node, host in cluster.nodes.items()}
+        cluster.trace.watch(self.lines.add_record)
+        cluster.trace.watch(self.delivery_log.add_record)
+        self._interceptor = Interceptor(cluster.network, cluster.nodes)
 
     def begin_block(self) -> None:
         """Mark the start of a block of commands."""
-        self.block_began = 0 if self._context is None else self._context.now
+        self.block_start = 0 if self._cluster is None else self._cluster.now
 
     def conclude(self) -> None:
         """Run the final checks if the cluster has settled. Raises Violation if one fails."""
-        if self._context is not None and self._context.settled:
-            self._context.conclude()
+        if self._cluster is not None and self._cluster.settled:
+            self._cluster.conclude()
 
     def settle(self) -> None:
         """Advance time until there has been no output for longer than any timeout."""
@@ -126,15 +126,15 @@ class ScenarioEnv:
             if self.lines.count != seen:
                 seen, since = self.lines.count, cluster.now
 
-    def machines(self, word: str) -> list[SimulatedNode]:
+    def hosts(self, word: str) -> list[SimulatedNode]:
         """Return the nodes selected by an argument such as `1,3` or `all`."""
         nodes = self.cluster.nodes
         return [nodes[node] for node in (nodes if word == "all" else node_list(word))]
 
-    def payload(self, words: list[str], group: bytes) -> bytes:
+    def payload(self, args: list[str], group: bytes) -> bytes:
         """Build the payload for `TEXT [SIZE]` and register TEXT as its name in the output."""
-        text = words[0]
-        payload = text.encode().ljust(int(words[1]) if len(words) > 1 else 0, b".")
+        text = args[0]
+        payload = text.encode().ljust(int(args[1]) if len(args) > 1 else 0, b".")
         shown = text if len(payload) == len(text) else f"{text}[{len(payload)}]"
         self.lines.texts[key_of(group, payload)] = shown
         return payload
@@ -157,9 +157,9 @@ def is_safe(word: str) -> bool:
     return word == "safe"
 
 
-def named(words: Iterable[str]) -> dict[str, str]:
+def parse_options(args: Iterable[str]) -> dict[str, str]:
     """Return the NAME=VALUE arguments as a dict."""
-    return dict(word.split("=", 1) for word in words if "=" in word)
+    return dict(word.split("=", 1) for word in args if "=" in word)
 
 
 def grouped(facts: Iterable[tuple[str, str]]) -> list[str]:
@@ -167,53 +167,53 @@ def grouped(facts: Iterable[tuple[str, str]]) -> list[str]:
     subjects: dict[str, list[str]] = {}
     for subject, fact in facts:
         subjects.setdefault(fact, []).append(subject)
-    return [f"{','.join(each)}: {fact}" for fact, each in subjects.items()]
+    return [f"{','.join(item)}: {fact}" for fact, item in subjects.items()]
 
 
-def _checkers(words: list[str]) -> list[Checker]:
-    if "hostile" in words:
+def _checkers(args: list[str]) -> list[Checker]:
+    if "hostile" in args:
         return [BoundedQueues(), Liveness()]
-    if "services" not in words:
+    if "services" not in args:
         return ring_checkers()
-    return ring_checkers() + group_checkers(_quorum_options(words, named(words)))
+    return ring_checkers() + group_checkers(_quorum_options(args, parse_options(args)))
 
 
-def _group_maker(
-    nodes: list[NodeId], words: list[str], options: dict[str, str]
+def _services_factory(
+    nodes: list[NodeId], args: list[str], options: dict[str, str]
 ) -> Callable[[NodeId, RingSettings], Services]:
-    if "services" not in words:
-        return lambda node, _: StubServices(node, is_stream="compat" not in words)
+    if "services" not in args:
+        return lambda node, _: StubServices(node, is_stream="compat" not in args)
     versions = _per_node(nodes, options.get("versions", ""), 0)
     votes = _per_node(nodes, options.get("votes", ""), 1)
-    chosen = _quorum_options(words, options)
+    quorum_options = _quorum_options(args, options)
 
     def engine(node: NodeId, ring: RingSettings) -> ServiceManager:
         settings = engine_settings(
-            node, nodes, ring, votequorum="votequorum" in words, config_version=versions[node]
+            node, nodes, ring, votequorum="votequorum" in args, config_version=versions[node]
         )
-        entries = tuple(replace(each, votes=votes[each.node_id]) for each in settings.nodes)
-        usual = replace(settings.quorum, expected_votes=sum(votes.values()))
-        quorum = with_options(usual, chosen)
-        made = HostEngine(replace(settings, nodes=entries, quorum=quorum))
-        made.is_quiet = "compat" in words
-        return made
+        entries = tuple(replace(item, votes=votes[item.node_id]) for item in settings.nodes)
+        default = replace(settings.quorum, expected_votes=sum(votes.values()))
+        quorum = with_options(default, quorum_options)
+        services = ScenarioServices(replace(settings, nodes=entries, quorum=quorum))
+        services.poses_as_corosync = "compat" in args
+        return services
 
     return engine
 
 
-def _quorum_options(words: list[str], options: dict[str, str]) -> QuorumSettings:
+def _quorum_options(args: list[str], options: dict[str, str]) -> QuorumSettings:
     """Parse quorum flags, `auto_tie_breaker=lowest` (or node IDs) and `window=MS`."""
     breaker = options.get("auto_tie_breaker", "")
     nodes = tuple(NodeId(int(word)) for word in breaker.split(",") if word.isdigit())
     return QuorumSettings(
-        two_node="two_node" in words,
-        wait_for_all="wait_for_all" in words,
-        last_man_standing="last_man_standing" in words,
+        two_node="two_node" in args,
+        wait_for_all="wait_for_all" in args,
+        last_man_standing="last_man_standing" in args,
         last_man_standing_window_ns=int(options.get("window", "10000")) * MS,
         auto_tie_breaker=bool(breaker),
         auto_tie_breaker_node=nodes or breaker or "lowest",
-        allow_downscale="allow_downscale" in words,
-        expected_votes_tracking="allow_downscale" in words,
+        allow_downscale="allow_downscale" in args,
+        expected_votes_tracking="allow_downscale" in args,
     )
 
 

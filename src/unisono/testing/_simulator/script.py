@@ -9,13 +9,13 @@ from typing import Final
 
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator import commands_faults, commands_inspect, commands_messages
-from unisono.testing._simulator.plan_words import PLAN, PlanError, run_words
-from unisono.testing._simulator.scenario_env import ScenarioEnv, ScriptError, named
+from unisono.testing._simulator.plan_text import PLAN, PlanError, run_plan_text
+from unisono.testing._simulator.scenario_env import ScenarioEnv, ScriptError, parse_options
 
 SEPARATOR: Final = "----"
 
 
-def nodes(env: ScenarioEnv, words: list[str]) -> None:
+def nodes(env: ScenarioEnv, args: list[str]) -> None:
     """Create a cluster, start it and let it settle, replacing any earlier cluster.
 
     The options are:
@@ -31,17 +31,17 @@ def nodes(env: ScenarioEnv, words: list[str]) -> None:
 
     Usage: `nodes 1 2 3 [OPTION...]`
     """
-    numbers = [NodeId(int(word)) for word in words if word.isdigit()]
-    env.build(numbers, words, named(words))
-    if "down" not in words:
+    numbers = [NodeId(int(word)) for word in args if word.isdigit()]
+    env.build(numbers, args, parse_options(args))
+    if "down" not in args:
         for node in numbers:
             env.cluster.start(node)
         env.settle()
-    if "formed" in words:
+    if "formed" in args:
         env.lines.flush()
 
 
-def settle(env: ScenarioEnv, words: list[str]) -> None:
+def settle(env: ScenarioEnv, args: list[str]) -> None:
     """Advance time until there has been no output for longer than any timeout.
 
     Usage: `settle`
@@ -49,22 +49,22 @@ def settle(env: ScenarioEnv, words: list[str]) -> None:
     env.settle()
 
 
-def tick(env: ScenarioEnv, words: list[str]) -> None:
+def tick(env: ScenarioEnv, args: list[str]) -> None:
     """Advance time by the given number of milliseconds.
 
     Usage: `tick MS`
     """
-    env.cluster.run_until(env.cluster.now + int(float(words[0]) * MS))
+    env.cluster.run_until(env.cluster.now + int(float(args[0]) * MS))
 
 
 Handler = Callable[[ScenarioEnv, list[str]], list[str] | None]
-VERBS: Final[dict[str, Handler]] = {
+COMMANDS: Final[dict[str, Handler]] = {
     "nodes": nodes,
     "settle": settle,
     "tick": tick,
-    **commands_messages.VERBS,
-    **commands_faults.VERBS,
-    **commands_inspect.VERBS,
+    **commands_messages.COMMANDS,
+    **commands_faults.COMMANDS,
+    **commands_inspect.COMMANDS,
 }
 
 
@@ -81,12 +81,12 @@ class Script:
         output: list[str] = []
         self.env.begin_block()
         for command in commands:
-            verb, *words = command.split()
-            handler = VERBS.get(verb)
+            verb, *args = command.split()
+            handler = COMMANDS.get(verb)
             if handler is None:
                 raise ScriptError(f"unknown command {verb!r} in {command!r}")
             try:
-                output += handler(self.env, words) or []
+                output += handler(self.env, args) or []
             except (ValueError, KeyError, IndexError) as error:
                 raise ScriptError(f"{command}: {error!r}") from error
         return "\n".join(output + self.env.lines.flush()) or "ok"
@@ -111,7 +111,7 @@ def run_script(text: str) -> str:
 def _run_plan(lines: Sequence[str]) -> str:
     """Run a `plan` block, which describes a complete randomised run as written by `--shrink`."""
     try:
-        return run_words(lines)
+        return run_plan_text(lines)
     except PlanError as error:
         raise ScriptError(str(error)) from error
 
@@ -124,4 +124,4 @@ def _run_block(script: Script, block: str) -> str:
     return "\n".join([*head, SEPARATOR, script.run(commands)])
 
 
-__all__ = ["SEPARATOR", "VERBS", "Script", "ScriptError", "run_script"]
+__all__ = ["COMMANDS", "SEPARATOR", "Script", "ScriptError", "run_script"]

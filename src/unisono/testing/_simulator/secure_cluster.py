@@ -28,7 +28,7 @@ _TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
 class SecureCluster(LinkedCluster):
     """A simulated cluster whose nodes communicate over the secure transport."""
 
-    nodes: dict[NodeId, SecureNode]  # type: ignore[assignment]  # `_make_node` creates only this type.
+    nodes: dict[NodeId, SecureNode]  # type: ignore[assignment]  # `_create_node` creates only this type.
     node_class = SecureNode
     link_options: SecureOptions
     addresses: SimulatedKeys
@@ -42,7 +42,7 @@ class SecureCluster(LinkedCluster):
         options: NetworkOptions,
         checkers: Iterable[Checker],
         secure_options: SecureOptions,
-        make_group: Callable[[NodeId, RingSettings], Services] = StubServices,
+        create_services: Callable[[NodeId, RingSettings], Services] = StubServices,
     ) -> None:
         self.link_options = secure_options
         self.addresses = SimulatedKeys(seed, node_ids)
@@ -52,7 +52,7 @@ class SecureCluster(LinkedCluster):
             settings=settings,
             options=options,
             checkers=checkers,
-            make_group=make_group,
+            create_services=create_services,
         )
         self.attacker = Attacker(seed, self.scheduler, self.fabric, self.nodes, self.addresses)
 
@@ -65,11 +65,11 @@ class SecureCluster(LinkedCluster):
 
     # -- keys and snapshots ------------------------------------------------------------------------
 
-    def rekey(self, node: NodeId, active: int, following: int, previous: int, live: bool) -> None:
+    def rekey(self, node: NodeId, active: int, next_key: int, previous: int, live: bool) -> None:
         """Install authkeys by number (0 for none). With `live`, a running daemon loads them now."""
-        how = "at once" if live else "for the next start"
-        self._fault(f"keys of {node} {active}/{following}/{previous} {how}")
-        self.nodes[node].set_keys(Keys(active, following, previous), live=live)
+        timing = "at once" if live else "for the next start"
+        self._fault(f"keys of {node} {active}/{next_key}/{previous} {timing}")
+        self.nodes[node].set_keys(Keys(active, next_key, previous), live=live)
 
     def snapshot(self, node: NodeId) -> None:
         """Take a snapshot of the node's transport state."""
@@ -88,43 +88,45 @@ class SecureCluster(LinkedCluster):
         self._fault("eavesdrop")
         self.attacker.listen()
 
-    def replay(self, target: NodeId, choice: int, count: int, way: int, kind: str = "") -> None:
+    def replay(
+        self, target: NodeId, choice: int, count: int, spoofing: int, kind: str = ""
+    ) -> None:
         """Replay captured packets to `target`. See `Attacker.replay`."""
-        self._fault(f"replay {target} {count} {kind or 'packets'} way {way}")
-        self.attacker.replay(target, choice, count, way, kind)
+        self._fault(f"replay {target} {count} {kind or 'packets'} way {spoofing}")
+        self.attacker.replay(target, choice, count, spoofing, kind)
 
     def flood(self, target: NodeId, count: int, pause_ns: int) -> None:
         """Flood `target` with captured HELLO packets."""
         self._fault(f"flood {target} {count} HELLOs, one each {pause_ns / MS:g} ms")
         self.attacker.flood(target, count, pause_ns)
 
-    def forge_packets(self, target: NodeId, how: str, choice: int, count: int) -> None:
+    def forge_packets(self, target: NodeId, technique: str, choice: int, count: int) -> None:
         """Send `count` forged packets to `target`. See `attacker.FORGERIES`."""
-        self._fault(f"forge {target} {count} {how}")
+        self._fault(f"forge {target} {count} {technique}")
         for step in range(count):
-            self.attacker.forge(target, how, choice + step)
+            self.attacker.forge(target, technique, choice + step)
 
-    def redirect(self, share: float) -> None:
+    def redirect(self, fraction: float) -> None:
         """Copy the given fraction of frames to other nodes."""
-        self._fault(f"redirect {share:g}")
-        self.attacker.redirect(share)
+        self._fault(f"redirect {fraction:g}")
+        self.attacker.redirect(fraction)
 
-    def spoil(self, share: float) -> None:
+    def spoil(self, fraction: float) -> None:
         """Follow the given fraction of fragments with forged ones."""
-        self._fault(f"spoil {share:g}")
-        self.attacker.spoil(share)
+        self._fault(f"spoil {fraction:g}")
+        self.attacker.spoil(fraction)
 
-    def withhold(self, share: float) -> None:
+    def withhold(self, fraction: float) -> None:
         """Delay the given fraction of session packets by several seconds."""
-        self._fault(f"withhold {share:g}")
-        self.attacker.withhold(share)
+        self._fault(f"withhold {fraction:g}")
+        self.attacker.withhold(fraction)
 
     # -- faults that would be Byzantine without authentication -------------------------------------
 
-    def corrupt(self, share: float) -> None:
+    def corrupt(self, fraction: float) -> None:
         """Corrupt or truncate the given fraction of packets."""
-        self._fault(f"corrupt {share:g}")
-        self.fabric.change(corrupt=share)
+        self._fault(f"corrupt {fraction:g}")
+        self.fabric.change(corrupt=fraction)
 
     def echo(self, target: NodeId, choice: int) -> None:
         """Replay a captured packet to `target`."""
@@ -140,24 +142,24 @@ class SecureCluster(LinkedCluster):
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
         """Deliver a forged, unencrypted ring datagram to `target`."""
-        machine = self.nodes[target]
-        if machine.totem is not None:
-            seq = RingSeq(max(0, machine.totem.ring.seq + ahead))
-            ring = RingId(rep or machine.totem.ring.rep, seq)
+        host = self.nodes[target]
+        if host.totem is not None:
+            seq = RingSeq(max(0, host.totem.ring.seq + ahead))
+            ring = RingId(rep or host.totem.ring.rep, seq)
             self._fault(f"forge {target} {kind} from {sender}")
             datagram = counterfeit(kind, sender, ring, self.world.members, number)
             origin = Origin(
                 sender if sender != target else None, 0, self.addresses.address(sender, 0)
             )
-            machine.arrive_from(datagram, origin)
+            host.arrive_from(datagram, origin)
 
     # -- recovery ----------------------------------------------------------------------------------
 
-    def calm(self, options: NetworkOptions) -> int:
+    def clear_faults(self, options: NetworkOptions) -> int:
         """Stop the attacker, restore the original key on every node and end all other faults."""
-        self.attacker.rest()
-        for machine in self.nodes.values():
-            machine.resume()
-            if machine.keys != Keys():
-                machine.set_keys(Keys(), live=True)
-        return super().calm(options)
+        self.attacker.stop()
+        for host in self.nodes.values():
+            host.resume()
+            if host.keys != Keys():
+                host.set_keys(Keys(), live=True)
+        return super().clear_faults(options)

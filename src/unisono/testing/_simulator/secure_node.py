@@ -39,7 +39,7 @@ class Keys:
     @property
     def numbers(self) -> tuple[int, ...]:
         """The numbers of all installed keys."""
-        return tuple(each for each in (self.active, self.next, self.previous) if each)
+        return tuple(item for item in (self.active, self.next, self.previous) if item)
 
 
 class SecureNode(LinkedNode):
@@ -51,27 +51,27 @@ class SecureNode(LinkedNode):
     """The keys installed on the node, which a running daemon may not have loaded yet."""
     _context: Context
     _recording: RecordingCipher
-    _image: tuple[SecureTransport, Context] | None
+    _snapshot: tuple[SecureTransport, Context] | None
     """The transport state saved by the last `snapshot`."""
 
-    def _more_handlers(self) -> dict[type, Callable[[Any], None]]:
+    def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
         return {
             LeftOut: self._peer_gone,
-            SessionEstablished: self._nothing,
-            KeyReceived: self._nothing,
+            SessionEstablished: self._ignore,
+            KeyReceived: self._ignore,
         }
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
-    def _make_machine(
-        self, who: trace.Process, plan: LinkConfig, random: Random
+    def _create_transport(
+        self, process: trace.Process, plan: LinkConfig, random: Random
     ) -> SecureTransport:
         """Create the transport with the currently installed keys."""
-        book, clock = self.world.trace, self.world.scheduler
+        event_trace, clock = self.world.trace, self.world.scheduler
         recording = self._recording = RecordingCipher(
-            who, book, lambda: clock.now, random, CIPHERS[self.link_options.cipher]
+            process, event_trace, lambda: clock.now, random, CIPHERS[self.link_options.cipher]
         )
-        self._image = None
+        self._snapshot = None
         self._context = Context(
             self.node,
             CLUSTER,
@@ -83,9 +83,9 @@ class SecureNode(LinkedNode):
             if self.link_options.has_node_keys
             else {},
         )
-        machine = SecureTransport(plan, self._context, self._clock.now)
-        self._tell_keys(who)
-        return machine
+        transport = SecureTransport(plan, self._context, self._clock.now)
+        self._report_keys(process)
+        return transport
 
     def _keyring(self) -> Keyring:
         keys, find = self.keys, self.addresses.keys
@@ -95,61 +95,61 @@ class SecureNode(LinkedNode):
             find(keys.previous) if keys.previous else None,
         )
 
-    def _tell_keys(self, who: trace.Process) -> None:
-        book, numbers = self.world.trace, self.keys.numbers
-        if book.subscribers(trace.Secret):
-            for what, key in self.addresses.secrets(numbers):
-                book.emit(trace.Secret(who, what, key))
+    def _report_keys(self, process: trace.Process) -> None:
+        event_trace, numbers = self.world.trace, self.keys.numbers
+        if event_trace.subscribers(trace.Secret):
+            for description, key in self.addresses.secrets(numbers):
+                event_trace.emit(trace.Secret(process, description, key))
         kids = frozenset(self.addresses.keys(number).kid for number in numbers)
-        book.emit(trace.KeysHeld(self._now, who, kids))
+        event_trace.emit(trace.KeysHeld(self._now, process, kids))
 
     def set_keys(self, keys: Keys, *, live: bool) -> None:
         """Install keys for the next start and, with `live`, load them into the running daemon."""
         self.keys = keys
-        if live and self.machine is not None and not self.paused:
+        if live and self.transport is not None and not self.paused:
             ring, held = self._keyring(), self._context.keyring
             held.active, held.next, held.previous = ring.active, ring.next, ring.previous
-            self._tell_keys(self.who)
-            self.ask(KeysChanged())
+            self._report_keys(self.process)
+            self.submit_to_transport(KeysChanged())
 
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> None:
         """Save a copy of the transport's state."""
-        if self.machine is not None:
-            self._image = self._copy((self.machine, self._context))
+        if self.transport is not None:
+            self._snapshot = self._copy((self.transport, self._context))
 
     def roll_back(self, *, noticed: bool) -> None:
         """Restore the transport's state from the snapshot. The entropy stream is not rewound."""
-        if self.machine is None or self.paused or self._image is None:
+        if self.transport is None or self.paused or self._snapshot is None:
             return
-        self.machine, self._context = self._copy(self._image)
-        self._recording.forget()
-        self.world.trace.emit(trace.RolledBack(self._now, self.who, noticed))
+        self.transport, self._context = self._copy(self._snapshot)
+        self._recording.reset_attribution()
+        self.world.trace.emit(trace.RolledBack(self._now, self.process, noticed))
         if noticed:
-            self.ask(Paused())
+            self.submit_to_transport(Paused())
         self._clock_changed()
 
-    def _copy(self, image: Any) -> Any:
-        """Return a deep copy that shares the ciphers and the `RecordingCipher` with the original."""
+    def _copy(self, state: Any) -> Any:
+        """Return a deep copy that shares all cipher objects with the original."""
         memo: dict[int, Any] = {}
-        level: list[object] = [image]
+        level: list[object] = [state]
         seen: set[int] = set()
         while level:
-            fresh = [each for each in level if id(each) not in seen and not isinstance(each, type)]
-            seen.update(map(id, fresh))
-            memo.update((id(each), each) for each in fresh if isinstance(each, _SHARED))
-            level = gc.get_referents(*(each for each in fresh if not _leads_out(each)))
-        return deepcopy(image, memo)
+            unseen = [item for item in level if id(item) not in seen and not isinstance(item, type)]
+            seen.update(map(id, unseen))
+            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED))
+            level = gc.get_referents(*(item for item in unseen if not _is_external(item)))
+        return deepcopy(state, memo)
 
     # -- input -------------------------------------------------------------------------------------
 
     def _begin_read(self) -> None:
-        self._recording.opened.clear()
+        self._recording.decrypted.clear()
 
     def _seal_of(self, datagram: bytes) -> bytes:
         return self._recording.seal_of(datagram)
 
 
-def _leads_out(each: object) -> bool:
-    return isinstance(each, RecordingCipher | partial) or callable(each)
+def _is_external(item: object) -> bool:
+    return isinstance(item, RecordingCipher | partial) or callable(item)

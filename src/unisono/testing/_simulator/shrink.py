@@ -18,13 +18,13 @@ from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.plan import Plan
 from unisono.testing._simulator.run import Outcome, run_plan
 from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.shrink_moves import nearer_in_time, smaller_messages, without_node
+from unisono.testing._simulator.shrink_moves import compress_time, smaller_messages, without_node
 
 SECONDS: Final = 60.0
 """The default time limit of a search."""
 RUNS_MAX: Final = 3_000
 """The maximum number of runs in a search, regardless of time."""
-DICE_TRIED: Final = 3
+EXTRA_SEEDS: Final = 3
 """The number of other network seeds to try, since removing events shifts the random sequence."""
 ROUNDS_MAX: Final = 8
 """The maximum number of passes over all reductions. Passes after the first rarely help much."""
@@ -89,41 +89,41 @@ class _Search:
         self._progress = progress
         self._clock = clock
         self._runs = 0
-        self._in_vain: set[Plan] = set()
+        self._rejected: set[Plan] = set()
 
     def search(self) -> Plan:
         """Apply all reductions repeatedly until none helps or the budget is exhausted."""
         for _ in range(ROUNDS_MAX):
             before = self._best
             self._end_early()
-            self._fewer_nodes()
-            self._fewer("faults", _pairs(self._best.faults))
-            self._fewer("messages", [(each,) for each in self._best.messages])
-            self._fewer("actions", [(each,) for each in self._best.actions])
-            self._plainer()
-            self._sooner()
-            if self._best == before or self._is_over():
+            self._remove_nodes()
+            self._remove_events("faults", _pairs(self._best.faults))
+            self._remove_events("messages", [(item,) for item in self._best.messages])
+            self._remove_events("actions", [(item,) for item in self._best.actions])
+            self._simplify()
+            self._shorten_gaps()
+            if self._best == before or self._is_exhausted():
                 break
         return self._best
 
     # -- evaluating candidates ---------------------------------------------------------------------
 
-    def _is_over(self) -> bool:
+    def _is_exhausted(self) -> bool:
         return self._runs >= RUNS_MAX or self._clock() >= self._until
 
-    def _try(self, plan: Plan, *, dice: int = 0) -> bool:
+    def _try(self, plan: Plan, *, extra_seeds: int = 0) -> bool:
         """Adopt `plan` and return True if it still fails, with its own seed or an extra one."""
         own = self._best.seed
-        others = [seed for seed in range(1, dice + 2) if seed != own][:dice]
+        others = [seed for seed in range(1, extra_seeds + 2) if seed != own][:extra_seeds]
         return any(self._try_one(replace(plan, seed=seed)) for seed in (own, *others))
 
     def _try_one(self, plan: Plan) -> bool:
-        if plan == self._best or plan in self._in_vain or self._is_over():
+        if plan == self._best or plan in self._rejected or self._is_exhausted():
             return False
         self._runs += 1
         outcome = run_plan(plan)
         if failure_of(outcome) != self._failure:
-            self._in_vain.add(plan)
+            self._rejected.add(plan)
             return False
         self._best, self._ended_ns = plan, outcome.simulated_ns
         if self._progress is not None:
@@ -138,42 +138,44 @@ class _Search:
         if self._ended_ns < plan.length_ns:
             self._try(_until(plan, self._ended_ns + 1))
         low, high = 0, self._best.length_ns
-        while high - low > max(MS, high // 50) and not self._is_over():
+        while high - low > max(MS, high // 50) and not self._is_exhausted():
             middle = (low + high) // 2
             if self._try(_until(self._best, middle)):
                 high = self._best.length_ns
             else:
                 low = middle
 
-    def _fewer_nodes(self) -> None:
+    def _remove_nodes(self) -> None:
         for node in reversed(self._best.nodes):
             if len(self._best.nodes) > 1:
-                self._try(without_node(self._best, node), dice=DICE_TRIED)
+                self._try(without_node(self._best, node), extra_seeds=EXTRA_SEEDS)
 
-    def _fewer(self, name: str, groups: Sequence[tuple[_T, ...]]) -> None:
+    def _remove_events(self, name: str, groups: Sequence[tuple[_T, ...]]) -> None:
         """Remove groups of events in progressively smaller chunks (ddmin)."""
         kept = list(groups)
         chunk = len(kept)
-        while chunk and not self._is_over():
+        while chunk and not self._is_exhausted():
             start = 0
             while start < len(kept):
                 rest = kept[:start] + kept[start + chunk :]
-                events = sorted((each for group in rest for each in group), key=_time_of)
+                events = sorted((item for group in rest for item in group), key=_time_of)
                 smaller = replace(self._best, **{name: tuple(events)})  # type: ignore[arg-type]  # `name` selects the field.
-                if self._try(smaller, dice=DICE_TRIED if chunk == 1 and len(kept) < 8 else 0):
+                if self._try(
+                    smaller, extra_seeds=EXTRA_SEEDS if chunk == 1 and len(kept) < 8 else 0
+                ):
                     kept = rest
                 else:
                     start += chunk
             chunk = chunk // 2 if chunk > 1 else 0
 
-    def _plainer(self) -> None:
+    def _simplify(self) -> None:
         """Try default settings, simultaneous starts and smaller messages."""
         plan = self._best
-        calm = NetworkOptions(delay_min_ns=plan.quiet.delay_min_ns, delay_mean_ns=0)
-        self._try(replace(plan, quiet=calm))
-        usual = RingSettings()
+        no_jitter = NetworkOptions(delay_min_ns=plan.quiet.delay_min_ns, delay_mean_ns=0)
+        self._try(replace(plan, quiet=no_jitter))
+        default = RingSettings()
         for name in ("window_size", "max_messages", "miss_count_const", "fail_recv_const"):
-            plain = replace(self._best.settings, **{name: getattr(usual, name)})
+            plain = replace(self._best.settings, **{name: getattr(default, name)})
             self._try(replace(self._best, settings=plain))
         self._try(replace(self._best, settings=replace(self._best.settings, send_join_ns=0)))
         self._try(replace(self._best, votequorum=False))
@@ -185,11 +187,11 @@ class _Search:
         for smaller in smaller_messages(self._best):
             self._try(smaller(self._best))
 
-    def _sooner(self) -> None:
+    def _shorten_gaps(self) -> None:
         """Shorten the gaps between events."""
         token = self._best.settings.token_timeout_ns
         for gap in (MS, 20 * MS, token // 2, 2 * token, 6 * token):
-            if self._try(nearer_in_time(self._best, gap)):
+            if self._try(compress_time(self._best, gap)):
                 return
 
 
@@ -212,7 +214,7 @@ def _until(plan: Plan, length: int) -> Plan:
         plan,
         length_ns=length,
         starts=tuple(start for start in plan.starts if start[0] < length),
-        faults=tuple(each for each in plan.faults if each.time < length),
-        messages=tuple(each for each in plan.messages if each.time < length),
-        actions=tuple(each for each in plan.actions if each.time < length),
+        faults=tuple(item for item in plan.faults if item.time < length),
+        messages=tuple(item for item in plan.messages if item.time < length),
+        actions=tuple(item for item in plan.actions if item.time < length),
     )

@@ -20,8 +20,8 @@ _LINKS: Final = frozenset({"clog", "unclog"})
 _NODES_AT: Final = {
     "cut_one_way": (0, 1),
     "rejoin_one_way": (0, 1),
-    "sieve": (1, 2),
-    "unsieve": (1, 2),
+    "add_loss_filter": (1, 2),
+    "remove_loss_filter": (1, 2),
     "forge": (0, 2, 3),
     "network": (),
     "heal": (),
@@ -33,7 +33,7 @@ _NODES_AT: Final = {
     "unflap_link": (),
     "set_network_of_link": (),
     "narrow": (),
-    "hint": (0, 1),
+    "forge_unreachable": (0, 1),
     "redirect": (),
     "spoil": (),
     "withhold": (),
@@ -45,13 +45,13 @@ def without_node(plan: Plan, node: NodeId) -> Plan:
     """Return the plan without `node` and the events that involve it."""
     return replace(
         plan,
-        nodes=tuple(each for each in plan.nodes if each != node),
+        nodes=tuple(item for item in plan.nodes if item != node),
         starts=tuple(start for start in plan.starts if start[1] != node),
         faults=tuple(
             left for fault in plan.faults for left in [_fault_without(fault, node)] if left
         ),
-        messages=tuple(each for each in plan.messages if each.node != node),
-        actions=tuple(each for each in plan.actions if each.node != node),
+        messages=tuple(item for item in plan.messages if item.node != node),
+        actions=tuple(item for item in plan.actions if item.node != node),
     )
 
 
@@ -60,7 +60,7 @@ def _fault_without(fault: Fault, node: NodeId) -> Fault | None:
     arguments = fault.arguments
     if fault.verb in _SIDES_FROM:
         first = _SIDES_FROM[fault.verb]
-        sides = [tuple(each for each in side if each != node) for side in arguments[first:]]
+        sides = [tuple(item for item in side if item != node) for side in arguments[first:]]
         kept = tuple(side for side in sides if side)
         return replace(fault, arguments=arguments[:first] + kept) if kept else None
     if fault.verb in _LINKS:
@@ -69,13 +69,13 @@ def _fault_without(fault: Fault, node: NodeId) -> Fault | None:
     if fault.verb == "set_network_of_pair":
         return None if node in arguments[0] else fault
     if fault.verb == "configure" and node in arguments[2]:
-        strangers = tuple(each for each in arguments[2] if each != node)
-        fault = replace(fault, arguments=(*arguments[:2], strangers))
-    named = _NODES_AT.get(fault.verb, (0,))
-    return None if node in (arguments[place] for place in named) else fault
+        omitted = tuple(item for item in arguments[2] if item != node)
+        fault = replace(fault, arguments=(*arguments[:2], omitted))
+    node_indices = _NODES_AT.get(fault.verb, (0,))
+    return None if node in (arguments[index] for index in node_indices) else fault
 
 
-def nearer_in_time(plan: Plan, gap_ns: int) -> Plan:
+def compress_time(plan: Plan, gap_ns: int) -> Plan:
     """Return the plan with all gaps between events, and before the end, capped at `gap_ns`."""
     times = sorted(
         {0, plan.length_ns}
@@ -85,13 +85,13 @@ def nearer_in_time(plan: Plan, gap_ns: int) -> Plan:
         | {action.time for action in plan.actions}
     )
     gaps = (min(later - earlier, gap_ns) for earlier, later in pairwise(times))
-    places: list[int] = list(accumulate(gaps, initial=0))
+    new_times: list[int] = list(accumulate(gaps, initial=0))
 
     def move(time: int) -> int:
-        return places[bisect_right(times, time) - 1]
+        return new_times[bisect_right(times, time) - 1]
 
     def moved(events: tuple[Any, ...]) -> tuple[Any, ...]:
-        return tuple(replace(each, time=move(each.time)) for each in events)
+        return tuple(replace(item, time=move(item.time)) for item in events)
 
     return replace(
         plan,
@@ -109,26 +109,26 @@ def smaller_messages(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
         yield partial(_sized, size=size)
     yield _agreed
     for count in (1, 4):
-        yield partial(_fewer_each, count=count)
+        yield partial(_limit_batch, count=count)
     for number, action in enumerate(plan.actions):
         if len(action.sizes) > 1:
             yield partial(_halved, number=number)
 
 
 def _sized(plan: Plan, *, size: int) -> Plan:
-    actions = [replace(a, sizes=tuple(min(each, size) for each in a.sizes)) for a in plan.actions]
-    messages = [replace(each, size=min(each.size, size)) for each in plan.messages]
+    actions = [replace(a, sizes=tuple(min(item, size) for item in a.sizes)) for a in plan.actions]
+    messages = [replace(item, size=min(item.size, size)) for item in plan.messages]
     return replace(plan, messages=tuple(messages), actions=tuple(actions))
 
 
 def _agreed(plan: Plan) -> Plan:
-    messages = [replace(each, safe=False) for each in plan.messages]
-    actions = [replace(each, safe=False) for each in plan.actions]
+    messages = [replace(item, safe=False) for item in plan.messages]
+    actions = [replace(item, safe=False) for item in plan.actions]
     return replace(plan, messages=tuple(messages), actions=tuple(actions))
 
 
-def _fewer_each(plan: Plan, *, count: int) -> Plan:
-    actions = [replace(each, sizes=each.sizes[:count]) for each in plan.actions]
+def _limit_batch(plan: Plan, *, count: int) -> Plan:
+    actions = [replace(item, sizes=item.sizes[:count]) for item in plan.actions]
     return replace(plan, actions=tuple(actions))
 
 

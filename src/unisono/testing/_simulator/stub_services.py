@@ -27,7 +27,15 @@ assert _HELLO_LAYOUT.size == 16
 class StubServices:
     """A services layer that performs a one-round sync and ignores all other messages."""
 
-    __slots__ = ("_effects", "_heard", "_is_stream", "_members", "_node", "_ring", "accepting")
+    __slots__ = (
+        "_effects",
+        "_hellos_from",
+        "_is_stream",
+        "_members",
+        "_node",
+        "_ring",
+        "accepting",
+    )
 
     def __init__(
         self, node: NodeId, settings: RingSettings | None = None, *, is_stream: bool = True
@@ -41,7 +49,7 @@ class StubServices:
         self._is_stream = is_stream
         self._ring = NO_RING
         self._members: frozenset[NodeId] = frozenset()
-        self._heard: set[NodeId] = set()
+        self._hellos_from: set[NodeId] = set()
         self._effects: list[Multicast | SyncFinished | Leave] = []
 
     def receive(self, event: Delivered | ConfigurationChanged, now: int) -> None:
@@ -55,7 +63,7 @@ class StubServices:
         else:
             self._ring = event.ring
             self._members = frozenset(event.members)
-            self._heard = set()
+            self._hellos_from = set()
             hello = _HELLO_LAYOUT.pack(event.ring.rep, event.ring.seq, self._node)
             self._effects.append(Multicast(HELLO, hello))
 
@@ -63,8 +71,8 @@ class StubServices:
         rep, seq, _ = _HELLO_LAYOUT.unpack(event.payload)
         if RingId(rep, seq) != self._ring:
             return
-        self._heard.add(event.origin)
-        if self._heard >= self._members and not self.accepting:
+        self._hellos_from.add(event.origin)
+        if self._hellos_from >= self._members and not self.accepting:
             self.accepting = True
             self._effects.append(SyncFinished(all_unisono=self._is_stream, ring=self._ring))
 

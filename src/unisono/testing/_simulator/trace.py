@@ -25,10 +25,10 @@ class Process(NamedTuple):
     """One incarnation of a node's daemon. A restart creates a new process."""
 
     node: NodeId
-    life: int
+    incarnation: int
 
     def __str__(self) -> str:
-        return str(self.node) if self.life == 1 else f"{self.node}#{self.life}"
+        return str(self.node) if self.incarnation == 1 else f"{self.node}#{self.incarnation}"
 
 
 class Ring(NamedTuple):
@@ -65,14 +65,16 @@ class Booted:
     """A daemon started. `kept` is True if it found its stored ring sequence."""
 
     time: int
-    who: Process
+    process: Process
     ring_seq: int
     kept: bool
     settings: str = ""
     """A summary of the ring settings, in the same format as in `Reconfigured`."""
 
     def __str__(self) -> str:
-        return f"{self.who}: boot ring_seq={self.ring_seq}" + ("" if self.kept else " store lost")
+        return f"{self.process}: boot ring_seq={self.ring_seq}" + (
+            "" if self.kept else " store lost"
+        )
 
 
 @event
@@ -80,11 +82,11 @@ class Crashed:
     """A daemon exited, either abruptly or after a `clean` leave."""
 
     time: int
-    who: Process
+    process: Process
     clean: bool
 
     def __str__(self) -> str:
-        return f"{self.who}: {'left' if self.clean else 'crash'}"
+        return f"{self.process}: {'left' if self.clean else 'crash'}"
 
 
 @event
@@ -96,14 +98,14 @@ class Sent:
     """
 
     time: int
-    who: Process
+    process: Process
     key: int
     safe: bool
     during_sync: bool
 
     def __str__(self) -> str:
         return (
-            f"{self.who}: send {self.key:x}"
+            f"{self.process}: send {self.key:x}"
             f"{' safe' if self.safe else ''}{' sync' if self.during_sync else ''}"
         )
 
@@ -113,14 +115,14 @@ class Delivered:
     """The ring delivered a message. `ring` is None if this process never installed that ring."""
 
     time: int
-    who: Process
+    process: Process
     origin: NodeId
     key: int
     ring: Ring | None
     seq: int
 
     def __str__(self) -> str:
-        return f"{self.who}: deliver {self.key:x} from={self.origin} at {self.ring}/{self.seq}"
+        return f"{self.process}: deliver {self.key:x} from={self.origin} at {self.ring}/{self.seq}"
 
 
 @event
@@ -128,7 +130,7 @@ class Installed:
     """A configuration was installed. For a transitional one, `ring` is the next regular ring."""
 
     time: int
-    who: Process
+    process: Process
     regular: bool
     ring: Ring
     members: tuple[NodeId, ...]
@@ -137,7 +139,7 @@ class Installed:
 
     def __str__(self) -> str:
         return (
-            f"{self.who}: {'regular' if self.regular else 'transitional'} ring={self.ring}"
+            f"{self.process}: {'regular' if self.regular else 'transitional'} ring={self.ring}"
             f" members={_list(self.members)} left={_list(self.left)} joined={_list(self.joined)}"
         )
 
@@ -147,11 +149,11 @@ class Synced:
     """The services completed their sync. `all_unisono` is True if no member runs Corosync."""
 
     time: int
-    who: Process
+    process: Process
     all_unisono: bool
 
     def __str__(self) -> str:
-        return f"{self.who}: synced{' all Unisono' if self.all_unisono else ''}"
+        return f"{self.process}: synced{' all Unisono' if self.all_unisono else ''}"
 
 
 @event
@@ -159,11 +161,11 @@ class Reconfigured:
     """A process applied new ring settings."""
 
     time: int
-    who: Process
-    what: str
+    process: Process
+    description: str
 
     def __str__(self) -> str:
-        return f"{self.who}: {self.what}"
+        return f"{self.process}: {self.description}"
 
 
 @event
@@ -171,14 +173,14 @@ class Faulted:
     """A fault was injected or repaired."""
 
     time: int
-    what: str
+    description: str
 
     def __str__(self) -> str:
-        return f"fault: {self.what}"
+        return f"fault: {self.description}"
 
 
 @event
-class Calmed:
+class FaultsCleared:
     """All faults have ended and all nodes are being started. Recovery is due by `deadline`."""
 
     time: int
@@ -193,13 +195,13 @@ class Measured:
     """A sample of a queue's length, together with its limit."""
 
     time: int
-    who: Process
-    what: str
+    process: Process
+    description: str
     value: int
     bound: int
 
     def __str__(self) -> str:
-        return f"{self.who}: {self.what} {self.value} of {self.bound}"
+        return f"{self.process}: {self.description} {self.value} of {self.bound}"
 
 
 @event
@@ -218,14 +220,14 @@ class ClientStarted:
     """A client started and asked to join a group. `is_stream` is False for libcpg clients."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     is_stream: bool
 
     def __str__(self) -> str:
         protocol = "stream" if self.is_stream else "libcpg"
-        return f"{self.who}: client {self.member} starts {protocol} for {self.group.decode()}"
+        return f"{self.process}: client {self.member} starts {protocol} for {self.group.decode()}"
 
 
 @event
@@ -233,13 +235,13 @@ class ClientEnded:
     """A client exited. `died` is True if it did not leave its group first."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     died: bool
 
     def __str__(self) -> str:
-        return f"{self.who}: client {self.member} {'dies' if self.died else 'ends'}"
+        return f"{self.process}: client {self.member} {'dies' if self.died else 'ends'}"
 
 
 @event
@@ -247,14 +249,14 @@ class GroupSent:
     """The daemon read a client's message to its group."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     key: int
     safe: bool
 
     def __str__(self) -> str:
-        return f"{self.who}: client {self.member} sends {self.key:x} to {self.group.decode()}"
+        return f"{self.process}: client {self.member} sends {self.key:x} to {self.group.decode()}"
 
 
 @event
@@ -262,7 +264,7 @@ class GroupDelivered:
     """A client received a group message."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     sender: Member
@@ -270,7 +272,7 @@ class GroupDelivered:
 
     def __str__(self) -> str:
         return (
-            f"{self.who}: client {self.member} gets {self.key:x}"
+            f"{self.process}: client {self.member} gets {self.key:x}"
             f" from={self.sender} in {self.group.decode()}"
         )
 
@@ -280,14 +282,14 @@ class GroupCommitted:
     """A client learned the outcome of its safe message. `doubt` is empty if it was committed."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     key: int
     doubt: str
 
     def __str__(self) -> str:
-        return f"{self.who}: client {self.member} commits {self.key:x}: {self.doubt or 'done'}"
+        return f"{self.process}: client {self.member} commits {self.key:x}: {self.doubt or 'done'}"
 
 
 @event
@@ -295,7 +297,7 @@ class GroupViewed:
     """A client received a group view. `joined` and `left` include libcpg's reason codes."""
 
     time: int
-    who: Process
+    process: Process
     member: Member
     group: bytes
     members: tuple[Member, ...]
@@ -306,7 +308,7 @@ class GroupViewed:
         joined = _list(tuple(f"{m}({r})" for m, r in self.joined))
         left = _list(tuple(f"{m}({r})" for m, r in self.left))
         return (
-            f"{self.who}: client {self.member} view of {self.group.decode()}"
+            f"{self.process}: client {self.member} view of {self.group.decode()}"
             f" members={_list(self.members)} joined={joined} left={left}"
         )
 
@@ -320,7 +322,7 @@ Record: TypeAlias = (
     | Synced
     | Reconfigured
     | Faulted
-    | Calmed
+    | FaultsCleared
     | Measured
     | Ended
     | ClientStarted
@@ -336,7 +338,7 @@ class TokenPassed(NamedTuple):
     """A process sent or retransmitted the token. `rtr` is the number of retransmit requests."""
 
     time: int
-    who: Process
+    process: Process
     ring: Ring
     token_seq: int
     seq: int
@@ -345,23 +347,23 @@ class TokenPassed(NamedTuple):
     datagram: bytes
 
 
-class Numbered(NamedTuple):
+class McastSent(NamedTuple):
     """A process multicast message `seq` of `ring`, as an original or as a retransmission."""
 
     time: int
-    who: Process
+    process: Process
     ring: Ring
     seq: int
     datagram: bytes
 
 
-class Heard(NamedTuple):
+class McastsReceived(NamedTuple):
     """A process read these multicasts of the ring that it is on or is forming.
 
     They are reported in batches, at the latest before the process forwards the token.
     """
 
-    who: Process
+    process: Process
     ring: Ring
     seqs: list[int]
 
@@ -370,53 +372,53 @@ class RoundSent(NamedTuple):
     """A process sent the message that completes its part of a sync round on `ring`."""
 
     time: int
-    who: Process
+    process: Process
     ring: Ring
 
 
-class RoundHeard(NamedTuple):
+class RoundDelivered(NamedTuple):
     """A process delivered the message with which `origin` completes a sync round on `ring`."""
 
     time: int
-    who: Process
+    process: Process
     ring: Ring
     origin: NodeId
 
 
-class Voted(NamedTuple):
+class VotesDelivered(NamedTuple):
     """A process delivered the votes and votequorum flags of node `origin`."""
 
     time: int
-    who: Process
+    process: Process
     origin: NodeId
     votes: int
     expected: int
-    claims: bool
+    is_quorate: bool
     """Whether the origin reports that it is quorate."""
-    waits: bool
+    waits_for_all: bool
     """Whether the origin is still blocked by wait_for_all."""
 
 
-class Verdict(NamedTuple):
+class QuorumEvaluated(NamedTuple):
     """A process's vote count and quorum decision at the end of a sync."""
 
     time: int
-    who: Process
+    process: Process
     quorate: bool
     total: int
     expected: int
     quorum: int
 
 
-class Claimed(NamedTuple):
+class QuorumReported(NamedTuple):
     """The quorum state that a process reports to its clients from now on."""
 
     time: int
-    who: Process
+    process: Process
     quorate: bool
 
 
-class Idled(NamedTuple):
+class IdleMeasured(NamedTuple):
     """The traffic and log events of an idle cluster between `since` and `time`.
 
     `hold_ns` and `rest_ns` are the minimum token hold times per rotation, on a ring with Corosync
@@ -437,7 +439,7 @@ class MemoryMeasured(NamedTuple):
     """The number of objects and payload bytes retained by one component of an idle process."""
 
     time: int
-    who: Process
+    process: Process
     part: str
     objects: int
     payload: int
@@ -451,15 +453,15 @@ class MessageSent(NamedTuple):
     """A process submitted a message with this payload to the ring."""
 
     time: int
-    who: Process
+    process: Process
     payload: bytes
 
 
 class Secret(NamedTuple):
     """Key material that must never appear on the wire, with a description."""
 
-    who: Process
-    what: str
+    process: Process
+    description: str
     key: bytes
 
 
@@ -467,7 +469,7 @@ class KeysHeld(NamedTuple):
     """The fingerprints of the authkeys that a process accepts from now on."""
 
     time: int
-    who: Process
+    process: Process
     kids: frozenset[bytes]
 
 
@@ -475,7 +477,7 @@ class Sealed(NamedTuple):
     """A process encrypted data with this key and nonce."""
 
     time: int
-    who: Process
+    process: Process
     key: bytes
     nonce: bytes
 
@@ -484,22 +486,22 @@ class PacketSent(NamedTuple):
     """A process sent a transport packet over a link."""
 
     time: int
-    who: Process
+    process: Process
     target: NodeId
     link: int
     packet: bytes
 
 
-class Entrusted(NamedTuple):
+class FrameSubmitted(NamedTuple):
     """The ring passed a frame to the transport for `target`, or for all nodes if it is 0."""
 
     time: int
-    who: Process
+    process: Process
     target: NodeId
     frame: bytes
 
 
-class Accepted(NamedTuple):
+class FrameAccepted(NamedTuple):
     """The transport passed a frame from node `origin` to the ring.
 
     `seal` is the key and nonce with which it was encrypted, or empty if its fragments were
@@ -507,7 +509,7 @@ class Accepted(NamedTuple):
     """
 
     time: int
-    who: Process
+    process: Process
     origin: NodeId
     frame: bytes
     seal: bytes
@@ -517,29 +519,29 @@ class RolledBack(NamedTuple):
     """A process's transport state was restored from a snapshot."""
 
     time: int
-    who: Process
+    process: Process
     noticed: bool
     """Whether the process detected the rollback."""
 
 
 Fact: TypeAlias = (
     TokenPassed
-    | Numbered
-    | Heard
+    | McastSent
+    | McastsReceived
     | RoundSent
-    | RoundHeard
-    | Voted
-    | Verdict
-    | Claimed
-    | Idled
+    | RoundDelivered
+    | VotesDelivered
+    | QuorumEvaluated
+    | QuorumReported
+    | IdleMeasured
     | MemoryMeasured
     | MessageSent
     | Secret
     | KeysHeld
     | Sealed
     | PacketSent
-    | Entrusted
-    | Accepted
+    | FrameSubmitted
+    | FrameAccepted
     | RolledBack
 )
 """Events that are too frequent or too low-level to be hashed, counted or stored."""

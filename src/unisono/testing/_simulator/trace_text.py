@@ -27,18 +27,18 @@ class TraceText:
         self._now = 0
         self._lines: dict[str, list[tuple[int, str]]] = {}
 
-    def take(self, record: trace.Record) -> None:
+    def add_record(self, record: trace.Record) -> None:
         """Add the output line for `record`, if it has one."""
         self._now = record.time
         match record:
             case trace.Delivered():
                 text = self.texts.get(record.key)
                 if text is not None:
-                    self._add(record.who, f"deliver from={record.origin} {text}")
+                    self._add(record.process, f"deliver from={record.origin} {text}")
             case trace.Installed():
-                self._add(record.who, _view(record))
+                self._add(record.process, _view(record))
             case trace.Crashed():
-                self._add(record.who, "left" if record.clean else "killed")
+                self._add(record.process, "left" if record.clean else "killed")
             case trace.ClientStarted():
                 self.names[record.member] = self.next_name
             case trace.GroupDelivered():
@@ -56,8 +56,8 @@ class TraceText:
 
     def _group_view(self, record: trace.GroupViewed) -> str:
         members = ",".join(map(self.name, record.members)) or "-"
-        joined = "".join(f" +{self.name(each)}({why})" for each, why in record.joined)
-        left = "".join(f" -{self.name(each)}({why})" for each, why in record.left)
+        joined = "".join(f" +{self.name(item)}({reason})" for item, reason in record.joined)
+        left = "".join(f" -{self.name(item)}({reason})" for item, reason in record.left)
         return f"group={members}{joined}{left}"
 
     def name(self, member: trace.Member) -> str:
@@ -73,7 +73,7 @@ class TraceText:
             return
         self._lines.setdefault(name if is_client else name.rjust(10), []).append((self.count, line))
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Discard all output and names in preparation for a new cluster."""
         self.flush()
         self.texts.clear()
@@ -87,20 +87,23 @@ class TraceText:
         At each step, the line shared by the most nodes or clients comes next; ties go to the
         oldest.
         """
-        queues = {who: lines[::-1] for who, lines in sorted(self._lines.items())}
+        queues = {subject: lines[::-1] for subject, lines in sorted(self._lines.items())}
         self._lines = {}
         merged = []
         while queues:
             heads: dict[str, list[str]] = {}
-            for who, lines in queues.items():
-                heads.setdefault(lines[-1][1], []).append(who)
-            first = {line: min(queues[who][-1][0] for who in whos) for line, whos in heads.items()}
-            line = min(heads, key=lambda each: (-len(heads[each]), first[each]))
-            merged.append(f"{','.join(who.strip() for who in heads[line])}: {line}")
-            for who in heads[line]:
-                queues[who].pop()
-                if not queues[who]:
-                    del queues[who]
+            for subject, lines in queues.items():
+                heads.setdefault(lines[-1][1], []).append(subject)
+            first = {
+                line: min(queues[subject][-1][0] for subject in subjects)
+                for line, subjects in heads.items()
+            }
+            line = min(heads, key=lambda item: (-len(heads[item]), first[item]))
+            merged.append(f"{','.join(subject.strip() for subject in heads[line])}: {line}")
+            for subject in heads[line]:
+                queues[subject].pop()
+                if not queues[subject]:
+                    del queues[subject]
         return merged
 
 

@@ -25,7 +25,7 @@ capacity.
 """
 CLIENT_VERBS: Final = {"open": 3, "send": 12, "leave": 1, "die": 1, "die_sending": 1, "doze": 1}
 """The client actions and their default weights."""
-DOZE_NS_MAX: Final = 3_000 * MS
+STALL_NS_MAX: Final = 3_000 * MS
 _GROUPS: Final = (b"red", b"blue")
 
 
@@ -65,7 +65,7 @@ class ClientAction:
 
     `choice` selects the client. "open" uses `group` and `is_stream`. "send" and "die_sending",
     which crashes before the daemon has read everything, use `sizes` and `safe`. "doze" stops
-    reading for `doze_ns`.
+    reading for `stall_ns`.
     """
 
     time: int
@@ -76,7 +76,7 @@ class ClientAction:
     is_stream: bool
     sizes: tuple[int, ...]
     safe: bool
-    doze_ns: int = 0
+    stall_ns: int = 0
 
 
 def _draw_time(random: Random, length_ns: int, moments: Sequence[int], near: float) -> int:
@@ -150,7 +150,7 @@ def plan_clients(
                 is_stream=random.random() < share_stream,
                 sizes=sizes,
                 safe=random.random() < 0.2,
-                doze_ns=int(MS * (DOZE_NS_MAX / MS) ** random.random()) if verb == "doze" else 0,
+                stall_ns=int(MS * (STALL_NS_MAX / MS) ** random.random()) if verb == "doze" else 0,
             )
         )
     plan.sort(key=lambda action: action.time)

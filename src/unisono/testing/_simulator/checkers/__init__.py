@@ -43,7 +43,7 @@ from unisono.testing._simulator.checkers.ordering import (
 from unisono.testing._simulator.checkers.quorum import (
     CommonSettings,
     SingleQuorum,
-    StandingMajority,
+    StableMajority,
     SyncBarrier,
 )
 from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues, Quiescence
@@ -55,7 +55,7 @@ from unisono.testing._simulator.checkers.secure_transport import (
     ViewStability,
     WireSecrecy,
 )
-from unisono.testing._simulator.checkers.votes import PLAIN, OneQuorum, OneVerdict, Quorum
+from unisono.testing._simulator.checkers.votes import PLAIN, Quorum, QuorumAgreement, QuorumOverlap
 
 
 def ring_checkers() -> list[Checker]:
@@ -97,8 +97,8 @@ def group_checkers(quorum: QuorumSettings = PLAIN) -> list[Checker]:
         Commits(),
         NoStaleMembers(),
         Quorum(quorum),
-        OneVerdict(),
-        OneQuorum(quorum),
+        QuorumAgreement(),
+        QuorumOverlap(quorum),
         CommonSettings(),
     ]
 
@@ -113,7 +113,7 @@ def attack_checkers() -> list[Checker]:
     return [ViewStability()]
 
 
-def knet_checkers(*, is_calm: bool, has_clear: bool) -> list[Checker]:
+def knet_checkers(*, is_fault_free: bool, has_clear: bool) -> list[Checker]:
     """Return new checkers for the knet transport's guarantees.
 
     Args:
@@ -121,12 +121,12 @@ def knet_checkers(*, is_calm: bool, has_clear: bool) -> list[Checker]:
         has_clear: Whether any packets are sent without an HMAC.
     """
     checkers: list[Checker] = [] if has_clear else [Authenticity()]
-    return checkers + ([ViewStability(), SingleAcceptance()] if is_calm else [])
+    return checkers + ([ViewStability(), SingleAcceptance()] if is_fault_free else [])
 
 
 def cut_checkers() -> list[Checker]:
     """Return new checkers for runs in which link cuts are the only faults."""
-    return [SingleQuorum(), StandingMajority()]
+    return [SingleQuorum(), StableMajority()]
 
 
 def all_checkers() -> list[Checker]:

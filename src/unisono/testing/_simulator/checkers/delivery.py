@@ -8,11 +8,11 @@ from typing import TypeAlias
 
 from unisono._base.ids import NodeId
 from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.checkers.history import CompanionsChecker, HistoryChecker
+from unisono.testing._simulator.checkers.history import HistoryChecker, ViewChangeChecker
 from unisono.testing._simulator.messages import size_of
 from unisono.testing._simulator.trace import Crashed, Delivered, Installed, Process, Ring, Sent
 
-Place: TypeAlias = tuple[Ring | None, int, int]
+Position: TypeAlias = tuple[Ring | None, int, int]
 """A position in the total order: ring, sequence number, and index among identical messages in the
 same packet.
 """
@@ -34,12 +34,12 @@ class Integrity(Checker):
 
     def __init__(self) -> None:
         self._sent: dict[tuple[NodeId, int], int] = {}
-        self._places: dict[tuple[NodeId, int], set[Place]] = {}
+        self._positions: dict[tuple[NodeId, int], set[Position]] = {}
         self._origin: dict[tuple[Ring | None, int], NodeId] = {}
         self._last: dict[Process, tuple[tuple[Ring | None, int], dict[int, int]]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        message = (record.who.node, record.key)
+        message = (record.process.node, record.key)
         self._sent[message] = self._sent.get(message, 0) + 1
 
     def on_delivered(self, record: Delivered) -> None:
@@ -51,26 +51,26 @@ class Integrity(Checker):
                 f"node {record.origin} never sent this {size_of(record.key)}-byte message: "
                 f"{record}",
             )
-        spot = (record.ring, record.seq)
-        if self._origin.setdefault(spot, record.origin) != record.origin:
+        position = (record.ring, record.seq)
+        if self._origin.setdefault(position, record.origin) != record.origin:
             raise self.fail(
                 record.time,
                 f"sequence {record.seq} of ring {record.ring} was already delivered with origin "
-                f"{self._origin[spot]}: {record}",
+                f"{self._origin[position]}: {record}",
             )
-        last = self._last.get(record.who)
-        if last is None or last[0] != spot:
-            last = self._last[record.who] = (spot, {})
+        last = self._last.get(record.process)
+        if last is None or last[0] != position:
+            last = self._last[record.process] = (position, {})
         # Count earlier deliveries of the same content from the same packet at this process.
         repeats = last[1][record.key] = last[1].get(record.key, -1) + 1
-        places = self._places.get(message)
-        if places is None:
-            places = self._places[message] = set()
-        places.add((*spot, repeats))
-        if len(places) > sends:
+        positions = self._positions.get(message)
+        if positions is None:
+            positions = self._positions[message] = set()
+        positions.add((*position, repeats))
+        if len(positions) > sends:
             raise self.fail(
                 record.time,
-                f"message was sent {sends} times but delivered at {len(places)} positions: "
+                f"message was sent {sends} times but delivered at {len(positions)} positions: "
                 f"{record}",
             )
 
@@ -92,10 +92,10 @@ class DeliveryView(Checker):
     def on_installed(self, record: Installed) -> None:
         """Track the current ring, which remains the old one during a transitional view."""
         if record.regular:
-            self._ring[record.who] = record.ring
+            self._ring[record.process] = record.ring
 
     def on_delivered(self, record: Delivered) -> None:
-        ring = self._ring.get(record.who)
+        ring = self._ring.get(record.process)
         if ring is None:
             raise self.fail(record.time, f"message delivered before the first view: {record}")
         if record.ring != ring:
@@ -115,42 +115,42 @@ class SelfDelivery(Checker):
     properties = (("P7", "a process delivers its own messages unless it crashes"),)
 
     def __init__(self) -> None:
-        self._owed: dict[Process, dict[int, list[Sent]]] = {}
+        self._pending: dict[Process, dict[int, list[Sent]]] = {}
 
     def on_sent(self, record: Sent) -> None:
-        self._owed.setdefault(record.who, {}).setdefault(record.key, []).append(record)
+        self._pending.setdefault(record.process, {}).setdefault(record.key, []).append(record)
 
     def on_delivered(self, record: Delivered) -> None:
-        if record.origin != record.who.node:
+        if record.origin != record.process.node:
             return
-        owed = self._owed.get(record.who, {})
-        sends = owed.get(record.key)
+        pending = self._pending.get(record.process, {})
+        sends = pending.get(record.key)
         if sends:
             sends.pop(0)
             if not sends:
-                del owed[record.key]
+                del pending[record.key]
 
     def on_installed(self, record: Installed) -> None:
         """Discard pending sync messages, which a view change makes obsolete."""
-        owed = self._owed.get(record.who)
-        if owed:
-            for key in [key for key, sends in owed.items() if sends[0].during_sync]:
-                del owed[key]
+        pending = self._pending.get(record.process)
+        if pending:
+            for key in [key for key, sends in pending.items() if sends[0].during_sync]:
+                del pending[key]
 
     def on_crashed(self, record: Crashed) -> None:
-        self._owed.pop(record.who, None)
+        self._pending.pop(record.process, None)
 
     @property
-    def paid(self) -> bool:
+    def all_delivered(self) -> bool:
         """Whether every live sender has delivered all of its own messages."""
-        return not any(self._owed.values())
+        return not any(self._pending.values())
 
     def conclude(self, time: int) -> None:
-        for who, owed in self._owed.items():
-            for key, sends in owed.items():
+        for process, pending in self._pending.items():
+            for key, sends in pending.items():
                 raise self.fail(
                     time,
-                    f"{who} never delivered its own {size_of(key)}-byte message, sent at "
+                    f"{process} never delivered its own {size_of(key)}-byte message, sent at "
                     f"{sends[0].time} ns: {sends[0]}",
                 )
 
@@ -172,20 +172,20 @@ class GapFreedom(HistoryChecker):
         self._upto: dict[tuple[Process, Ring], Delivered] = {}
 
     def on_installed(self, record: Installed) -> None:
-        self._in_regular[record.who] = record.regular
+        self._in_regular[record.process] = record.regular
 
     def on_delivered(self, record: Delivered) -> None:
-        if record.ring is not None and self._in_regular.get(record.who):
-            self._upto[record.who, record.ring] = record
+        if record.ring is not None and self._in_regular.get(record.process):
+            self._upto[record.process, record.ring] = record
 
     def conclude(self, time: int) -> None:
         """Compare each process's deliveries with all known deliveries on the same ring."""
         for last in self._upto.values():
-            other = self._history.passed_over(last)
+            other = self._history.find_skipped(last)
             if other is not None:
                 raise self.fail(
                     last.time,
-                    f"{last.who} skipped a message ({other}) but delivered a later one: {last}",
+                    f"{last.process} skipped a message ({other}) but delivered a later one: {last}",
                 )
 
 
@@ -213,24 +213,24 @@ class ObligationSet(HistoryChecker):
     def on_installed(self, record: Installed) -> None:
         """Track the members of the current transitional view, if any."""
         if record.regular:
-            self._together.pop(record.who, None)
+            self._together.pop(record.process, None)
         else:
-            self._together[record.who] = frozenset(record.members)
+            self._together[record.process] = frozenset(record.members)
 
     def on_delivered(self, record: Delivered) -> None:
         """Remember the latest message from a sender outside the transitional view."""
-        together = self._together.get(record.who)
+        together = self._together.get(record.process)
         if together is not None and record.ring is not None and record.origin not in together:
-            self._beyond[record.who, record.ring] = record
+            self._beyond[record.process, record.ring] = record
 
     def conclude(self, time: int) -> None:
         """Check that no gap precedes any of the remembered messages."""
         for last in self._beyond.values():
-            other = self._history.passed_over(last)
+            other = self._history.find_skipped(last)
             if other is not None:
                 raise self.fail(
                     last.time,
-                    f"{last.who} skipped a message ({other}) but delivered a later one from "
+                    f"{last.process} skipped a message ({other}) but delivered a later one from "
                     f"departed node {last.origin}: {last}",
                 )
 
@@ -239,7 +239,7 @@ Entry: TypeAlias = tuple[int, NodeId, int]
 """The sequence number, origin and key of a delivered message."""
 
 
-class VirtualSynchrony(HistoryChecker, CompanionsChecker[Entry]):
+class VirtualSynchrony(HistoryChecker, ViewChangeChecker[Entry]):
     """Detects processes that made the same view change but delivered different messages.
 
     Processes that move to different views (P14) or crash before the next view are not compared. See
@@ -254,31 +254,36 @@ class VirtualSynchrony(HistoryChecker, CompanionsChecker[Entry]):
     )
 
     def on_delivered(self, record: Delivered) -> None:
-        self.log(record.who, (record.seq, record.origin, record.key))
+        self.log(record.process, (record.seq, record.origin, record.key))
 
-    def judge(
+    def compare_logs(
         self,
         time: int,
-        way: tuple[Ring, Ring],
-        one: tuple[Process, list[Entry]],
-        two: tuple[Process, list[Entry]],
+        view_change: tuple[Ring, Ring],
+        first: tuple[Process, list[Entry]],
+        second: tuple[Process, list[Entry]],
     ) -> None:
         """Compare two logs, ignoring messages that either process was allowed to miss."""
-        (who, log), (other, other_log) = one, two
-        mine, others = set(log), set(other_log)
+        (process, log), (other, other_log) = first, second
+        own_events, others = set(log), set(other_log)
         may_miss = self._history.may_miss
-        log = [e for e in log if e in others or not may_miss(other, way[0], *e)]
-        other_log = [e for e in other_log if e in mine or not may_miss(who, way[0], *e)]
+        log = [e for e in log if e in others or not may_miss(other, view_change[0], *e)]
+        other_log = [
+            e for e in other_log if e in own_events or not may_miss(process, view_change[0], *e)
+        ]
         if log == other_log:
             return
-        only = [f"only {who} delivered {_text(entry)}" for entry in log if entry not in others]
+        only = [f"only {process} delivered {_text(entry)}" for entry in log if entry not in others]
         only += [
-            f"only {other} delivered {_text(entry)}" for entry in other_log if entry not in mine
+            f"only {other} delivered {_text(entry)}"
+            for entry in other_log
+            if entry not in own_events
         ]
         raise self.fail(
             time,
-            f"{who} ({len(log)} messages) and {other} ({len(other_log)} messages) both moved from "
-            f"{way[0]} to {way[1]}; " + ("; ".join(only[:4]) or "their delivery orders differ"),
+            f"{process} ({len(log)} messages) and {other} ({len(other_log)} messages) both moved from "
+            f"{view_change[0]} to {view_change[1]}; "
+            + ("; ".join(only[:4]) or "their delivery orders differ"),
         )
 
 
@@ -306,26 +311,26 @@ class SafeDelivery(HistoryChecker):
         self._safe: set[tuple[NodeId, int]] = set()
         self._view: dict[Process, tuple[Ring, bool]] = {}
         self._installed: dict[Ring, list[Process]] = {}
-        self._got: dict[tuple[Process, Ring], set[Message]] = {}
-        self._stable: dict[Ring, dict[Message, Delivered]] = {}
-        self._excused: set[tuple[Process, Ring]] = set()
+        self._received: dict[tuple[Process, Ring], set[Message]] = {}
+        self._safe_deliveries: dict[Ring, dict[Message, Delivered]] = {}
+        self._exempt: set[tuple[Process, Ring]] = set()
 
     def on_sent(self, record: Sent) -> None:
         if record.safe:
-            self._safe.add((record.who.node, record.key))
+            self._safe.add((record.process.node, record.key))
 
     def on_installed(self, record: Installed) -> None:
-        who = record.who
+        process = record.process
         if record.regular:
-            self._view[who] = (record.ring, True)
-            self._installed.setdefault(record.ring, []).append(who)
-        elif who in self._view:
-            self._view[who] = (self._view[who][0], False)
+            self._view[process] = (record.ring, True)
+            self._installed.setdefault(record.ring, []).append(process)
+        elif process in self._view:
+            self._view[process] = (self._view[process][0], False)
 
     def on_crashed(self, record: Crashed) -> None:
         """Exempt the process from delivering the safe messages of its current view."""
-        if record.who in self._view:
-            self._excused.add((record.who, self._view[record.who][0]))
+        if record.process in self._view:
+            self._exempt.add((record.process, self._view[record.process][0]))
 
     def on_delivered(self, record: Delivered) -> None:
         """Record the delivery. In a regular view, it obliges all other members to deliver too."""
@@ -333,23 +338,23 @@ class SafeDelivery(HistoryChecker):
         if ring is None or (record.origin, record.key) not in self._safe:
             return
         message = (record.origin, record.key, record.seq)
-        self._got.setdefault((record.who, ring), set()).add(message)
-        if self._view.get(record.who) == (ring, True):
-            self._stable.setdefault(ring, {}).setdefault(message, record)
+        self._received.setdefault((record.process, ring), set()).add(message)
+        if self._view.get(record.process) == (ring, True):
+            self._safe_deliveries.setdefault(ring, {}).setdefault(message, record)
 
     def conclude(self, time: int) -> None:
-        for ring, stable in self._stable.items():
-            for who in self._installed[ring]:
-                if (who, ring) in self._excused:
+        for ring, stable in self._safe_deliveries.items():
+            for process in self._installed[ring]:
+                if (process, ring) in self._exempt:
                     continue
-                got = self._got.get((who, ring), set())
+                received = self._received.get((process, ring), set())
                 for message, record in stable.items():
                     origin, key, seq = message
-                    if message not in got and not self._history.may_miss(
-                        who, ring, seq, origin, key
+                    if message not in received and not self._history.may_miss(
+                        process, ring, seq, origin, key
                     ):
                         raise self.fail(
                             record.time,
-                            f"{who} installed {ring} and did not crash in it, but never delivered "
+                            f"{process} installed {ring} and did not crash in it, but never delivered "
                             f"this safe message: {record}",
                         )

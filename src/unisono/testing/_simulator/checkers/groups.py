@@ -20,9 +20,9 @@ from unisono.testing._simulator.trace import (
     Installed,
     Member,
     Process,
+    QuorumEvaluated,
     Ring,
     Synced,
-    Verdict,
 )
 
 
@@ -43,14 +43,14 @@ class GroupIntegrity(Checker):
     def __init__(self) -> None:
         self._sent: dict[tuple[bytes, int], tuple[Member, int]] = {}
         self._ordinals: dict[Member, int] = {}
-        self._got: set[tuple[Member, int]] = set()
-        self._passed: dict[tuple[Member, Member], int] = {}
-        self._owed: dict[Member, dict[int, GroupSent]] = {}
+        self._received: set[tuple[Member, int]] = set()
+        self._last_delivered: dict[tuple[Member, Member], int] = {}
+        self._pending: dict[Member, dict[int, GroupSent]] = {}
 
     def on_group_sent(self, record: GroupSent) -> None:
         ordinal = self._ordinals[record.member] = self._ordinals.get(record.member, 0) + 1
         self._sent[record.group, record.key] = (record.member, ordinal)
-        self._owed.setdefault(record.member, {})[record.key] = record
+        self._pending.setdefault(record.member, {})[record.key] = record
 
     def on_group_delivered(self, record: GroupDelivered) -> None:
         """Check the message's sender, uniqueness and FIFO order."""
@@ -60,35 +60,35 @@ class GroupIntegrity(Checker):
             raise self.fail(
                 record.time, f"the named sender never sent this {size}-byte message: {record}"
             )
-        if (record.member, record.key) in self._got:
+        if (record.member, record.key) in self._received:
             raise self.fail(record.time, f"duplicate delivery: {record}")
-        self._got.add((record.member, record.key))
+        self._received.add((record.member, record.key))
         pair = (record.member, record.sender)
-        if sent[1] < self._passed.get(pair, 0):
+        if sent[1] < self._last_delivered.get(pair, 0):
             raise self.fail(
                 record.time, f"delivered after a later message from the same sender: {record}"
             )
-        self._passed[pair] = sent[1]
+        self._last_delivered[pair] = sent[1]
         if record.sender == record.member:
-            self._owed[record.member].pop(record.key, None)
+            self._pending[record.member].pop(record.key, None)
 
     def on_client_ended(self, record: ClientEnded) -> None:
         """Check that a client that leaves cleanly has received all of its own messages."""
-        owed = self._owed.pop(record.member, None)
-        if owed and not record.died:
+        pending = self._pending.pop(record.member, None)
+        if pending and not record.died:
             raise self.fail(
                 record.time,
-                f"client left before receiving its own message: {next(iter(owed.values()))}",
+                f"client left before receiving its own message: {next(iter(pending.values()))}",
             )
 
     @property
-    def paid(self) -> bool:
+    def all_delivered(self) -> bool:
         """Whether every live client has received all of its own messages."""
-        return not any(self._owed.values())
+        return not any(self._pending.values())
 
     def conclude(self, time: int) -> None:
-        for owed in self._owed.values():
-            for record in owed.values():
+        for pending in self._pending.values():
+            for record in pending.values():
                 raise self.fail(time, f"message was never delivered to its sender: {record}")
 
 
@@ -101,10 +101,10 @@ _BY_MESSAGE = {1: "joins", 2: "leaves"}
 class _Log:
     """The events that one client received on one ring."""
 
-    __slots__ = ("events", "group", "left", "member", "who")
+    __slots__ = ("events", "group", "left", "member", "process")
 
-    def __init__(self, who: Process, member: Member, group: bytes) -> None:
-        self.who = who
+    def __init__(self, process: Process, member: Member, group: bytes) -> None:
+        self.process = process
         self.member = member
         self.group = group
         self.events: list[Event] = []
@@ -139,55 +139,57 @@ class GroupAgreement(Checker):
         """Log the joins and leaves that are totally ordered with messages."""
         changes = [*record.joined, *record.left]
         for member, reason in changes:
-            if reason in _BY_MESSAGE and record.who in self._synced:
+            if reason in _BY_MESSAGE and record.process in self._synced:
                 self._note(record, (_BY_MESSAGE[reason], member))
         if not changes:
             return
         if record.member not in record.members:
-            logs = self._logs.get(record.who, {})
-            if record.who not in self._synced:
+            logs = self._logs.get(record.process, {})
+            if record.process not in self._synced:
                 # The client left during sync, so it takes no part in the events on this ring.
                 logs.pop(record.member, None)
             elif record.member in logs:
                 logs[record.member].left = True
 
     def _note(self, record: GroupDelivered | GroupViewed, event: Event) -> None:
-        logs = self._logs.setdefault(record.who, {})
+        logs = self._logs.setdefault(record.process, {})
         log = logs.get(record.member)
         if log is None:
-            log = logs[record.member] = _Log(record.who, record.member, record.group)
+            log = logs[record.member] = _Log(record.process, record.member, record.group)
         log.events.append(event)
 
     def on_client_ended(self, record: ClientEnded) -> None:
         """Discard the log of a crashed client, which may have stopped reading at any point."""
         if record.died:
-            self._logs.get(record.who, {}).pop(record.member, None)
+            self._logs.get(record.process, {}).pop(record.member, None)
 
     def on_synced(self, record: Synced) -> None:
         """Note that joins and leaves are totally ordered with messages from now on."""
-        self._synced.add(record.who)
+        self._synced.add(record.process)
 
     def on_installed(self, record: Installed) -> None:
         """Compare the logs of clients that made the same ring change, then start new logs."""
-        who = record.who
+        process = record.process
         if not record.regular:
             return
-        self._synced.discard(who)
-        before = self._ring.get(who)
-        self._ring[who] = record.ring
-        logs = self._logs.pop(who, {})
+        self._synced.discard(process)
+        before = self._ring.get(process)
+        self._ring[process] = record.ring
+        logs = self._logs.pop(process, {})
         if before is None:
             return
         for log in logs.values():
             self._compare(record.time, before, record.ring, log)
         # Start with empty logs, so that a client that receives nothing is still compared.
-        self._logs[who] = {
-            log.member: _Log(who, log.member, log.group) for log in logs.values() if not log.left
+        self._logs[process] = {
+            log.member: _Log(process, log.member, log.group)
+            for log in logs.values()
+            if not log.left
         }
 
     def conclude(self, time: int) -> None:
-        for who, logs in self._logs.items():
-            ring = self._ring[who]
+        for process, logs in self._logs.items():
+            ring = self._ring[process]
             for log in logs.values():
                 self._compare(time, ring, ring, log)
 
@@ -196,41 +198,47 @@ class GroupAgreement(Checker):
         for other in others:
             window = _window(log, other)
             if window is not None and window[0] != window[1]:
-                mine, theirs = window
-                place = next(
-                    (i for i, (a, b) in enumerate(zip(mine, theirs, strict=False)) if a != b),
-                    min(len(mine), len(theirs)),
+                own_events, theirs = window
+                index = next(
+                    (i for i, (a, b) in enumerate(zip(own_events, theirs, strict=False)) if a != b),
+                    min(len(own_events), len(theirs)),
                 )
                 raise self.fail(
                     time,
                     f"clients {log.member} and {other.member} of {log.group.decode()} both moved "
-                    f"from {before} to {after}, but differ at event {place} (of {len(mine)} and "
-                    f"{len(theirs)}): {_text(mine, place)} versus {_text(theirs, place)}",
+                    f"from {before} to {after}, but differ at event {index} (of {len(own_events)} and "
+                    f"{len(theirs)}): {_text(own_events, index)} versus {_text(theirs, index)}",
                 )
         others.append(log)
 
 
-def _window(one: _Log, two: _Log) -> tuple[list[Event], list[Event]] | None:
+def _window(first: _Log, second: _Log) -> tuple[list[Event], list[Event]] | None:
     """Return each client's events while both were members, or None if they never overlapped."""
-    mine, theirs = one.events, two.events
-    for member in (two.member, one.member):
+    own_events, theirs = first.events, second.events
+    for member in (second.member, first.member):
         event = ("joins", member)
-        if event in mine and event in theirs:
-            mine, theirs = mine[mine.index(event) :], theirs[theirs.index(event) :]
+        if event in own_events and event in theirs:
+            own_events, theirs = (
+                own_events[own_events.index(event) :],
+                theirs[theirs.index(event) :],
+            )
             break
     else:
-        alone = ("joins", one.member) in mine or ("joins", two.member) in theirs
-        if alone and (one.left or two.left):
+        alone = ("joins", first.member) in own_events or ("joins", second.member) in theirs
+        if alone and (first.left or second.left):
             return None
-    for member in (one.member, two.member):
+    for member in (first.member, second.member):
         event = ("leaves", member)
-        if event in mine and event in theirs:
-            mine, theirs = mine[: mine.index(event) + 1], theirs[: theirs.index(event) + 1]
-    return mine, theirs
+        if event in own_events and event in theirs:
+            own_events, theirs = (
+                own_events[: own_events.index(event) + 1],
+                theirs[: theirs.index(event) + 1],
+            )
+    return own_events, theirs
 
 
-def _text(events: list[Event], place: int) -> str:
-    return " ".join(map(str, events[place])) if place < len(events) else "nothing"
+def _text(events: list[Event], index: int) -> str:
+    return " ".join(map(str, events[index])) if index < len(events) else "nothing"
 
 
 class Commits(Checker):
@@ -252,19 +260,19 @@ class Commits(Checker):
     def __init__(self) -> None:
         self._members: dict[Member, tuple[Member, ...]] = {}
         """The members of each client's current view."""
-        self._got: dict[int, set[Member]] = {}
+        self._received: dict[int, set[Member]] = {}
         self._dead: set[Member] = set()
         self._committed: dict[int, tuple[GroupCommitted, tuple[Member, ...]]] = {}
         self._quorate: dict[Process, bool] = {}
 
-    def on_verdict(self, fact: Verdict) -> None:
-        self._quorate[fact.who] = fact.quorate
+    def on_quorum_evaluated(self, fact: QuorumEvaluated) -> None:
+        self._quorate[fact.process] = fact.quorate
 
     def on_group_viewed(self, record: GroupViewed) -> None:
         self._members[record.member] = record.members
 
     def on_group_delivered(self, record: GroupDelivered) -> None:
-        self._got.setdefault(record.key, set()).add(record.member)
+        self._received.setdefault(record.key, set()).add(record.member)
 
     def on_client_ended(self, record: ClientEnded) -> None:
         if record.died:
@@ -274,7 +282,7 @@ class Commits(Checker):
         """Check quorum, and record which members must receive the committed message."""
         if record.doubt:
             return
-        if not self._quorate.get(record.who, True):
+        if not self._quorate.get(record.process, True):
             raise self.fail(record.time, f"message committed in an inquorate partition: {record}")
         self._committed[record.key] = (record, self._members[record.member])
 
@@ -282,7 +290,7 @@ class Commits(Checker):
         del time
         for key, (record, members) in self._committed.items():
             for member in members:
-                if member not in self._got.get(key, ()) and member not in self._dead:
+                if member not in self._received.get(key, ()) and member not in self._dead:
                     raise self.fail(
                         record.time,
                         f"surviving member {member} never received this committed message: "
@@ -323,19 +331,19 @@ class NoStaleMembers(Checker):
         self._views.pop(record.member, None)
 
     def on_crashed(self, record: Crashed) -> None:
-        self._agreed.discard(record.who)
+        self._agreed.discard(record.process)
 
     def on_installed(self, record: Installed) -> None:
         """Suspend checking, since group views may be stale until the sync completes."""
-        self._agreed.discard(record.who)
+        self._agreed.discard(record.process)
         if record.regular:
-            self._nodes[record.who] = frozenset(record.members)
+            self._nodes[record.process] = frozenset(record.members)
 
     def on_synced(self, record: Synced) -> None:
         """Check that this node's group views list only nodes of the ring."""
-        self._agreed.add(record.who)
+        self._agreed.add(record.process)
         for view in self._views.values():
-            if view.who == record.who:
+            if view.process == record.process:
                 self._check_nodes(view)
 
     def on_group_viewed(self, record: GroupViewed) -> None:
@@ -353,11 +361,11 @@ class NoStaleMembers(Checker):
         self._check_reasons(record)
         if record.member in members:
             self._views[record.member] = record
-        if record.who in self._agreed:
+        if record.process in self._agreed:
             self._check_nodes(record)
 
     def _check_reasons(self, record: GroupViewed) -> None:
-        nodes = self._nodes.get(record.who, frozenset())
+        nodes = self._nodes.get(record.process, frozenset())
         for member, reason in record.left:
             if member.node not in nodes and reason != NODEDOWN:
                 raise self.fail(
@@ -366,12 +374,12 @@ class NoStaleMembers(Checker):
                 )
 
     def _check_nodes(self, view: GroupViewed) -> None:
-        nodes = self._nodes[view.who]
-        ghosts = [member for member in view.members if member.node not in nodes]
-        if ghosts:
+        nodes = self._nodes[view.process]
+        stale_members = [member for member in view.members if member.node not in nodes]
+        if stale_members:
             raise self.fail(
                 view.time,
-                f"{ghosts[0]} is listed, but its node is not in the ring {sorted(nodes)}: {view}",
+                f"{stale_members[0]} is listed, but its node is not in the ring {sorted(nodes)}: {view}",
             )
 
     def conclude(self, time: int) -> None:

@@ -38,7 +38,7 @@ class History:
         self._since_in: dict[tuple[Process, Ring], dict[NodeId, int]] = {}
         self._sent: dict[tuple[NodeId, int], Sent] = {}
         self._ring: dict[Process, Ring] = {}
-        self._whole: set[Ring] = set()
+        self._all_unisono_rings: set[Ring] = set()
         self._first_seq: dict[tuple[Ring, NodeId], int] = {}
 
     def attach(self, trace: Trace) -> None:
@@ -48,20 +48,20 @@ class History:
         trace.listen(Delivered, self.delivered)
 
     def sent(self, record: Sent) -> None:
-        self._sent.setdefault((record.who.node, record.key), record)
+        self._sent.setdefault((record.process.node, record.key), record)
 
     def installed(self, record: Installed) -> None:
         """Record when each newly joined node entered this process's view."""
         if record.regular:
-            self._ring[record.who] = record.ring
-            since = dict(self._since.get(record.who, {}))
+            self._ring[record.process] = record.ring
+            since = dict(self._since.get(record.process, {}))
             since.update((node, record.time) for node in record.joined)
-            self._since[record.who] = self._since_in[record.who, record.ring] = since
+            self._since[record.process] = self._since_in[record.process, record.ring] = since
 
     def synced(self, record: Synced) -> None:
         """Record all-Unisono rings, on which partly sent messages are resent in full."""
         if record.all_unisono:
-            self._whole.add(self._ring[record.who])
+            self._all_unisono_rings.add(self._ring[record.process])
 
     def delivered(self, record: Delivered) -> None:
         """Record the delivery, and track each origin's first application message on the ring."""
@@ -69,7 +69,7 @@ class History:
         if ring is None:
             return
         self._first_delivery.setdefault(ring, {}).setdefault(record.seq, record)
-        self._delivered.setdefault((record.who, ring), set()).add(record.seq)
+        self._delivered.setdefault((record.process, ring), set()).add(record.seq)
         sent = self._sent.get((record.origin, record.key))
         if sent is None or sent.during_sync:
             return
@@ -78,29 +78,29 @@ class History:
         if first is None or seq_less(record.seq, first):
             self._first_seq[at] = record.seq
 
-    def may_miss(self, who: Process, ring: Ring, seq: int, origin: NodeId, key: int) -> bool:
+    def may_miss(self, process: Process, ring: Ring, seq: int, origin: NodeId, key: int) -> bool:
         """Return True if `process` is allowed to miss the given message of `ring`."""
         sent = self._sent.get((origin, key))
         return (
             sent is not None
             and not sent.during_sync
-            and ring not in self._whole
+            and ring not in self._all_unisono_rings
             and self._first_seq.get((ring, origin)) == seq
-            and sent.time < self._since_in.get((who, ring), {}).get(origin, -1)
+            and sent.time < self._since_in.get((process, ring), {}).get(origin, -1)
         )
 
-    def passed_over(self, last: Delivered) -> Delivered | None:
+    def find_skipped(self, last: Delivered) -> Delivered | None:
         """Return an earlier delivery on the ring that the process of `last` illegally skipped.
 
         Return None if there is no such delivery.
         """
-        who, ring = last.who, last.ring
+        process, ring = last.process, last.ring
         assert ring is not None, f"delivery has no known ring: {last}"
-        seqs = self._delivered[who, ring]
+        seqs = self._delivered[process, ring]
         for seq, other in self._first_delivery[ring].items():
             if seq in seqs or not seq_less(seq, last.seq):
                 continue
-            if not self.may_miss(who, ring, seq, other.origin, other.key):
+            if not self.may_miss(process, ring, seq, other.origin, other.key):
                 return other
         return None
 
@@ -116,7 +116,7 @@ class HistoryChecker(Checker):
         super().attach(trace)
 
 
-class CompanionsChecker(Checker, Generic[Entry]):
+class ViewChangeChecker(Checker, Generic[Entry]):
     """A checker that compares the logs of processes that made the same view change.
 
     Processes that move to different views, or crash before the next view, are not compared.
@@ -127,40 +127,42 @@ class CompanionsChecker(Checker, Generic[Entry]):
         self._log: dict[Process, list[Entry]] = {}
         self._moved: dict[tuple[Ring, Ring], tuple[Process, list[Entry]]] = {}
 
-    def log(self, who: Process, entry: Entry) -> None:
+    def log(self, process: Process, entry: Entry) -> None:
         """Append an entry to the process's log for its current ring."""
-        self._log.setdefault(who, []).append(entry)
+        self._log.setdefault(process, []).append(entry)
 
     def on_crashed(self, record: Crashed) -> None:
-        self._ring.pop(record.who, None)
-        self._log.pop(record.who, None)
+        self._ring.pop(record.process, None)
+        self._log.pop(record.process, None)
 
     def on_installed(self, record: Installed) -> None:
         """On a regular view, compare logs with the processes that made the same view change."""
         if not record.regular:
             return
-        who, before = record.who, self._ring.get(record.who)
-        log = self._log.pop(who, [])
-        self._ring[who] = record.ring
+        process, before = record.process, self._ring.get(record.process)
+        log = self._log.pop(process, [])
+        self._ring[process] = record.ring
         if before is not None:
-            self._compare(record.time, who, (before, record.ring), log)
+            self._compare(record.time, process, (before, record.ring), log)
 
     def conclude(self, time: int) -> None:
         """Compare the logs of processes that end the run on the same ring."""
-        for who, ring in self._ring.items():
-            self._compare(time, who, (ring, ring), self._log.get(who, []))
+        for process, ring in self._ring.items():
+            self._compare(time, process, (ring, ring), self._log.get(process, []))
 
-    def _compare(self, time: int, who: Process, way: tuple[Ring, Ring], log: list[Entry]) -> None:
-        other, other_log = self._moved.setdefault(way, (who, log))
+    def _compare(
+        self, time: int, process: Process, view_change: tuple[Ring, Ring], log: list[Entry]
+    ) -> None:
+        other, other_log = self._moved.setdefault(view_change, (process, log))
         if log != other_log:
-            self.judge(time, way, (who, log), (other, other_log))
+            self.compare_logs(time, view_change, (process, log), (other, other_log))
 
-    def judge(
+    def compare_logs(
         self,
         time: int,
-        way: tuple[Ring, Ring],
-        one: tuple[Process, list[Entry]],
-        two: tuple[Process, list[Entry]],
+        view_change: tuple[Ring, Ring],
+        first: tuple[Process, list[Entry]],
+        second: tuple[Process, list[Entry]],
     ) -> None:
         """Raise Violation unless the difference between the two logs is legal."""
         raise NotImplementedError

@@ -8,9 +8,9 @@ from unisono._base.ids import NodeId
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     Booted,
-    Calmed,
     Crashed,
     Delivered,
+    FaultsCleared,
     Installed,
     Process,
     Ring,
@@ -34,19 +34,19 @@ class UniqueViews(Checker):
 
     def on_booted(self, record: Booted) -> None:
         """Check that the stored ring sequence exceeds that of every ring the node has installed."""
-        node = record.who.node
+        node = record.process.node
         if not record.kept:
             self._highest.pop(node, None)
         elif record.ring_seq <= self._highest.get(node, -1):
             raise self.fail(
                 record.time,
-                f"{record.who} started with ring sequence {record.ring_seq}, but had already "
+                f"{record.process} started with ring sequence {record.ring_seq}, but had already "
                 f"installed {self._highest[node]}",
             )
 
     def on_installed(self, record: Installed) -> None:
         """Check the view against earlier views of this process and of all others."""
-        who, members = record.who, frozenset(record.members)
+        process, members = record.process, frozenset(record.members)
         if len(members) != len(record.members):
             raise self.fail(record.time, f"a member is listed twice: {record}")
         if not record.regular:
@@ -59,12 +59,12 @@ class UniqueViews(Checker):
                 record.time,
                 f"ring {record.ring} was already installed with members {sorted(known)}: {record}",
             )
-        if record.ring.seq <= self._highest.get(who.node, -1):
+        if record.ring.seq <= self._highest.get(process.node, -1):
             raise self.fail(
                 record.time,
-                f"{who} had already installed ring sequence {self._highest[who.node]}: {record}",
+                f"{process} had already installed ring sequence {self._highest[process.node]}: {record}",
             )
-        self._highest[who.node] = record.ring.seq
+        self._highest[process.node] = record.ring.seq
 
 
 class SelfInclusion(Checker):
@@ -81,42 +81,42 @@ class SelfInclusion(Checker):
         self._has_view: set[Process] = set()
 
     def on_installed(self, record: Installed) -> None:
-        who = record.who
-        alone: tuple[NodeId, ...] = (who.node,)
+        process = record.process
+        alone: tuple[NodeId, ...] = (process.node,)
         if record.regular:
-            self._has_view.add(who)
-        elif who not in self._has_view:
+            self._has_view.add(process)
+        elif process not in self._has_view:
             if record.members not in ((), alone):
                 raise self.fail(
                     record.time, f"the first transitional view contains other nodes: {record}"
                 )
             return
-        if who.node not in record.members:
-            raise self.fail(record.time, f"{who} is not a member of its own view: {record}")
+        if process.node not in record.members:
+            raise self.fail(record.time, f"{process} is not a member of its own view: {record}")
 
 
-class _Moves:
+class _ViewChanges:
     """The previous ring and transitional members of each process that entered each ring."""
 
     def __init__(self) -> None:
-        self._moves: dict[Ring, dict[Process, tuple[Ring | None, frozenset[NodeId]]]] = {}
+        self._view_changes: dict[Ring, dict[Process, tuple[Ring | None, frozenset[NodeId]]]] = {}
 
-    def contradiction(
-        self, who: Process, ring: Ring, before: Ring | None, together: frozenset[NodeId]
+    def find_conflict(
+        self, process: Process, ring: Ring, before: Ring | None, together: frozenset[NodeId]
     ) -> str:
         """Record a view change and return how it conflicts with earlier ones, or "" if not."""
-        moves = self._moves.setdefault(ring, {})
-        for other, (other_before, other_together) in moves.items():
+        view_changes = self._view_changes.setdefault(ring, {})
+        for other, (other_before, other_together) in view_changes.items():
             if before is not None and before == other_before:
-                is_wrong = together != other_together or other.node not in together
+                conflicts = together != other_together or other.node not in together
             else:
-                is_wrong = other.node in together or who.node in other_together
-            if is_wrong:
+                conflicts = other.node in together or process.node in other_together
+            if conflicts:
                 return (
-                    f"{who} came from {before} with {sorted(together)}, but {other} came from "
+                    f"{process} came from {before} with {sorted(together)}, but {other} came from "
                     f"{other_before} with {sorted(other_together)}"
                 )
-        moves[who] = (before, together)
+        view_changes[process] = (before, together)
         return ""
 
 
@@ -135,7 +135,7 @@ class TransitionalViews(Checker):
     def __init__(self) -> None:
         self._regular: dict[Process, Installed] = {}
         self._pending: dict[Process, Installed] = {}
-        self._moves = _Moves()
+        self._view_changes = _ViewChanges()
 
     def on_installed(self, record: Installed) -> None:
         if record.regular:
@@ -144,11 +144,11 @@ class TransitionalViews(Checker):
             self._on_transitional(record)
 
     def _on_transitional(self, record: Installed) -> None:
-        who, members = record.who, frozenset(record.members)
-        if who in self._pending:
+        process, members = record.process, frozenset(record.members)
+        if process in self._pending:
             raise self.fail(record.time, f"two transitional views in a row: {record}")
-        self._pending[who] = record
-        before = self._regular.get(who)
+        self._pending[process] = record
+        before = self._regular.get(process)
         if before is None:
             return
         old = frozenset(before.members)
@@ -160,8 +160,8 @@ class TransitionalViews(Checker):
             raise self.fail(record.time, f"expected left={sorted(old - members)}: {record}")
 
     def _on_regular(self, record: Installed) -> None:
-        who, members = record.who, frozenset(record.members)
-        transitional = self._pending.pop(who, None)
+        process, members = record.process, frozenset(record.members)
+        transitional = self._pending.pop(process, None)
         if transitional is None:
             raise self.fail(
                 record.time, f"regular view without a preceding transitional view: {record}"
@@ -179,10 +179,10 @@ class TransitionalViews(Checker):
             )
         if frozenset(record.joined) != members - together:
             raise self.fail(record.time, f"expected joined={sorted(members - together)}: {record}")
-        before = self._regular.get(who)
-        self._regular[who] = record
-        text = self._moves.contradiction(
-            who, record.ring, before.ring if before else None, together
+        before = self._regular.get(process)
+        self._regular[process] = record
+        text = self._view_changes.find_conflict(
+            process, record.ring, before.ring if before else None, together
         )
         if text:
             raise self.fail(record.time, f"{text}: {record}")
@@ -202,16 +202,16 @@ class TransitionalAgreement(Checker):
 
     def __init__(self) -> None:
         self._regular: dict[Process, Ring] = {}
-        self._moves = _Moves()
+        self._view_changes = _ViewChanges()
 
     def on_installed(self, record: Installed) -> None:
         """Compare a transitional view with the others that lead to the same regular view."""
-        who = record.who
+        process = record.process
         if record.regular:
-            self._regular[who] = record.ring
+            self._regular[process] = record.ring
             return
-        before, together = self._regular.get(who), frozenset(record.members)
-        text = self._moves.contradiction(who, record.ring, before, together)
+        before, together = self._regular.get(process), frozenset(record.members)
+        text = self._view_changes.find_conflict(process, record.ring, before, together)
         if text:
             raise self.fail(record.time, f"{text}: {record}")
 
@@ -234,15 +234,15 @@ class ConfigurationConsistency(Checker):
         self._installed: dict[Ring, set[NodeId]] = {}
 
     def on_crashed(self, record: Crashed) -> None:
-        self._view.pop(record.who, None)
+        self._view.pop(record.process, None)
 
     def on_installed(self, record: Installed) -> None:
         """Check that all members of a transitional view installed the previous regular view."""
         if record.regular:
-            self._view[record.who] = record
-            self._installed.setdefault(record.ring, set()).add(record.who.node)
+            self._view[record.process] = record
+            self._installed.setdefault(record.ring, set()).add(record.process.node)
             return
-        view = self._view.get(record.who)
+        view = self._view.get(record.process)
         if view is not None:
             self._check(
                 record.time, view.ring, record.members, f"but is in the transitional view: {record}"
@@ -250,16 +250,16 @@ class ConfigurationConsistency(Checker):
 
     def on_synced(self, record: Synced) -> None:
         """Check that all members installed the view, since a sync needs every one of them."""
-        view = self._view[record.who]
+        view = self._view[record.process]
         self._check(record.time, view.ring, view.members, f"but the sync completed: {record}")
 
     def _check(self, time: int, ring: Ring, members: tuple[NodeId, ...], text: str) -> None:
-        strangers = [node for node in members if node not in self._installed[ring]]
-        if strangers:
-            raise self.fail(time, f"node {strangers[0]} never installed {ring}, {text}")
+        missing = [node for node in members if node not in self._installed[ring]]
+        if missing:
+            raise self.fail(time, f"node {missing[0]} never installed {ring}, {text}")
 
 
-class _Standing:
+class _ViewState:
     """The current view and delivery progress of one live process."""
 
     __slots__ = ("last", "members", "ring", "synced")
@@ -292,56 +292,58 @@ class Liveness(Checker):
     )
 
     def __init__(self) -> None:
-        self._live: dict[Process, _Standing] = {}
-        self._calm: Calmed | None = None
+        self._live: dict[Process, _ViewState] = {}
+        self._faults_cleared: FaultsCleared | None = None
 
     def on_booted(self, record: Booted) -> None:
-        self._live[record.who] = _Standing()
+        self._live[record.process] = _ViewState()
 
     def on_crashed(self, record: Crashed) -> None:
-        self._live.pop(record.who, None)
+        self._live.pop(record.process, None)
 
     def on_installed(self, record: Installed) -> None:
         """Mark the process as unsynced, and reset its progress on a regular view."""
-        standing = self._live[record.who]
-        standing.synced = False
+        view_state = self._live[record.process]
+        view_state.synced = False
         if record.regular:
-            standing.ring = record.ring
-            standing.members = frozenset(record.members)
-            standing.last = 0
+            view_state.ring = record.ring
+            view_state.members = frozenset(record.members)
+            view_state.last = 0
 
     def on_synced(self, record: Synced) -> None:
-        self._live[record.who].synced = True
+        self._live[record.process].synced = True
 
     def on_delivered(self, record: Delivered) -> None:
-        self._live[record.who].last = record.seq
+        self._live[record.process].last = record.seq
 
-    def on_calmed(self, record: Calmed) -> None:
-        self._calm = record
+    def on_faults_cleared(self, record: FaultsCleared) -> None:
+        self._faults_cleared = record
 
     @property
     def settled(self) -> bool:
         """Whether all live processes are in the same view and have completed its sync."""
-        standings = list(self._live.values())
-        if not standings:
+        view_states = list(self._live.values())
+        if not view_states:
             return True
-        first = standings[0]
-        if first.ring is None or len(first.members) != len(standings):
+        first = view_states[0]
+        if first.ring is None or len(first.members) != len(view_states):
             return False
-        together = all(each.synced and each.ring == first.ring for each in standings)
-        return together and first.members == {who.node for who in self._live}
+        together = all(item.synced and item.ring == first.ring for item in view_states)
+        return together and first.members == {process.node for process in self._live}
 
     @property
-    def level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether all live processes have delivered up to the same sequence number."""
-        return len({standing.last for standing in self._live.values()}) <= 1
+        return len({view_state.last for view_state in self._live.values()}) <= 1
 
     def conclude(self, time: int) -> None:
         """Check that the cluster has converged, provided that all faults were cleared."""
-        if self._calm is not None and not (self.settled and self.level):
-            lines = "; ".join(f"{who}: {standing}" for who, standing in self._live.items())
+        if self._faults_cleared is not None and not (self.settled and self.is_caught_up):
+            lines = "; ".join(
+                f"{process}: {view_state}" for process, view_state in self._live.items()
+            )
             raise self.fail(
                 time,
-                f"not settled {(time - self._calm.time) / 1e6:.0f} ms after the faults "
+                f"not settled {(time - self._faults_cleared.time) / 1e6:.0f} ms after the faults "
                 f"ended: {lines}",
             )

@@ -10,15 +10,15 @@ from unisono._base.ids import SEQ_MASK, NodeId, seq_less
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     Delivered,
-    Heard,
-    Numbered,
+    McastSent,
+    McastsReceived,
     Process,
     Ring,
     Sent,
     TokenPassed,
 )
 
-REMEMBERED: Final = 1_024
+TOKENS_KEPT: Final = 1_024
 """The number of recent tokens per ring that are kept for comparison."""
 
 
@@ -41,8 +41,8 @@ class TokenUniqueness(Checker):
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         """Compare the token with the sender's previous one and any other with its token_seq."""
-        _, who, ring, number, *_ = fact
-        before = self._last.get(who)
+        _, process, ring, number, *_ = fact
+        before = self._last.get(process)
         if before is None or before[0].ring != ring:
             tokens = self._tokens.setdefault(ring, {})
         else:
@@ -51,17 +51,18 @@ class TokenUniqueness(Checker):
                 return
             if number < last.token_seq and seq_less(number, last.token_seq):
                 raise self.fail(
-                    fact.time, f"{who} sent token {number} of {ring} after token {last.token_seq}"
+                    fact.time,
+                    f"{process} sent token {number} of {ring} after token {last.token_seq}",
                 )
-        self._last[who] = (fact, tokens)
+        self._last[process] = (fact, tokens)
         other = tokens.setdefault(number, fact)
         if other is not fact:
             raise self.fail(
                 fact.time,
-                f"token {number} of {ring} was sent by {other.who} at {other.time} ns as "
-                f"{other.datagram.hex()}, and by {who} as {fact.datagram.hex()}",
+                f"token {number} of {ring} was sent by {other.process} at {other.time} ns as "
+                f"{other.datagram.hex()}, and by {process} as {fact.datagram.hex()}",
             )
-        if len(tokens) > REMEMBERED:
+        if len(tokens) > TOKENS_KEPT:
             del tokens[next(iter(tokens))]
 
 
@@ -78,33 +79,33 @@ class SequenceUniqueness(Checker):
     def __init__(self) -> None:
         self._rings: dict[Ring, dict[int, tuple[Process, int]]] = {}
 
-    def on_numbered(self, fact: Numbered) -> None:
+    def on_mcast_sent(self, fact: McastSent) -> None:
         known = self._rings.get(fact.ring)
         if known is None:
             known = self._rings[fact.ring] = {}
         checksum = crc32(fact.datagram)
-        first = known.setdefault(fact.seq, (fact.who, checksum))
+        first = known.setdefault(fact.seq, (fact.process, checksum))
         if first[1] != checksum:
             raise self.fail(
                 fact.time,
-                f"{fact.who} sent {len(fact.datagram)} bytes as message {fact.seq} of "
+                f"{fact.process} sent {len(fact.datagram)} bytes as message {fact.seq} of "
                 f"{fact.ring}, but {first[0]} had sent different content with that sequence number",
             )
 
 
-class _Holding:
+class _ReceivedSet:
     """The messages of one ring that a process may hold: all up to `upto`, plus `beyond`."""
 
-    __slots__ = ("beyond", "circle", "last_taken", "ring", "token_seq", "upto", "who")
+    __slots__ = ("beyond", "token_state", "previous_aru", "ring", "token_seq", "upto", "process")
 
-    def __init__(self, who: Process, ring: Ring) -> None:
-        self.who = who
+    def __init__(self, process: Process, ring: Ring) -> None:
+        self.process = process
         self.ring = ring
         self.upto = 0
         self.beyond: set[int] = set()
         self.token_seq = -1
-        self.last_taken: int | None = None
-        self.circle: _Circle | None = None
+        self.previous_aru: int | None = None
+        self.token_state: _TokenState | None = None
 
     def add(self, seq: int) -> None:
         if seq == (self.upto + 1) & SEQ_MASK:
@@ -118,13 +119,13 @@ class _Holding:
             self.beyond.add(seq)
 
 
-class _Circle:
+class _TokenState:
     """The token state of one ring. `floor` is the highest aru verified for all members."""
 
-    __slots__ = ("aru", "floor", "holdings", "token_seq")
+    __slots__ = ("aru", "floor", "received_sets", "token_seq")
 
     def __init__(self) -> None:
-        self.holdings: list[_Holding] = []
+        self.received_sets: list[_ReceivedSet] = []
         self.token_seq = -1
         self.aru = 0
         self.floor = 0
@@ -147,69 +148,73 @@ class AruSafety(Checker):
     )
 
     def __init__(self) -> None:
-        self._holdings: dict[Process, _Holding] = {}
-        self._circles: dict[Ring, _Circle] = {}
+        self._received_sets: dict[Process, _ReceivedSet] = {}
+        self._token_states: dict[Ring, _TokenState] = {}
 
-    def on_heard(self, fact: Heard) -> None:
-        holding = self._holdings.get(fact.who)
-        if holding is None or holding.ring is not fact.ring:
-            holding = self._hold(fact.who, fact.ring)
+    def on_mcasts_received(self, fact: McastsReceived) -> None:
+        received_set = self._received_sets.get(fact.process)
+        if received_set is None or received_set.ring is not fact.ring:
+            received_set = self._received_set_for(fact.process, fact.ring)
         for seq in fact.seqs:
-            holding.add(seq)
+            received_set.add(seq)
 
-    def on_numbered(self, fact: Numbered) -> None:
+    def on_mcast_sent(self, fact: McastSent) -> None:
         """Count a message as received by its own sender."""
-        holding = self._holdings.get(fact.who)
-        if holding is None or holding.ring is not fact.ring:
-            holding = self._hold(fact.who, fact.ring)
-        holding.add(fact.seq)
+        received_set = self._received_sets.get(fact.process)
+        if received_set is None or received_set.ring is not fact.ring:
+            received_set = self._received_set_for(fact.process, fact.ring)
+        received_set.add(fact.seq)
 
-    def _hold(self, who: Process, ring: Ring) -> _Holding:
-        holding = self._holdings.get(who)
-        if holding is None or holding.ring != ring:
-            holding = _Holding(who, ring)
-            self._holdings[who] = holding
-        return holding
+    def _received_set_for(self, process: Process, ring: Ring) -> _ReceivedSet:
+        received_set = self._received_sets.get(process)
+        if received_set is None or received_set.ring != ring:
+            received_set = _ReceivedSet(process, ring)
+            self._received_sets[process] = received_set
+        return received_set
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         """Check the aru against the sender's messages and, on each visit, against all members'."""
-        _, who, ring, number, _, aru, *_ = fact
-        holding = self._holdings.get(who)
-        if holding is None or holding.ring is not ring:
-            holding = self._hold(who, ring)
-        if holding.token_seq == number:
+        _, process, ring, number, _, aru, *_ = fact
+        received_set = self._received_sets.get(process)
+        if received_set is None or received_set.ring is not ring:
+            received_set = self._received_set_for(process, ring)
+        if received_set.token_seq == number:
             return
-        if aru != holding.upto and seq_less(holding.upto, aru):
+        if aru != received_set.upto and seq_less(received_set.upto, aru):
             raise self.fail(
                 fact.time,
-                f"{fact.who} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru}, but "
-                f"has only received messages up to {holding.upto}",
+                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru}, but "
+                f"has only received messages up to {received_set.upto}",
             )
-        circle = holding.circle
-        if circle is None:
-            circle = holding.circle = self._circles.setdefault(ring, _Circle())
-            circle.holdings.append(holding)
-        if number == (circle.token_seq + 1) & SEQ_MASK and circle.token_seq >= 0:
-            taken, last = circle.aru, holding.last_taken
-            holding.last_taken = taken
-            if last is not None and taken != circle.floor != last:
-                self._compare(fact, circle, taken, last)
-        holding.token_seq = circle.token_seq = number
-        circle.aru = aru
+        token_state = received_set.token_state
+        if token_state is None:
+            token_state = received_set.token_state = self._token_states.setdefault(
+                ring, _TokenState()
+            )
+            token_state.received_sets.append(received_set)
+        if number == (token_state.token_seq + 1) & SEQ_MASK and token_state.token_seq >= 0:
+            current_aru, last = token_state.aru, received_set.previous_aru
+            received_set.previous_aru = current_aru
+            if last is not None and current_aru != token_state.floor != last:
+                self._compare(fact, token_state, current_aru, last)
+        received_set.token_seq = token_state.token_seq = number
+        token_state.aru = aru
 
-    def _compare(self, fact: TokenPassed, circle: _Circle, taken: int, last: int) -> None:
+    def _compare(
+        self, fact: TokenPassed, token_state: _TokenState, current_aru: int, last: int
+    ) -> None:
         """Check that all members have every message that two successive arus declare safe."""
-        safe = taken if seq_less(taken, last) else last
-        if not seq_less(circle.floor, safe):
+        safe = current_aru if seq_less(current_aru, last) else last
+        if not seq_less(token_state.floor, safe):
             return
-        for each in circle.holdings:
-            if seq_less(each.upto, safe):
+        for item in token_state.received_sets:
+            if seq_less(item.upto, safe):
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} saw aru {last} and then {taken} on {fact.ring}, but {each.who} "
-                    f"has only received messages up to {each.upto}",
+                    f"{fact.process} saw aru {last} and then {current_aru} on {fact.ring}, but {item.process} "
+                    f"has only received messages up to {item.upto}",
                 )
-        circle.floor = safe
+        token_state.floor = safe
 
 
 class AgreedOrder(Checker):
@@ -232,14 +237,14 @@ class AgreedOrder(Checker):
 
     def on_sent(self, record: Sent) -> None:
         """Count sends per content, since only unique messages can be compared by content."""
-        message = (record.who.node, record.key)
+        message = (record.process.node, record.key)
         self._sends[message] = self._sends.get(message, 0) + 1
 
     def on_delivered(self, record: Delivered) -> None:
         """Check that the message follows all earlier common messages at both processes."""
-        who, ring, seq = record.who, record.ring, record.seq
-        last = self._last.get(who)
-        self._last[who] = (ring, seq)
+        process, ring, seq = record.process, record.ring, record.seq
+        last = self._last.get(process)
+        self._last[process] = (ring, seq)
         if last is not None and seq < last[1] and last[0] == ring and seq_less(seq, last[1]):
             raise self.fail(
                 record.time, f"delivered after sequence {last[1]} of the same ring: {record}"
@@ -247,23 +252,23 @@ class AgreedOrder(Checker):
         message = (record.origin, record.key)
         if self._sends.get(message, 0) != 1:
             return
-        place = self._delivered.get(who, 0)
-        self._delivered[who] = place + 1
+        index = self._delivered.get(process, 0)
+        self._delivered[process] = index + 1
         where = self._where.setdefault(message, [])
         highest = self._highest
         for other, other_place in where:
-            if other == who:
+            if other == process:
                 continue
-            pair = (other, who)
+            pair = (other, process)
             if other_place < highest.get(pair, -1):
                 raise self.fail(
                     record.time,
-                    f"{other} and {who} delivered this message and an earlier one in opposite "
+                    f"{other} and {process} delivered this message and an earlier one in opposite "
                     f"orders: {record}",
                 )
             highest[pair] = other_place
-            highest[who, other] = place
-        where.append((who, place))
+            highest[process, other] = index
+        where.append((process, index))
 
 
 class CausalOrder(Checker):
@@ -282,19 +287,19 @@ class CausalOrder(Checker):
         self._last: dict[Process, tuple[Ring | None, int]] = {}
         self._sends: dict[tuple[NodeId, int], list[tuple[Sent, int, tuple[Ring | None, int]]]] = {}
         self._ordinal: dict[Process, int] = {}
-        self._passed: dict[tuple[Process, Process, bool], tuple[int, Delivered]] = {}
+        self._last_delivered: dict[tuple[Process, Process, bool], tuple[int, Delivered]] = {}
 
     def on_sent(self, record: Sent) -> None:
         """Record the sender's latest delivery at the time of sending."""
-        who = record.who
-        ordinal = self._ordinal[who] = self._ordinal.get(who, 0) + 1
-        known = self._last.get(who, (None, 0))
-        self._sends.setdefault((who.node, record.key), []).append((record, ordinal, known))
+        process = record.process
+        ordinal = self._ordinal[process] = self._ordinal.get(process, 0) + 1
+        known = self._last.get(process, (None, 0))
+        self._sends.setdefault((process.node, record.key), []).append((record, ordinal, known))
 
     def on_delivered(self, record: Delivered) -> None:
         """Check that the message follows its sender's earlier deliveries and sends."""
         ring = record.ring
-        self._last[record.who] = (ring, record.seq)
+        self._last[record.process] = (ring, record.seq)
         sends = self._sends.get((record.origin, record.key), ())
         if len(sends) != 1 or ring is None:
             return
@@ -307,11 +312,11 @@ class CausalOrder(Checker):
                 f"ordered before {known_ring}/{known_seq}, which its sender had already "
                 f"delivered: {record}",
             )
-        stream = (record.who, sent.who, sent.during_sync)
-        passed = self._passed.get(stream)
+        stream = (record.process, sent.process, sent.during_sync)
+        passed = self._last_delivered.get(stream)
         if passed is not None and ordinal < passed[0]:
             raise self.fail(
                 record.time,
                 f"delivered after a later message from the same sender ({passed[1]}): {record}",
             )
-        self._passed[stream] = (ordinal, record)
+        self._last_delivered[stream] = (ordinal, record)

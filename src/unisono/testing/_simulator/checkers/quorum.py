@@ -8,33 +8,33 @@ from typing import Final
 
 from unisono._base.ids import MS, NodeId
 from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.checkers.history import CompanionsChecker
+from unisono.testing._simulator.checkers.history import ViewChangeChecker
 from unisono.testing._simulator.trace import (
     Booted,
-    Claimed,
     Crashed,
     Delivered,
     Faulted,
     Installed,
     Process,
+    QuorumReported,
     Reconfigured,
     Ring,
-    RoundHeard,
+    RoundDelivered,
     RoundSent,
     Synced,
 )
 
 
-class _Exchange:
+class _SyncProgress:
     """The progress of one process's sync in one view."""
 
-    __slots__ = ("heard", "members", "ring", "sent", "seq")
+    __slots__ = ("completed_rounds", "members", "ring", "sent", "seq")
 
     def __init__(self, record: Installed) -> None:
         self.ring = record.ring
         self.members = record.members
         self.sent = 0
-        self.heard: dict[NodeId, int] = {}
+        self.completed_rounds: dict[NodeId, int] = {}
         self.seq = 0
 
 
@@ -56,60 +56,60 @@ class SyncBarrier(Checker):
     )
 
     def __init__(self) -> None:
-        self._exchanges: dict[Process, _Exchange] = {}
+        self._syncs: dict[Process, _SyncProgress] = {}
         self._ends: dict[Ring, tuple[Process, int]] = {}
 
     def on_installed(self, record: Installed) -> None:
         """Start tracking a sync on a regular view, and abandon it on a transitional one."""
         if record.regular:
-            self._exchanges[record.who] = _Exchange(record)
+            self._syncs[record.process] = _SyncProgress(record)
         else:
-            self._exchanges.pop(record.who, None)
+            self._syncs.pop(record.process, None)
 
     def on_delivered(self, record: Delivered) -> None:
-        exchange = self._exchanges.get(record.who)
-        if exchange is not None:
-            exchange.seq = record.seq
+        sync = self._syncs.get(record.process)
+        if sync is not None:
+            sync.seq = record.seq
 
-    def on_round_heard(self, fact: RoundHeard) -> None:
+    def on_round_delivered(self, fact: RoundDelivered) -> None:
         """Count a completed round for the message's origin."""
-        exchange = self._exchanges.get(fact.who)
-        if exchange is not None and exchange.ring == fact.ring:
-            exchange.heard[fact.origin] = exchange.heard.get(fact.origin, 0) + 1
+        sync = self._syncs.get(fact.process)
+        if sync is not None and sync.ring == fact.ring:
+            sync.completed_rounds[fact.origin] = sync.completed_rounds.get(fact.origin, 0) + 1
 
     def on_round_sent(self, fact: RoundSent) -> None:
         """Check that all members have completed the previous round."""
-        exchange = self._exchanges.get(fact.who)
-        if exchange is not None and exchange.ring == fact.ring:
-            self._check(fact.time, fact.who, exchange, f"started round {exchange.sent + 1}")
-            exchange.sent += 1
+        sync = self._syncs.get(fact.process)
+        if sync is not None and sync.ring == fact.ring:
+            self._check(fact.time, fact.process, sync, f"started round {sync.sent + 1}")
+            sync.sent += 1
 
     def on_synced(self, record: Synced) -> None:
         """Check that all members completed the last round and finish at the same position."""
-        exchange = self._exchanges.get(record.who)
-        if exchange is None:
+        sync = self._syncs.get(record.process)
+        if sync is None:
             raise self.fail(record.time, f"sync completed outside a regular view: {record}")
-        self._check(record.time, record.who, exchange, "reached the end")
-        other, seq = self._ends.setdefault(exchange.ring, (record.who, exchange.seq))
-        if seq != exchange.seq:
+        self._check(record.time, record.process, sync, "reached the end")
+        other, seq = self._ends.setdefault(sync.ring, (record.process, sync.seq))
+        if seq != sync.seq:
             raise self.fail(
                 record.time,
-                f"{record.who} finished the sync of {exchange.ring} after message {exchange.seq}, "
+                f"{record.process} finished the sync of {sync.ring} after message {sync.seq}, "
                 f"but {other} finished after {seq}",
             )
 
-    def _check(self, time: int, who: Process, exchange: _Exchange, what: str) -> None:
-        for node in exchange.members:
-            rounds = exchange.heard.get(node, 0)
-            if rounds < exchange.sent:
+    def _check(self, time: int, process: Process, sync: _SyncProgress, description: str) -> None:
+        for node in sync.members:
+            rounds = sync.completed_rounds.get(node, 0)
+            if rounds < sync.sent:
                 raise self.fail(
                     time,
-                    f"{who} {what} of the sync of {exchange.ring}, but node {node} had completed "
-                    f"only {rounds} of {exchange.sent} rounds",
+                    f"{process} {description} of the sync of {sync.ring}, but node {node} had completed "
+                    f"only {rounds} of {sync.sent} rounds",
                 )
 
 
-class CommonSettings(CompanionsChecker[str]):
+class CommonSettings(ViewChangeChecker[str]):
     """Detects processes that made the same view change but applied different settings.
 
     A process that joins with different settings may adopt those of the others during sync.
@@ -126,40 +126,40 @@ class CommonSettings(CompanionsChecker[str]):
         self._held: dict[Process, str] = {}
 
     def on_booted(self, record: Booted) -> None:
-        self._held[record.who] = record.settings
+        self._held[record.process] = record.settings
 
     def on_synced(self, record: Synced) -> None:
         """Note whether the ring consists entirely of Unisono members."""
         if record.all_unisono:
-            self._all_unisono.add(record.who)
+            self._all_unisono.add(record.process)
 
     def on_reconfigured(self, record: Reconfigured) -> None:
         """Log the new settings if the ring consists entirely of Unisono members."""
-        self._held[record.who] = record.what
-        if record.who in self._all_unisono:
-            self.log(record.who, record.what)
+        self._held[record.process] = record.description
+        if record.process in self._all_unisono:
+            self.log(record.process, record.description)
 
     def on_installed(self, record: Installed) -> None:
         """On a regular view, start a new log with the process's current settings."""
         super().on_installed(record)
         if record.regular:
-            self._all_unisono.discard(record.who)
-            self.log(record.who, self._held.get(record.who, ""))
+            self._all_unisono.discard(record.process)
+            self.log(record.process, self._held.get(record.process, ""))
 
-    def judge(
+    def compare_logs(
         self,
         time: int,
-        way: tuple[Ring, Ring],
-        one: tuple[Process, list[str]],
-        two: tuple[Process, list[str]],
+        view_change: tuple[Ring, Ring],
+        first: tuple[Process, list[str]],
+        second: tuple[Process, list[str]],
     ) -> None:
         """Compare two logs, ignoring the settings with which each process joined."""
-        shorter, longer = sorted((one[1], two[1]), key=len)
-        if one[1][1:] != two[1][1:] and longer[-len(shorter) :] != shorter:
+        shorter, longer = sorted((first[1], second[1]), key=len)
+        if first[1][1:] != second[1][1:] and longer[-len(shorter) :] != shorter:
             raise self.fail(
                 time,
-                f"{one[0]} applied {one[1]} but {two[0]} applied {two[1]} between {way[0]} and "
-                f"{way[1]}",
+                f"{first[0]} applied {first[1]} but {second[0]} applied {second[1]} between {view_change[0]} and "
+                f"{view_change[1]}",
             )
 
 
@@ -192,18 +192,18 @@ class SingleQuorum(Checker):
 
     def on_installed(self, record: Installed) -> None:
         if record.regular:
-            self._rings[record.who] = record.ring
+            self._rings[record.process] = record.ring
             self._compare(record.time)
 
-    def on_claimed(self, fact: Claimed) -> None:
+    def on_quorum_reported(self, fact: QuorumReported) -> None:
         if fact.quorate:
-            self._quorate.add(fact.who)
+            self._quorate.add(fact.process)
         else:
-            self._quorate.discard(fact.who)
+            self._quorate.discard(fact.process)
         self._compare(fact.time)
 
     def on_crashed(self, record: Crashed) -> None:
-        self._quorate.discard(record.who)
+        self._quorate.discard(record.process)
         self._compare(record.time)
 
     def conclude(self, time: int) -> None:
@@ -211,15 +211,17 @@ class SingleQuorum(Checker):
 
     def _compare(self, time: int) -> None:
         before, self._since = self._since, {}
-        for one in self._quorate:
+        for first in self._quorate:
             for other in self._quorate:
-                if self._rings[one] == self._rings[other]:
+                if self._rings[first] == self._rings[other]:
                     continue
-                pair = frozenset((one, other))
+                pair = frozenset((first, other))
                 self._since[pair] = before.get(pair, time)
         for pair, since in before.items():
             if time - since > self._limit_ns:
-                rings = ", ".join(f"{who} on {self._rings[who]}" for who in sorted(pair))
+                rings = ", ".join(
+                    f"{process} on {self._rings[process]}" for process in sorted(pair)
+                )
                 raise self.fail(
                     time,
                     f"two rings were quorate for {(time - since) / MS:g} ms (limit "
@@ -227,11 +229,11 @@ class SingleQuorum(Checker):
                 )
 
 
-PATIENCE = 3
+STABILISE_TIMEOUTS = 3
 """The time a majority has to form a stable ring, in multiples of token plus consensus timeout."""
 
 
-class StandingMajority(Checker):
+class StableMajority(Checker):
     """Detects the lack of a quorate ring that formed soon after the last fault and stayed up.
 
     It applies to secure-transport runs in which link cuts are the only faults and a fully connected
@@ -246,44 +248,45 @@ class StandingMajority(Checker):
         self, limit_ns: int = TIMEOUTS_NS, cut: Collection[tuple[NodeId, NodeId]] = ()
     ) -> None:
         """Create the checker. `cut` lists the node pairs that lack two-way connectivity."""
-        self._limit_ns = PATIENCE * limit_ns
+        self._limit_ns = STABILISE_TIMEOUTS * limit_ns
         self._cut = cut
-        self._begun = 0
+        self._last_fault_ns = 0
         self._views: dict[Process, tuple[Ring, frozenset[NodeId]]] = {}
-        self._serves_since: dict[Process, int] = {}
+        self._quorate_since: dict[Process, int] = {}
         """For each quorate process, the time at which it became quorate on its current ring."""
 
     def on_faulted(self, record: Faulted) -> None:
-        self._begun = record.time
+        self._last_fault_ns = record.time
 
     def on_installed(self, record: Installed) -> None:
-        self._serves_since.pop(record.who, None)
+        self._quorate_since.pop(record.process, None)
         if record.regular:
-            self._views[record.who] = record.ring, frozenset(record.members)
+            self._views[record.process] = record.ring, frozenset(record.members)
 
-    def on_claimed(self, fact: Claimed) -> None:
+    def on_quorum_reported(self, fact: QuorumReported) -> None:
         if fact.quorate:
-            self._serves_since.setdefault(fact.who, fact.time)
+            self._quorate_since.setdefault(fact.process, fact.time)
         else:
-            self._serves_since.pop(fact.who, None)
+            self._quorate_since.pop(fact.process, None)
 
     def conclude(self, time: int) -> None:
-        if not any(map(self._stands, set(self._views.values()))):
+        if not any(map(self._is_stable, set(self._views.values()))):
             found = "; ".join(
-                f"{who} {'quorate' if who in self._serves_since else 'inquorate'} on {ring} of "
-                f"{sorted(members)} since {self._serves_since.get(who, 0) / MS:g} ms"
-                for who, (ring, members) in sorted(self._views.items())
+                f"{process} {'quorate' if process in self._quorate_since else 'inquorate'} on {ring} of "
+                f"{sorted(members)} since {self._quorate_since.get(process, 0) / MS:g} ms"
+                for process, (ring, members) in sorted(self._views.items())
             )
             raise self.fail(
-                time, f"no stable majority after the last fault at {self._begun / MS:g} ms: {found}"
+                time,
+                f"no stable majority after the last fault at {self._last_fault_ns / MS:g} ms: {found}",
             )
 
-    def _stands(self, view: tuple[Ring, frozenset[NodeId]]) -> bool:
+    def _is_stable(self, view: tuple[Ring, frozenset[NodeId]]) -> bool:
         """Return True if the view's members are fully connected and all became quorate in time."""
         members = view[1]
-        standing = {
-            who.node
-            for who, since in self._serves_since.items()
-            if self._views[who] == view and since <= self._begun + self._limit_ns
+        view_state = {
+            process.node
+            for process, since in self._quorate_since.items()
+            if self._views[process] == view and since <= self._last_fault_ns + self._limit_ns
         }
-        return standing == members and not any(members.issuperset(pair) for pair in self._cut)
+        return view_state == members and not any(members.issuperset(pair) for pair in self._cut)

@@ -12,7 +12,7 @@ from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.trace import (
     Booted,
     Faulted,
-    Idled,
+    IdleMeasured,
     Installed,
     Measured,
     MemoryMeasured,
@@ -83,12 +83,12 @@ class BoundedMemory(Checker):
         if fact.rtr > RTR_ENTRIES_MAX:
             raise self.fail(
                 fact.time,
-                f"{fact.who} requested {fact.rtr} retransmissions (maximum {RTR_ENTRIES_MAX})",
+                f"{fact.process} requested {fact.rtr} retransmissions (maximum {RTR_ENTRIES_MAX})",
             )
         if seq_distance(fact.aru, fact.seq) > STORED_MESSAGES_MAX:
             raise self.fail(
                 fact.time,
-                f"{fact.who} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru} and "
+                f"{fact.process} sent token {fact.token_seq} of {fact.ring} with aru {fact.aru} and "
                 f"seq {fact.seq}, but at most {STORED_MESSAGES_MAX} messages can be stored",
             )
 
@@ -105,12 +105,12 @@ class BoundedMemory(Checker):
         if fact.objects > objects or fact.payload > payload:
             raise self.fail(
                 fact.time,
-                f"{fact.who} is idle, but retains {fact.objects} objects (limit {objects}) and "
+                f"{fact.process} is idle, but retains {fact.objects} objects (limit {objects}) and "
                 f"{fact.payload} bytes (limit {payload}) in its {fact.part}",
             )
 
 
-TURNS_SPARE: Final = 2
+EXTRA_ROTATIONS: Final = 2
 """Allows for the partial rotations at the start and end of the measurement."""
 LOG_EVENTS_PER_DATAGRAM_MAX: Final = 1
 
@@ -129,35 +129,35 @@ class Quiescence(Checker):
     )
 
     def __init__(self) -> None:
-        self._busy = -1
+        self._last_activity_ns = -1
         self._all_unisono = False
 
     def on_booted(self, record: Booted) -> None:
-        self._busy = record.time
+        self._last_activity_ns = record.time
 
     def on_sent(self, record: Sent) -> None:
-        self._busy = record.time
+        self._last_activity_ns = record.time
 
     def on_installed(self, record: Installed) -> None:
-        self._busy = record.time
+        self._last_activity_ns = record.time
 
     def on_faulted(self, record: Faulted) -> None:
-        self._busy = record.time
+        self._last_activity_ns = record.time
 
     def on_synced(self, record: Synced) -> None:
         """Note whether the ring is all-Unisono, in which case any member may hold the token."""
-        self._busy = record.time
+        self._last_activity_ns = record.time
         self._all_unisono = record.all_unisono
 
-    def on_idled(self, fact: Idled) -> None:
+    def on_idle_measured(self, fact: IdleMeasured) -> None:
         """Check the traffic against the number of token rotations that fit in the interval."""
-        if self._busy >= fact.since:
+        if self._last_activity_ns >= fact.since:
             return
         period = fact.rest_ns if self._all_unisono else fact.hold_ns
         length = fact.time - fact.since
-        turns = length // period + TURNS_SPARE
-        detections = length // max(period, fact.merge_ns) + TURNS_SPARE
-        bound = fact.nodes * turns + (fact.nodes - 1) * detections if fact.nodes > 1 else 0
+        rotations = length // period + EXTRA_ROTATIONS
+        detections = length // max(period, fact.merge_ns) + EXTRA_ROTATIONS
+        bound = fact.nodes * rotations + (fact.nodes - 1) * detections if fact.nodes > 1 else 0
         text = f"in {length / 1e6:.0f} ms, an idle cluster of {fact.nodes} nodes"
         if fact.datagrams > bound:
             raise self.fail(fact.time, f"{text} sent {fact.datagrams} datagrams (limit {bound})")

@@ -13,10 +13,10 @@ from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.fabric import packet_type
 from unisono.testing._simulator.trace import (
-    Accepted,
     Booted,
     Crashed,
-    Entrusted,
+    FrameAccepted,
+    FrameSubmitted,
     Installed,
     KeysHeld,
     MessageSent,
@@ -58,20 +58,20 @@ class WireSecrecy(Checker):
     def on_secret(self, fact: Secret) -> None:
         """Add a probe for each 16-byte block of the key."""
         for begin in range(0, len(fact.key) - PROBE_BYTES + 1, PROBE_BYTES):
-            self._look_for(fact.what, fact.key[begin : begin + PROBE_BYTES])
+            self._add_probe(fact.description, fact.key[begin : begin + PROBE_BYTES])
 
     def on_message_sent(self, fact: MessageSent) -> None:
         """Add a probe for the bytes that follow the message's serial number."""
         if len(self._known) < _PROBES_MAX:
-            self._look_for("a message", fact.payload[_WORD : _WORD + PROBE_BYTES])
+            self._add_probe("a message", fact.payload[_WORD : _WORD + PROBE_BYTES])
 
-    def _look_for(self, what: str, probe: bytes) -> None:
+    def _add_probe(self, description: str, probe: bytes) -> None:
         if len(probe) < PROBE_BYTES or len(set(probe)) < VARIED_MIN or probe in self._known:
             return
         self._known.add(probe)
         for begin in range(PROBE_BYTES - _WORD + 1):
             word = int.from_bytes(probe[begin : begin + _WORD], "little")
-            self._probes[word] = what, probe
+            self._probes[word] = description, probe
 
     def on_packet_sent(self, fact: PacketSent) -> None:
         """Look up each aligned 8-byte word of the packet among the probes."""
@@ -84,17 +84,18 @@ class WireSecrecy(Checker):
         self._clean.add(packet)
         if len(packet) < HEADER_BYTES or packet[0] != MAGIC:
             raise self.fail(
-                fact.time, f"{fact.who} sent a {len(packet)}-byte packet without a transport header"
+                fact.time,
+                f"{fact.process} sent a {len(packet)}-byte packet without a transport header",
             )
         words = _words(len(packet) // _WORD).unpack_from(packet)
         if self._probes.keys().isdisjoint(words):
             return
         for word in words:
-            what, probe = self._probes.get(word, ("", b""))
-            if what and probe in packet:
+            description, probe = self._probes.get(word, ("", b""))
+            if description and probe in packet:
                 raise self.fail(
                     fact.time,
-                    f"{what} is readable in a {len(packet)}-byte packet from {fact.who} to "
+                    f"{description} is readable in a {len(packet)}-byte packet from {fact.process} to "
                     f"{fact.target} on link {fact.link}",
                 )
 
@@ -135,12 +136,12 @@ class NonceUniqueness(Checker):
 
     def on_sealed(self, fact: Sealed) -> None:
         """Check that only one node encrypts with this key, and that the nonce is new."""
-        writer = self._writers.setdefault(fact.key, fact.who.node)
+        writer = self._writers.setdefault(fact.key, fact.process.node)
         nonces = self._nonces.setdefault(fact.key, set())
-        if writer != fact.who.node or fact.nonce in nonces:
+        if writer != fact.process.node or fact.nonce in nonces:
             raise self.fail(
                 fact.time,
-                f"{fact.who} reused nonce {fact.nonce.hex()} or a key owned by node {writer} (key "
+                f"{fact.process} reused nonce {fact.nonce.hex()} or a key owned by node {writer} (key "
                 f"used {len(nonces)} times)",
             )
         nonces.add(fact.nonce)
@@ -151,12 +152,12 @@ class NonceUniqueness(Checker):
         if kind is PacketType.PAIR:
             # The header holds session, sender, salt and counter. Copies on different links are
             # identical.
-            place = (fact.who, fact.target, fact.packet[4:HEADER_BYTES])
-            before = self._pairs.setdefault(place, fact.packet)
+            index = (fact.process, fact.target, fact.packet[4:HEADER_BYTES])
+            before = self._pairs.setdefault(index, fact.packet)
             if before != fact.packet:
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} sent two different packets to {fact.target} with the same "
+                    f"{fact.process} sent two different packets to {fact.target} with the same "
                     f"session, salt and counter {fact.packet[12:HEADER_BYTES].hex()}",
                 )
         elif kind in (PacketType.HELLO, PacketType.ANSWER):
@@ -169,9 +170,11 @@ class NonceUniqueness(Checker):
             )
         begin = _NOISE_AT[kind]
         ephemeral = fact.packet[begin : begin + _EPHEMERAL_BYTES]
-        said = fact.packet[:-_MAC2_BYTES]
-        if self._ephemerals.setdefault(ephemeral, said) != said:
-            raise self.fail(fact.time, f"{fact.who} used the same ephemeral key in two handshakes")
+        handshake = fact.packet[:-_MAC2_BYTES]
+        if self._ephemerals.setdefault(ephemeral, handshake) != handshake:
+            raise self.fail(
+                fact.time, f"{fact.process} used the same ephemeral key in two handshakes"
+            )
 
 
 class SingleAcceptance(Checker):
@@ -189,54 +192,57 @@ class SingleAcceptance(Checker):
 
     def __init__(self) -> None:
         self._seals: dict[Process, set[bytes]] = {}
-        self._made: dict[bytes, int] = {}
-        self._born: dict[Process, int] = {}
-        self._undone: set[NodeId] = set()
+        self._encrypted_at: dict[bytes, int] = {}
+        self._started_at: dict[Process, int] = {}
+        self._rolled_back_unnoticed: set[NodeId] = set()
         self._sent: dict[tuple[NodeId, bytes], int] = {}
-        self._taken: dict[tuple[Process, NodeId, bytes], int] = {}
+        self._accept_counts: dict[tuple[Process, NodeId, bytes], int] = {}
 
     def on_booted(self, record: Booted) -> None:
-        self._born[record.who] = record.time
+        self._started_at[record.process] = record.time
 
     def on_sealed(self, fact: Sealed) -> None:
-        self._made[fact.key + fact.nonce] = fact.time
+        self._encrypted_at[fact.key + fact.nonce] = fact.time
 
-    def on_entrusted(self, fact: Entrusted) -> None:
-        frame = (fact.who.node, _digest(fact.frame))
+    def on_frame_submitted(self, fact: FrameSubmitted) -> None:
+        frame = (fact.process.node, _digest(fact.frame))
         self._sent[frame] = self._sent.get(frame, 0) + 1
 
     def on_rolled_back(self, fact: RolledBack) -> None:
         """Forget which frames the process has accepted, as the process itself has."""
         if not fact.noticed:
-            self._undone.add(fact.who.node)
-        self._seals.pop(fact.who, None)
-        for key in [key for key in self._taken if key[0] == fact.who]:
-            del self._taken[key]
+            self._rolled_back_unnoticed.add(fact.process.node)
+        self._seals.pop(fact.process, None)
+        for key in [key for key in self._accept_counts if key[0] == fact.process]:
+            del self._accept_counts[key]
 
-    def on_accepted(self, fact: Accepted) -> None:
+    def on_frame_accepted(self, fact: FrameAccepted) -> None:
         """Check that the frame is not a replay."""
         if fact.seal:
-            seals = self._seals.setdefault(fact.who, set())
+            seals = self._seals.setdefault(fact.process, set())
             if fact.seal in seals:
                 raise self.fail(
-                    fact.time, f"{fact.who} accepted the same frame from {fact.origin} twice"
+                    fact.time, f"{fact.process} accepted the same frame from {fact.origin} twice"
                 )
             seals.add(fact.seal)
-            made = self._made.get(fact.seal, fact.time)
-            if made < self._born.get(fact.who, 0) and fact.origin not in self._undone:
+            encrypted_at = self._encrypted_at.get(fact.seal, fact.time)
+            if (
+                encrypted_at < self._started_at.get(fact.process, 0)
+                and fact.origin not in self._rolled_back_unnoticed
+            ):
                 raise self.fail(
                     fact.time,
-                    f"{fact.who} accepted a frame from {fact.origin} that was encrypted at {made} "
+                    f"{fact.process} accepted a frame from {fact.origin} that was encrypted at {encrypted_at} "
                     "ns, before the receiver started",
                 )
         digest = _digest(fact.frame)
-        key = (fact.who, fact.origin, digest)
-        taken = self._taken[key] = self._taken.get(key, 0) + 1
+        key = (fact.process, fact.origin, digest)
+        accept_count = self._accept_counts[key] = self._accept_counts.get(key, 0) + 1
         sent = self._sent.get((fact.origin, digest), 0)
-        if taken > sent:
+        if accept_count > sent:
             raise self.fail(
                 fact.time,
-                f"{fact.who} accepted a {len(fact.frame)}-byte frame from {fact.origin} {taken} "
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame from {fact.origin} {accept_count} "
                 f"times, but it was sent {sent} times",
             )
 
@@ -245,7 +251,7 @@ def _digest(frame: bytes) -> bytes:
     return blake2b(frame, digest_size=16).digest()
 
 
-EVERYBODY = NodeId(0)
+ALL_NODES = NodeId(0)
 
 
 class Authenticity(Checker):
@@ -263,20 +269,20 @@ class Authenticity(Checker):
     def __init__(self) -> None:
         self._sent: dict[tuple[NodeId, bytes], set[NodeId]] = {}
 
-    def on_entrusted(self, fact: Entrusted) -> None:
-        self._sent.setdefault((fact.who.node, _digest(fact.frame)), set()).add(fact.target)
+    def on_frame_submitted(self, fact: FrameSubmitted) -> None:
+        self._sent.setdefault((fact.process.node, _digest(fact.frame)), set()).add(fact.target)
 
-    def on_accepted(self, fact: Accepted) -> None:
+    def on_frame_accepted(self, fact: FrameAccepted) -> None:
         targets = self._sent.get((fact.origin, _digest(fact.frame)))
         if targets is None:
             raise self.fail(
                 fact.time,
-                f"{fact.who} accepted a {len(fact.frame)}-byte frame that {fact.origin} never sent",
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} never sent",
             )
-        if EVERYBODY not in targets and fact.who.node not in targets:
+        if ALL_NODES not in targets and fact.process.node not in targets:
             raise self.fail(
                 fact.time,
-                f"{fact.who} accepted a {len(fact.frame)}-byte frame that {fact.origin} sent only "
+                f"{fact.process} accepted a {len(fact.frame)}-byte frame that {fact.origin} sent only "
                 f"to {sorted(targets)}",
             )
 
@@ -296,24 +302,24 @@ class CommonKey(Checker):
         self._live: dict[NodeId, set[Process]] = {}
 
     def on_booted(self, record: Booted) -> None:
-        self._live.setdefault(record.who.node, set()).add(record.who)
+        self._live.setdefault(record.process.node, set()).add(record.process)
 
     def on_crashed(self, record: Crashed) -> None:
         """Exempt the crashed process, which may still appear in views."""
-        self._live.get(record.who.node, set()).discard(record.who)
+        self._live.get(record.process.node, set()).discard(record.process)
 
     def on_keys_held(self, fact: KeysHeld) -> None:
-        self._held[fact.who] = self._held.get(fact.who, frozenset()) | fact.kids
+        self._held[fact.process] = self._held.get(fact.process, frozenset()) | fact.kids
 
     def on_installed(self, record: Installed) -> None:
         """Check that the process shares a key with every live member."""
-        own = self._held.get(record.who)
+        own = self._held.get(record.process)
         if own is None or not record.regular:
             return
         for node in record.members:
-            lives = self._live.get(node, set())
-            theirs = [self._held.get(life, frozenset()) for life in lives]
-            if lives and not any(own & each for each in theirs):
+            incarnations = self._live.get(node, set())
+            theirs = [self._held.get(incarnation, frozenset()) for incarnation in incarnations]
+            if incarnations and not any(own & item for item in theirs):
                 raise self.fail(
                     record.time,
                     f"node {node} shares no authkey with the process that installed this "
@@ -339,32 +345,32 @@ class ViewStability(Checker):
         self._synced: set[Process] = set()
 
     def on_booted(self, record: Booted) -> None:
-        self._live.add(record.who)
+        self._live.add(record.process)
 
     def on_crashed(self, record: Crashed) -> None:
-        self._live.discard(record.who)
+        self._live.discard(record.process)
         self._views.clear()
         self._synced.clear()
 
     def on_installed(self, record: Installed) -> None:
         """Fail if the cluster had already converged."""
-        if self._are_together():
+        if self._has_converged():
             raise self.fail(
                 record.time, f"view change on a converged ring with only harmless faults: {record}"
             )
-        self._synced.discard(record.who)
+        self._synced.discard(record.process)
         if record.regular:
-            self._views[record.who] = (record.ring, frozenset(record.members))
+            self._views[record.process] = (record.ring, frozenset(record.members))
 
     def on_synced(self, record: Synced) -> None:
-        self._synced.add(record.who)
+        self._synced.add(record.process)
 
-    def _are_together(self) -> bool:
+    def _has_converged(self) -> bool:
         if not self._live <= self._synced:
             return False
-        views = {self._views.get(who) for who in self._live}
+        views = {self._views.get(process) for process in self._live}
         return len(views) == 1 and None not in views and self._all_are_in(views)
 
     def _all_are_in(self, views: set[tuple[Ring, frozenset[NodeId]] | None]) -> bool:
-        nodes = {who.node for who in self._live}
+        nodes = {process.node for process in self._live}
         return all(view is not None and view[1] == nodes for view in views)

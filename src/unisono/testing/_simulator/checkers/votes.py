@@ -10,7 +10,13 @@ from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId
 from unisono.testing._simulator.checkers.checker import Checker
 from unisono.testing._simulator.quorum_options import counts_all, is_exclusive
-from unisono.testing._simulator.trace import Installed, Process, Ring, Verdict, Voted
+from unisono.testing._simulator.trace import (
+    Installed,
+    Process,
+    QuorumEvaluated,
+    Ring,
+    VotesDelivered,
+)
 
 TWO_NODES: Final = 2
 PLAIN: Final = QuorumSettings()
@@ -32,42 +38,44 @@ class Quorum(Checker):
     def __init__(self, options: QuorumSettings = PLAIN) -> None:
         self._is_majority = counts_all(options)
         self._views: dict[Process, Installed] = {}
-        self._votes: dict[Process, dict[NodeId, Voted]] = {}
+        self._votes: dict[Process, dict[NodeId, VotesDelivered]] = {}
         self._quorate: dict[int, dict[Ring, frozenset[NodeId]]] = {}
         """The quorate views so far, grouped by expected votes."""
 
     def on_installed(self, record: Installed) -> None:
         """Reset the votes, which every member announces again in each regular view."""
         if record.regular:
-            self._views[record.who] = record
-            self._votes[record.who] = {}
+            self._views[record.process] = record
+            self._votes[record.process] = {}
 
-    def on_voted(self, fact: Voted) -> None:
+    def on_votes_delivered(self, fact: VotesDelivered) -> None:
         """Record a member's votes, replacing any earlier announcement."""
-        self._votes.setdefault(fact.who, {})[fact.origin] = fact
+        self._votes.setdefault(fact.process, {})[fact.origin] = fact
 
-    def on_verdict(self, fact: Verdict) -> None:
+    def on_quorum_evaluated(self, fact: QuorumEvaluated) -> None:
         """Recount the votes, and compare the view with all earlier quorate views."""
-        view = self._views[fact.who]
-        told = self._votes[fact.who]
-        silent = [node for node in view.members if node not in told]
+        view = self._views[fact.process]
+        announced = self._votes[fact.process]
+        silent = [node for node in view.members if node not in announced]
         if silent:
             raise self.fail(
                 fact.time,
-                f"{fact.who} evaluated quorum without the votes of node {silent[0]}: {fact}",
+                f"{fact.process} evaluated quorum without the votes of node {silent[0]}: {fact}",
             )
-        votes = [told[node] for node in view.members]
+        votes = [announced[node] for node in view.members]
         total = sum(vote.votes for vote in votes)
         if total != fact.total:
             raise self.fail(
-                fact.time, f"{fact.who} counted {fact.total} votes, expected {total}: {view}"
+                fact.time, f"{fact.process} counted {fact.total} votes, expected {total}: {view}"
             )
         if self._is_majority:
-            self._judge(fact, view, votes)
+            self._check_decision(fact, view, votes)
             if fact.quorate and fact.quorum > 1:
                 self._compare(fact, view)
 
-    def _judge(self, fact: Verdict, view: Installed, votes: list[Voted]) -> None:
+    def _check_decision(
+        self, fact: QuorumEvaluated, view: Installed, votes: list[VotesDelivered]
+    ) -> None:
         expected = {vote.expected for vote in votes}
         if expected != {fact.expected}:
             return
@@ -77,23 +85,25 @@ class Quorum(Checker):
         if fact.quorum != majority and not two_node:
             raise self.fail(
                 fact.time,
-                f"{fact.who} computed a quorum of {fact.quorum}, expected {majority} of "
+                f"{fact.process} computed a quorum of {fact.quorum}, expected {majority} of "
                 f"{fact.expected} votes",
             )
-        waits = self._waits(fact.who, votes) and total < fact.expected
-        if fact.quorate != (total >= fact.quorum and not waits):
+        waits_for_all = self._is_waiting_for_all(fact.process, votes) and total < fact.expected
+        if fact.quorate != (total >= fact.quorum and not waits_for_all):
             raise self.fail(
                 fact.time,
-                f"{fact.who} is {'' if fact.quorate else 'not '}quorate with {total} of "
+                f"{fact.process} is {'' if fact.quorate else 'not '}quorate with {total} of "
                 f"{fact.expected} votes and a quorum of {fact.quorum}: {view}",
             )
 
-    def _waits(self, who: Process, votes: list[Voted]) -> bool:
+    def _is_waiting_for_all(self, process: Process, votes: list[VotesDelivered]) -> bool:
         """Return True if wait_for_all still applies: no quorate member has already cleared it."""
-        own = next(vote for vote in votes if vote.origin == who.node)
-        return own.waits and not any(vote.claims and not vote.waits for vote in votes)
+        own = next(vote for vote in votes if vote.origin == process.node)
+        return own.waits_for_all and not any(
+            vote.is_quorate and not vote.waits_for_all for vote in votes
+        )
 
-    def _compare(self, fact: Verdict, view: Installed) -> None:
+    def _compare(self, fact: QuorumEvaluated, view: Installed) -> None:
         known = self._quorate.setdefault(fact.expected, {})
         if view.ring in known:
             return
@@ -107,7 +117,7 @@ class Quorum(Checker):
                 )
 
 
-class OneVerdict(Checker):
+class QuorumAgreement(Checker):
     """Detects members of one ring that disagree about votes or quorum.
 
     In Corosync, with last_man_standing and wait_for_all, members of one ring can have different
@@ -119,21 +129,21 @@ class OneVerdict(Checker):
 
     def __init__(self) -> None:
         self._rings: dict[Process, Ring] = {}
-        self._verdicts: dict[Ring, Verdict] = {}
+        self._verdicts: dict[Ring, QuorumEvaluated] = {}
 
     def on_installed(self, record: Installed) -> None:
         if record.regular:
-            self._rings[record.who] = record.ring
+            self._rings[record.process] = record.ring
 
-    def on_verdict(self, fact: Verdict) -> None:
+    def on_quorum_evaluated(self, fact: QuorumEvaluated) -> None:
         """Compare the decision with the first one made on the same ring."""
-        ring = self._rings[fact.who]
+        ring = self._rings[fact.process]
         first = self._verdicts.setdefault(ring, fact)
         if fact[2:] != first[2:]:
             raise self.fail(fact.time, f"members of {ring} disagree: {first} versus {fact}")
 
 
-class OneQuorum(Checker):
+class QuorumOverlap(Checker):
     """Detects a quorate view that shares no node with the previous quorate view.
 
     It applies to options that guarantee at most one quorate partition at a time. Successive quorate
@@ -146,19 +156,19 @@ class OneQuorum(Checker):
     )
 
     def __init__(self, options: QuorumSettings = PLAIN) -> None:
-        self._is_promised = is_exclusive(options)
+        self._is_guaranteed = is_exclusive(options)
         self._views: dict[Process, Installed] = {}
         self._last: Installed | None = None
         self._seen: set[Ring] = set()
 
     def on_installed(self, record: Installed) -> None:
         if record.regular:
-            self._views[record.who] = record
+            self._views[record.process] = record
 
-    def on_verdict(self, fact: Verdict) -> None:
+    def on_quorum_evaluated(self, fact: QuorumEvaluated) -> None:
         """Compare each new quorate view with the previous one."""
-        view, last = self._views[fact.who], self._last
-        if not (self._is_promised and fact.quorate) or view.ring in self._seen:
+        view, last = self._views[fact.process], self._last
+        if not (self._is_guaranteed and fact.quorate) or view.ring in self._seen:
             return
         self._seen.add(view.ring)
         self._last = view

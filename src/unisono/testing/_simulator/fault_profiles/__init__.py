@@ -53,12 +53,12 @@ class FaultProfile:
 @cache
 def load_fault_profiles() -> tuple[FaultProfile, ...]:
     """Return all fault profiles, sorted by name. Raises FaultProfileError if one is invalid."""
-    kinds = []
+    profiles = []
     for entry in files(__package__).iterdir():
         name, dot, ending = entry.name.partition(".")
         if dot and ending == "toml":
-            kinds.append(read_fault_profile(name, entry.read_text(encoding="utf-8")))
-    return tuple(sorted(kinds, key=lambda kind: kind.name))
+            profiles.append(read_fault_profile(name, entry.read_text(encoding="utf-8")))
+    return tuple(sorted(profiles, key=lambda profile: profile.name))
 
 
 def draw_fault_profile(random: Random, name: str = "", stack: str = "") -> FaultProfile:
@@ -66,16 +66,16 @@ def draw_fault_profile(random: Random, name: str = "", stack: str = "") -> Fault
 
     One random number is consumed either way, so naming a profile does not shift later choices.
     """
-    everything = load_fault_profiles()
-    kinds = [kind for kind in everything if kind.stack in ("", stack)]
-    (drawn,) = random.choices(kinds, [kind.weight for kind in kinds])
+    all_profiles = load_fault_profiles()
+    profiles = [profile for profile in all_profiles if profile.stack in ("", stack)]
+    (drawn,) = random.choices(profiles, [profile.weight for profile in profiles])
     if not name:
         return drawn
-    for kind in everything:
-        if kind.name == name:
-            return kind
+    for profile in all_profiles:
+        if profile.name == name:
+            return profile
     raise FaultProfileError(
-        f"unknown profile {name!r}: expected one of {', '.join(k.name for k in everything)}"
+        f"unknown profile {name!r}: expected one of {', '.join(k.name for k in all_profiles)}"
     )
 
 
@@ -88,12 +88,12 @@ def read_fault_profile(name: str, text: str) -> FaultProfile:
     top = _Table(name, "", document)
     cluster, window = top.table("cluster"), top.table("window")
     generators = top.table("generators")
-    kind = FaultProfile(
+    profile = FaultProfile(
         name=name,
         summary=top.text("summary"),
-        weight=top.whole("weight", 0, WEIGHT_MAX),
+        weight=top.integer("weight", 0, WEIGHT_MAX),
         nodes=cluster.pair("nodes", 1, NODES_DRAWN_MAX),
-        token_ms=cluster.wholes("token_ms", *TOKEN_MS_BOUNDS),
+        token_ms=cluster.integers("token_ms", *TOKEN_MS_BOUNDS),
         length_tokens=window.pair("length_tokens", 1, LENGTH_TOKENS_MAX),
         faults=window.pair("faults", 0, FAULTS_DRAWN_MAX),
         generators=generators.weights(GENERATORS),
@@ -102,22 +102,22 @@ def read_fault_profile(name: str, text: str) -> FaultProfile:
     )
     for table in (top, cluster, window, generators):
         table.finish()
-    return kind
+    return profile
 
 
 def _read_workload(messages: "_Table", clients: "_Table") -> Workload:
-    usual = Workload()
+    default = Workload()
     workload = Workload(
-        bursts=messages.pair("bursts", 0, 500, usual.bursts),
-        burst_messages=messages.pair("burst_messages", 1, 5_000, usual.burst_messages),
-        bytes_max=messages.whole("bytes_max", 0, 50_000_000, usual.bytes_max),
-        sizes=messages.names("sizes", SIZES, usual.sizes),
-        safe_shares=messages.shares("safe_shares", usual.safe_shares),
-        near_faults=messages.share("near_faults", usual.near_faults),
-        largest_share=messages.share("largest_share", usual.largest_share),
-        actions=clients.pair("actions", 0, 5_000, usual.actions),
-        stream_shares=clients.shares("stream_shares", usual.stream_shares),
-        verbs=clients.table("verbs").weights(CLIENT_VERBS, usual.verbs),
+        bursts=messages.pair("bursts", 0, 500, default.bursts),
+        burst_messages=messages.pair("burst_messages", 1, 5_000, default.burst_messages),
+        bytes_max=messages.integer("bytes_max", 0, 50_000_000, default.bytes_max),
+        sizes=messages.names("sizes", SIZES, default.sizes),
+        safe_shares=messages.fractions("safe_shares", default.safe_shares),
+        near_faults=messages.fraction("near_faults", default.near_faults),
+        largest_share=messages.fraction("largest_share", default.largest_share),
+        actions=clients.pair("actions", 0, 5_000, default.actions),
+        stream_shares=clients.fractions("stream_shares", default.stream_shares),
+        verbs=clients.table("verbs").weights(CLIENT_VERBS, default.verbs),
     )
     for table in (messages, clients):
         table.finish()
@@ -131,104 +131,108 @@ class _Table:
         self._file = file
         self._path = path
         self._values = dict(values)
-        self._asked: list[str] = []
+        self._read_keys: list[str] = []
 
     def table(self, key: str) -> "_Table":
         nothing: dict[str, Any] = {}
         value = self._take(key, lambda v: v if isinstance(v, dict) else None, "a table", nothing)
         return _Table(self._file, f"{self._path}{key}.", value)
 
-    def text(self, key: str, usual: str | None = None) -> str:
+    def text(self, key: str, default: str | None = None) -> str:
         return self._take(
-            key, lambda v: v if isinstance(v, str) and v else None, "a non-empty string", usual
+            key, lambda v: v if isinstance(v, str) and v else None, "a non-empty string", default
         )
 
-    def whole(self, key: str, least: int, most: int, usual: int | None = None) -> int:
-        allowed = f"an integer from {least} to {most}"
-        return self._take(key, lambda v: v if _is_whole(v, least, most) else None, allowed, usual)
+    def integer(self, key: str, minimum: int, maximum: int, default: int | None = None) -> int:
+        allowed = f"an integer from {minimum} to {maximum}"
+        return self._take(
+            key, lambda v: v if _is_integer(v, minimum, maximum) else None, allowed, default
+        )
 
-    def wholes(self, key: str, least: int, most: int) -> tuple[int, ...]:
+    def integers(self, key: str, minimum: int, maximum: int) -> tuple[int, ...]:
         def read(value: Any) -> tuple[int, ...] | None:
             if not isinstance(value, list) or not value:
                 return None
-            return tuple(value) if all(_is_whole(each, least, most) for each in value) else None
+            return (
+                tuple(value) if all(_is_integer(item, minimum, maximum) for item in value) else None
+            )
 
-        return self._take(key, read, f"a list of integers from {least} to {most}")
+        return self._take(key, read, f"a list of integers from {minimum} to {maximum}")
 
     def pair(
-        self, key: str, least: int, most: int, usual: tuple[int, int] | None = None
+        self, key: str, minimum: int, maximum: int, default: tuple[int, int] | None = None
     ) -> tuple[int, int]:
         def read(value: Any) -> tuple[int, int] | None:
             if not isinstance(value, list) or len(value) != 2:
                 return None
             first, last = value
-            if not (_is_whole(first, least, most) and _is_whole(last, least, most)):
+            if not (_is_integer(first, minimum, maximum) and _is_integer(last, minimum, maximum)):
                 return None
             return (first, last) if first <= last else None
 
-        allowed = f"two integers from {least} to {most}, in ascending order"
-        return self._take(key, read, allowed, usual)
+        allowed = f"two integers from {minimum} to {maximum}, in ascending order"
+        return self._take(key, read, allowed, default)
 
-    def share(self, key: str, usual: float) -> float:
+    def fraction(self, key: str, default: float) -> float:
         allowed = "a number from 0.0 to 1.0"
-        return self._take(key, lambda v: v if _is_share(v) else None, allowed, usual)
+        return self._take(key, lambda v: v if _is_fraction(v) else None, allowed, default)
 
-    def shares(self, key: str, usual: tuple[float, ...]) -> tuple[float, ...]:
+    def fractions(self, key: str, default: tuple[float, ...]) -> tuple[float, ...]:
         def read(value: Any) -> tuple[float, ...] | None:
             if not isinstance(value, list) or not value:
                 return None
-            return tuple(value) if all(map(_is_share, value)) else None
+            return tuple(value) if all(map(_is_fraction, value)) else None
 
-        return self._take(key, read, "a list of numbers from 0.0 to 1.0", usual)
+        return self._take(key, read, "a list of numbers from 0.0 to 1.0", default)
 
     def names(
-        self, key: str, known: Mapping[str, object], usual: tuple[str, ...]
+        self, key: str, known: Mapping[str, object], default: tuple[str, ...]
     ) -> tuple[str, ...]:
         def read(value: Any) -> tuple[str, ...] | None:
             if not isinstance(value, list) or not value:
                 return None
-            return tuple(value) if all(each in known for each in value) else None
+            return tuple(value) if all(item in known for item in value) else None
 
-        return self._take(key, read, f"a list of {', '.join(known)}", usual)
+        return self._take(key, read, f"a list of {', '.join(known)}", default)
 
     def weights(
-        self, known: Mapping[str, object], usual: tuple[tuple[str, int], ...] = ()
+        self, known: Mapping[str, object], default: tuple[tuple[str, int], ...] = ()
     ) -> tuple[tuple[str, int], ...]:
         """Return the table's (name, weight) pairs, or `default` if it is empty."""
         read = tuple(
-            (name, self.whole(name, 1, WEIGHT_MAX)) for name in self._values if name in known
+            (name, self.integer(name, 1, WEIGHT_MAX)) for name in self._values if name in known
         )
-        self._asked = list(known)
+        self._read_keys = list(known)
         self.finish()
-        return read or usual
+        return read or default
 
     def finish(self) -> None:
         """Raise FaultProfileError if the table contains a key that was never read."""
         for key in self._values:
-            if key not in self._asked:
-                allowed = ", ".join(self._asked)
+            if key not in self._read_keys:
+                allowed = ", ".join(self._read_keys)
                 raise FaultProfileError(
                     f"{self._file}.toml: {self._path}{key}: unknown key; expected one of {allowed}"
                 )
 
     def _take(
-        self, key: str, read: Callable[[Any], _T | None], allowed: str, usual: _T | None = None
+        self, key: str, read: Callable[[Any], _T | None], allowed: str, default: _T | None = None
     ) -> _T:
-        self._asked.append(key)
-        if key not in self._values and usual is not None:
-            return usual
+        self._read_keys.append(key)
+        if key not in self._values and default is not None:
+            return default
         value = read(self._values.get(key))
         if value is None:
-            given = self._values.get(key, "no value")
+            actual = self._values.get(key, "no value")
             raise FaultProfileError(
-                f"{self._file}.toml: {self._path}{key}: expected {allowed}, got {given}"
+                f"{self._file}.toml: {self._path}{key}: expected {allowed}, got {actual}"
             )
         return value
 
 
-def _is_whole(value: Any, least: int, most: int) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
+def _is_integer(value: Any, minimum: int, maximum: int) -> bool:
+    return isinstance(value, int) and not isinstance(value, bool) and minimum <= value <= maximum
 
 
-def _is_share(value: Any) -> bool:
+def _is_fraction(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= 1

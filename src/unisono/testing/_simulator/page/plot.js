@@ -228,7 +228,7 @@ function shapeOf(record) {
   if (kind === "Booted") return ["boot", "boot"];
   if (kind === "Crashed") return ["crash", record[3].endsWith("left") ? "left" : "crash"];
   const category = CATEGORY[record[1]];
-  return category === "views" || category === "token" || kind === "Calmed"
+  return category === "views" || category === "token" || kind === "FaultsCleared"
     ? null : [category, category];
 }
 
@@ -262,7 +262,7 @@ function edgeLayer(height) { // Marks the end of the faults, the violation and t
       + `<text class="${name}text" x="${fix(at + side[1])}" y="${height - 5}"`
       + ` text-anchor="${side[0]}">${esc(text)}</text>`;
   };
-  for (const record of R) if (KIND[record[1]] === "Calmed") edge(record[0], "calm", "faults end");
+  for (const record of R) if (KIND[record[1]] === "FaultsCleared") edge(record[0], "calm", "faults end");
   const ring = (row, name) => {
     const lane = R[row][2];
     if (R[row][0] >= from && R[row][0] <= to && lane >= 0)

@@ -45,15 +45,15 @@ class PlanError(ValueError):
 
 def write_plan(plan: Plan) -> list[str]:
     """Format a plan as a header line, one line per settings table and one line per event."""
-    single = [each.name for each in fields(Plan) if each.name not in (*_LISTS, *_TABLES)]
+    single = [item.name for item in fields(Plan) if item.name not in (*_LISTS, *_TABLES)]
     lines = [_line(PLAN, {name: getattr(plan, name) for name in single})]
     for name, kind in _TABLES.items():
         table = getattr(plan, name)
-        usual = kind()
+        default = kind()
         changed = {
-            each.name: getattr(table, each.name)
-            for each in fields(kind)
-            if getattr(table, each.name) != getattr(usual, each.name)
+            item.name: getattr(table, item.name)
+            for item in fields(kind)
+            if getattr(table, item.name) != getattr(default, item.name)
         }
         if name in _OPTIONAL and not changed:
             continue
@@ -89,7 +89,7 @@ def _write_fault(fault: Fault) -> str:
 
 
 def _write_action(action: ClientAction) -> str:
-    rest = {each.name: getattr(action, each.name) for each in fields(ClientAction)[3:]}
+    rest = {item.name: getattr(action, item.name) for item in fields(ClientAction)[3:]}
     return f"client {action.node} {_line(action.verb, rest)}"
 
 
@@ -111,16 +111,16 @@ def read_plan(lines: Iterable[str]) -> Plan:
             elif words[0] != PLAN:
                 raise PlanError(f"expected a line starting with 'plan' or 'at', got {line!r}")
             elif len(words) > 1 and words[1] in _TABLES:
-                values[words[1]] = _TABLES[words[1]](**_named(words[2:]))
+                values[words[1]] = _TABLES[words[1]](**_parse_options(words[2:]))
             else:
-                values |= _named(words[1:])
+                values |= _parse_options(words[1:])
         except (IndexError, KeyError, SyntaxError, TypeError, ValueError) as error:
             raise PlanError(f"{line}: {error!r}") from error
     for name in _LISTS:
         values[name] = tuple(values[name])
-    make: Callable[..., Plan] = Plan
+    constructor: Callable[..., Plan] = Plan
     try:
-        return make(**values)
+        return constructor(**values)
     except TypeError as error:
         raise PlanError(str(error)) from error
 
@@ -132,10 +132,10 @@ def _read_event(time: int, verb: str, words: list[str], values: dict[str, Any]) 
         node, size, guarantee = words
         values["messages"].append(Message(time, NodeId(int(node)), int(size), guarantee == "safe"))
     elif verb == "client":
-        action = ClientAction(time, NodeId(int(words[0])), words[1], **_named(words[2:]))
+        action = ClientAction(time, NodeId(int(words[0])), words[1], **_parse_options(words[2:]))
         values["actions"].append(action)
     else:
-        pair = _named(word for word in words if word.startswith("pair="))
+        pair = _parse_options(word for word in words if word.startswith("pair="))
         arguments = tuple(literal_eval(word) for word in words if not word.startswith("pair="))
         values["faults"].append(Fault(time, verb, arguments, **pair))
 
@@ -145,7 +145,7 @@ def _read_time(word: str) -> int:
     return int(whole) * MS + int(rest.ljust(6, "0")[:6])
 
 
-def _named(words: Iterable[str]) -> dict[str, Any]:
+def _parse_options(words: Iterable[str]) -> dict[str, Any]:
     pairs = (word.partition("=") for word in words)
     return {name: literal_eval(value) for name, _, value in pairs}
 
@@ -153,8 +153,8 @@ def _named(words: Iterable[str]) -> dict[str, Any]:
 # -- running --------------------------------------------------------------------------------------
 
 
-class _Teller:
-    """A watcher that formats a run as scenario output, naming messages and clients automatically."""
+class _OutputWatcher:
+    """A watcher that formats a run as scenario output, with generated names."""
 
     def __init__(self, stack: str) -> None:
         self.lines = TraceText()
@@ -171,19 +171,19 @@ class _Teller:
                 self.lines.next_name = f"c{record.member.node}.{record.member.pid}"
             case _:
                 pass
-        self.lines.take(record)
+        self.lines.add_record(record)
 
     def _name(self, key: int) -> None:
         self._messages += 1
         self.lines.texts[key] = f"m{self._messages}[{size_of(key)}]"
 
 
-def run_words(lines: Sequence[str]) -> str:
+def run_plan_text(lines: Sequence[str]) -> str:
     """Run the plan in `lines` and return its output and verdict, without a trailing newline."""
     plan = read_plan(lines)
-    teller = _Teller(plan.stack)
-    outcome = run_plan(plan, teller)
-    return "\n".join([*teller.lines.flush(), f"verdict: {_verdict(outcome)}"])
+    watcher = _OutputWatcher(plan.stack)
+    outcome = run_plan(plan, watcher)
+    return "\n".join([*watcher.lines.flush(), f"verdict: {_verdict(outcome)}"])
 
 
 def _verdict(outcome: Outcome) -> str:
@@ -200,7 +200,7 @@ def write_scenario(plan: Plan, outcome: Outcome, *, origin: str = "") -> str:
     `origin` identifies the run from which the plan was shrunk, such as the arguments of
     `unisono-sim`.
     """
-    said = f"Shrunk from {origin}. " if origin else ""
+    prefix = f"Shrunk from {origin}. " if origin else ""
     lines = write_plan(plan)
-    head = [f"# {line}" for line in wrap(f"{said}Result: {_verdict(outcome)}", 98)]
-    return "\n".join([*head, *lines, "----", run_words(lines)]) + "\n"
+    head = [f"# {line}" for line in wrap(f"{prefix}Result: {_verdict(outcome)}", 98)]
+    return "\n".join([*head, *lines, "----", run_plan_text(lines)]) + "\n"

@@ -31,7 +31,7 @@ CACHES: Final = {"_prefixes"}
 copyreg.pickle(memoryview, lambda view: (memoryview, (bytes(view),)))
 
 
-def draw_way(seed: int) -> Callable[[], bool]:
+def choose_transport_fast_path(seed: int) -> Callable[[], bool]:
     """Return a function that randomly decides whether a datagram uses the transport's fast path.
 
     Both paths consume the same entropy on the node, so the choice does not affect the trace.
@@ -40,7 +40,7 @@ def draw_way(seed: int) -> Callable[[], bool]:
     return lambda: random.random() < 0.5
 
 
-def draw_relays(seed: int) -> Callable[[], bool]:
+def choose_core_fast_path(seed: int) -> Callable[[], bool]:
     """Return a function that randomly decides whether a client request uses the fast path.
 
     Such a request is sent by itself rather than batched with the requests that follow it.
@@ -49,7 +49,7 @@ def draw_relays(seed: int) -> Callable[[], bool]:
     return lambda: random.random() < 0.5
 
 
-class DrawnShortWay(ShortWay):
+class RandomFastPath(ShortWay):
     """A ring fast path that is taken at random and occasionally verified."""
 
     def __init__(self, seed: int) -> None:
@@ -83,32 +83,32 @@ class DrawnShortWay(ShortWay):
 
 def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
     """Return True if the fast path can send the message. Raises Violation if the paths differ."""
-    short, long = deepcopy(totem), deepcopy(totem)
-    effects = short.send_alone(request.group, request.payload, now)
+    fast, general = deepcopy(totem), deepcopy(totem)
+    effects = fast.send_alone(request.group, request.payload, now)
     if effects is not None:
-        long.submit(request, now)
-    _compare(short, long, effects, now)
+        general.submit(request, now)
+    _compare(fast, general, effects, now)
     return effects is not None
 
 
 def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now: Nanos) -> bool:
     """Return True if the fast path accepts the datagram. Raises Violation if the paths differ."""
-    short, long = deepcopy(totem), deepcopy(totem)
-    delivered = short.receive_alone(datagram, source, now)
+    fast, general = deepcopy(totem), deepcopy(totem)
+    delivered = fast.receive_alone(datagram, source, now)
     if delivered is not None:
-        long.receive(datagram, source, now)
-    _compare(short, long, None if delivered is None else [delivered], now)
+        general.receive(datagram, source, now)
+    _compare(fast, general, None if delivered is None else [delivered], now)
     return delivered is not None
 
 
-def _compare(short: Totem, long: Totem, effects: list[Any] | None, now: Nanos) -> None:
+def _compare(fast: Totem, general: Totem, effects: list[Any] | None, now: Nanos) -> None:
     """Check that both paths produced the same effects, up to order, and the same state."""
     if effects is not None:
-        effects = [*effects, *short.drain(now)]
-        expected = sorted(long.drain(now), key=_urgency)
+        effects = [*effects, *fast.drain(now)]
+        expected = sorted(general.drain(now), key=_effect_order)
         if effects != expected:
             raise Violation("fast path", now, f"produced effects {effects}, expected {expected}")
-    found, expected_state = _state_of(short, {}), _state_of(long, {})
+    found, expected_state = _state_of(fast, {}), _state_of(general, {})
     if found != expected_state:
         raise Violation(
             "fast path",
@@ -117,7 +117,7 @@ def _compare(short: Totem, long: Totem, effects: list[Any] | None, now: Nanos) -
         )
 
 
-def _urgency(effect: object) -> int:
+def _effect_order(effect: object) -> int:
     """Return a sort key for the fast path's effect order: deliveries, sends, then log events."""
     return 0 if isinstance(effect, Delivered) else 1 + isinstance(effect, Log)
 
@@ -131,9 +131,9 @@ def _state_of(value: object, memo: dict[int, object]) -> object:
     if isinstance(value, set | frozenset):
         return sorted(value)
     if isinstance(value, list | tuple | deque):
-        return [_state_of(each, memo) for each in value]
+        return [_state_of(item, memo) for item in value]
     if isinstance(value, dict):
-        return {key: _state_of(each, memo) for key, each in value.items()}
+        return {key: _state_of(item, memo) for key, item in value.items()}
     if id(value) in memo:  # the parts of a machine share objects
         return memo[id(value)]
     names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]

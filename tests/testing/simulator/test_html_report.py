@@ -14,8 +14,8 @@ from unisono.testing._simulator import trace
 from unisono.testing._simulator.checkers import ring_checkers
 from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.fault_timeline import FaultTimeline
+from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.picture import Recorder, render
 from unisono.testing._simulator.run import Request, run_seed
 
 SEED = 1
@@ -95,7 +95,7 @@ def open_in_browser(page: str, folder: Path) -> Page:
     return Page(done.stdout.decode())
 
 
-def picture_of(*records: trace.Record, verdict: Verdict | None = None) -> str:
+def render_records(*records: trace.Record, verdict: Verdict | None = None) -> str:
     recorder = Recorder()
     for record in records:
         recorder(record)
@@ -135,7 +135,7 @@ def test_page_shows_all_views_of_a_run(tmp_path: Path) -> None:
 def test_page_highlights_violation(tmp_path: Path) -> None:
     text = "agreed order: at 60.000000 ms: 1 before 2 <here>"
     verdict = Verdict(name="agreed order", text=text)
-    page = open_in_browser(picture_of(BOOT, verdict=verdict), tmp_path)
+    page = open_in_browser(render_records(BOOT, verdict=verdict), tmp_path)
     assert page.texts["violation"].splitlines()[0] == text
     assert {"alarm", "alarmring", "failed"} <= set(page.classes)
 
@@ -143,7 +143,7 @@ def test_page_highlights_violation(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_page_escapes_untrusted_text(tmp_path: Path) -> None:
     verdict = Verdict(name=EVIL, text=EVIL)
-    written = picture_of(BOOT, trace.Faulted(50 * MS, EVIL), verdict=verdict)
+    written = render_records(BOOT, trace.Faulted(50 * MS, EVIL), verdict=verdict)
     page = open_in_browser(written, tmp_path)
     assert "evil" not in page.texts
     assert EVIL in page.texts["violation"]
@@ -165,11 +165,13 @@ def test_page_references_no_external_resources() -> None:
 def test_oversized_run_is_truncated_with_a_note() -> None:
     recorder = Recorder()
     recorder(BOOT)
-    who = trace.Process(NodeId(1_234_567_890), 12)
+    process = trace.Process(NodeId(1_234_567_890), 12)
     ring = trace.Ring(NodeId(1_234_567_890), 1 << 40, 1)
     for number in range(20_000):
         key = (1 << 52) + number
-        recorder(trace.Delivered(10**10 + number, who, NodeId(1_234_567_890), key, ring, number))
+        recorder(
+            trace.Delivered(10**10 + number, process, NodeId(1_234_567_890), key, ring, number)
+        )
     for number in range(20_000):
         recorder(trace.Faulted(11**10 + number, "cut " + ",".join(["1234567890"] * 50)))
     page = render(recorder, Verdict())
@@ -243,7 +245,7 @@ def test_overlapping_cuts_combine_in_timeline() -> None:
         (80, "rejoin 2 > 3"),
         (90, "clog 3"),
     ):
-        outages.take(trace.Faulted(time, what))
+        outages.add_record(trace.Faulted(time, what))
     outages.end(95)
     nodes = [NodeId(number) for number in (1, 2, 3, 4)]
     assert outages.bands(nodes) == [
@@ -260,17 +262,17 @@ def test_overlapping_cuts_combine_in_timeline() -> None:
 
 def test_pause_interval_ends_on_resume_crash_or_recovery() -> None:
     outages = FaultTimeline()
-    who = {number: trace.Process(NodeId(number), 1) for number in (1, 2, 3)}
-    for process in who.values():
-        outages.take(trace.Booted(0, process, 1, True))
+    processes = {number: trace.Process(NodeId(number), 1) for number in (1, 2, 3)}
+    for process in processes.values():
+        outages.add_record(trace.Booted(0, process, 1, True))
     for what in ("pause 1", "freeze 2", "pause 3", "pause 4", "slow 1 x50"):
-        outages.take(trace.Faulted(10, what))
-    outages.take(trace.Faulted(20, "resume 1"))
-    outages.take(trace.Faulted(25, "slow 1 x1"))
-    outages.take(trace.Crashed(30, who[2], False))
-    outages.take(trace.Calmed(40, 50))
+        outages.add_record(trace.Faulted(10, what))
+    outages.add_record(trace.Faulted(20, "resume 1"))
+    outages.add_record(trace.Faulted(25, "slow 1 x1"))
+    outages.add_record(trace.Crashed(30, processes[2], False))
+    outages.add_record(trace.FaultsCleared(40, 50))
     lanes = {NodeId(number): number - 1 for number in (1, 2, 3, 4)}
-    assert outages.spells(lanes) == [
+    assert outages.node_intervals(lanes) == [
         [0, 10, 20, "asleep"],
         [0, 10, 25, "slow"],
         [1, 10, 30, "asleep"],

@@ -19,9 +19,9 @@ from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.fault_timeline import FaultTimeline
 from unisono.testing._simulator.network import DatagramKind, Inlet, kind_of
 
-FEW_CHARS_MAX: Final = 900_000
+RARE_CHARS_MAX: Final = 900_000
 """The page's size budget for views, faults, starts and crashes."""
-MANY_CHARS_MAX: Final = 1_100_000
+FREQUENT_CHARS_MAX: Final = 1_100_000
 """The size budget for frequent records, such as sends and deliveries."""
 TOKENS_CHARS_MAX: Final = 400_000
 """The size budget for token passes."""
@@ -29,7 +29,7 @@ DATAGRAMS_CHARS_MAX: Final = 250_000
 """The size budget for other datagrams."""
 ROW_CHARS: Final = 40
 """The approximate size of a record, excluding its text."""
-MOVE_CHARS: Final = 25
+ARRIVAL_CHARS: Final = 25
 """The approximate size of a datagram entry. A token pass has one more number."""
 TEXT_CHARS_MAX: Final = 300
 """The length at which a record's text is truncated."""
@@ -42,7 +42,7 @@ _CATEGORIES: Final = {
     "Booted": "life",
     "Crashed": "life",
     "Faulted": "faults",
-    "Calmed": "faults",
+    "FaultsCleared": "faults",
     "ClientStarted": "clients",
     "ClientEnded": "clients",
     "GroupViewed": "clients",
@@ -51,11 +51,11 @@ _CATEGORIES: Final = {
     "GroupCommitted": "clients",
 }
 """The page's filter category for each record type. Unlisted types fall under "other"."""
-_MANY: Final = frozenset({"sends", "deliveries", "other"})
-_MANY_KINDS: Final = frozenset({"GroupSent", "GroupDelivered", "GroupCommitted"})
+_FREQUENT: Final = frozenset({"sends", "deliveries", "other"})
+_FREQUENT_KINDS: Final = frozenset({"GroupSent", "GroupDelivered", "GroupCommitted"})
 
 
-class Verdict(Protocol):
+class RunSummary(Protocol):
     """The parts of a `run.Outcome` that the page displays."""
 
     @property
@@ -94,7 +94,7 @@ class _Row(NamedTuple):
     extra: list[Any]
 
 
-class _Move(NamedTuple):
+class _Arrival(NamedTuple):
     """A datagram that arrived at `time`. For a token, `since` is when its sender received it."""
 
     time: int
@@ -104,21 +104,21 @@ class _Move(NamedTuple):
     since: int
 
 
-class _Latest(Generic[_T]):
+class _BoundedBuffer(Generic[_T]):
     """A size-bounded buffer of the most recent items. `seen` counts all items ever added."""
 
     def __init__(self, chars_max: int) -> None:
         self.kept: deque[tuple[_T, int]] = deque()
         self.seen = 0
-        self._max_payload = chars_max
+        self._free_chars = chars_max
 
     def add(self, item: _T, chars: int) -> None:
         """Add an item, evicting the oldest ones if the buffer is full."""
         self.seen += 1
-        self._max_payload -= chars
+        self._free_chars -= chars
         self.kept.append((item, chars))
-        while self._max_payload < 0:
-            self._max_payload += self.kept.popleft()[1]
+        while self._free_chars < 0:
+            self._free_chars += self.kept.popleft()[1]
 
     @property
     def lost(self) -> int:
@@ -133,41 +133,41 @@ class Recorder:
     """A watcher for `run_seed` and `run_plan` that collects the data for a page."""
 
     def __init__(self) -> None:
-        self._few = _Latest[_Row](FEW_CHARS_MAX)
-        self._many = _Latest[_Row](MANY_CHARS_MAX)
-        self._tokens = _Latest[_Move](TOKENS_CHARS_MAX)
-        self._datagrams = _Latest[_Move](DATAGRAMS_CHARS_MAX)
+        self._rare = _BoundedBuffer[_Row](RARE_CHARS_MAX)
+        self._frequent = _BoundedBuffer[_Row](FREQUENT_CHARS_MAX)
+        self._tokens = _BoundedBuffer[_Arrival](TOKENS_CHARS_MAX)
+        self._datagrams = _BoundedBuffer[_Arrival](DATAGRAMS_CHARS_MAX)
         self._nodes: set[NodeId] = set()
         self._ordinal = 0
         self._sent: dict[int, int] = {}
-        self._token_came: dict[NodeId, int] = {}
+        self._token_arrival: dict[NodeId, int] = {}
         self._outages = FaultTimeline()
 
     def __call__(self, record: trace.Record) -> None:
         """Process the next trace record."""
         kind = type(record).__name__
-        who = getattr(record, "who", None)
-        node = who.node if who is not None else None
+        process = getattr(record, "process", None)
+        node = process.node if process is not None else None
         if node is not None:
             self._nodes.add(node)
         if isinstance(record, trace.Installed):
             self._nodes.update(record.members)
         if node is not None and isinstance(record, trace.Installed | trace.Booted):
             # Any token that the node received earlier belonged to another ring.
-            self._token_came[node] = record.time
-        self._outages.take(record)
+            self._token_arrival[node] = record.time
+        self._outages.add_record(record)
         category = _CATEGORIES.get(kind, "other")
-        many = category in _MANY or kind in _MANY_KINDS
-        row = _Row(self._ordinal, record.time, kind, node, _cut(record), self._extra(record))
+        is_frequent = category in _FREQUENT or kind in _FREQUENT_KINDS
+        row = _Row(self._ordinal, record.time, kind, node, _truncated(record), self._extra(record))
         chars = ROW_CHARS + len(row.text) + len(str(row.extra))
-        (self._many if many else self._few).add(row, chars)
+        (self._frequent if is_frequent else self._rare).add(row, chars)
         self._ordinal += 1
 
     def tap(self, cluster: Cluster) -> None:
         """Start recording every datagram that arrives in `cluster` as well."""
-        for node, machine in cluster.nodes.items():
+        for node, host in cluster.nodes.items():
             self._nodes.add(node)
-            machine.intercept(partial(self._listen, cluster, node))
+            host.intercept(partial(self._listen, cluster, node))
 
     def _listen(self, cluster: Cluster, node: NodeId, arrive: Inlet) -> Inlet:
         def inlet(datagram: bytes, source: NodeId) -> None:
@@ -193,16 +193,16 @@ class Recorder:
     def _arrived(self, now: int, datagram: bytes, source: NodeId, target: NodeId) -> None:
         kind = kind_of(datagram)
         if kind is DatagramKind.TOKEN:
-            since = self._token_came.get(source, now)
-            self._token_came[target] = now
-            self._tokens.add(_Move(now, "TOKEN", source, target, since), MOVE_CHARS + 10)
+            since = self._token_arrival.get(source, now)
+            self._token_arrival[target] = now
+            self._tokens.add(_Arrival(now, "TOKEN", source, target, since), ARRIVAL_CHARS + 10)
         else:
             name = kind.name if kind is not None else "?"
-            self._datagrams.add(_Move(now, name, source, target, now), MOVE_CHARS)
+            self._datagrams.add(_Arrival(now, name, source, target, now), ARRIVAL_CHARS)
 
-    def document(self, outcome: Verdict) -> dict[str, Any]:
+    def document(self, outcome: RunSummary) -> dict[str, Any]:
         """Return the page's data in JSON-serialisable form, with times in virtual nanoseconds."""
-        rows = sorted([*self._few, *self._many])
+        rows = sorted([*self._rare, *self._frequent])
         kinds = sorted({row.kind for row in rows})
         lanes = {node: lane for lane, node in enumerate(sorted(self._nodes))}
         index = {row.ordinal: number for number, row in enumerate(rows)}
@@ -218,7 +218,7 @@ class Recorder:
             "kinds": [[kind, _CATEGORIES.get(kind, "other")] for kind in kinds],
             "records": [_packed(row, kinds, lanes, index) for row in rows],
             "bands": self._outages.bands(list(lanes)),
-            "spells": self._outages.spells(lanes),
+            "spells": self._outages.node_intervals(lanes),
             "tokens": [[m.time, lanes[m.source], lanes[m.target], m.since] for m in self._tokens],
             "datagram_kinds": names,
             "datagrams": [
@@ -230,19 +230,19 @@ class Recorder:
 
     def _notes(self) -> list[str]:
         """Return notes that describe what the page omits."""
-        left_out = {
-            "views, faults and starts": self._few.lost,
-            "sends and deliveries": self._many.lost,
+        omitted = {
+            "views, faults and starts": self._rare.lost,
+            "sends and deliveries": self._frequent.lost,
             "token moves": self._tokens.lost,
             "other datagrams": self._datagrams.lost,
         }
-        notes = [f"the first {n:,} {what} are not shown" for what, n in left_out.items() if n]
+        notes = [f"the first {n:,} {label} are not shown" for label, n in omitted.items() if n]
         if not self._tokens.seen:
             notes.append("token moves were not recorded")
         return notes
 
 
-def _cut(record: trace.Record) -> str:
+def _truncated(record: trace.Record) -> str:
     text = str(record)
     return text if len(text) <= TEXT_CHARS_MAX else text[: TEXT_CHARS_MAX - 1] + "…"
 
@@ -256,7 +256,7 @@ def _packed(
     return [row.time, kinds.index(row.kind), lane, row.text, *extra]
 
 
-def render(recorder: Recorder, outcome: Verdict) -> str:
+def render(recorder: Recorder, outcome: RunSummary) -> str:
     """Return the complete HTML page, with styles, scripts and data inlined."""
     folder = files("unisono.testing._simulator") / "page"
     styles = (files("unisono") / "_base" / "style.css", folder / "page.css")

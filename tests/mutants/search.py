@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from tests.fencing.core.runs import judge_run
 from tests.mutants.catalogue import MUTANTS
-from tests.mutants.mutant import LineGone, Mutant
+from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
 from unisono._engine.services.votequorum import Votequorum
 from unisono.testing._simulator.cluster import Cluster
@@ -20,13 +20,13 @@ from unisono.testing._simulator.run import Request, run_seed
 from unisono.testing._simulator.trace import Record
 
 SEEDS_MAX: Final = 2_000
-PATIENCE_SEEDS: Final = 100
+EXTRA_SEEDS: Final = 100
 """The number of further seeds searched for a violation after an exception or livelock."""
 CALLS_MAX: Final = 60_000
 """The call limit per run. It exceeds any correct run, and stops mutants that keep the ring busy."""
 INSTANT_CALLS_MAX: Final = 1_000
 """The call limit per instant, kept low because a spinning one-node ring is ten times as slow."""
-ACCIDENTS: Final = {"exception", "livelock"}
+CRASH_KINDS: Final = {"exception", "livelock"}
 """The kinds of failure that are not property violations."""
 
 
@@ -59,7 +59,7 @@ class _Bounded:
         cluster.scheduler.instant_calls_max = INSTANT_CALLS_MAX
 
 
-class Verdict(Protocol):
+class RunOutcome(Protocol):
     """The outcome of a run of either the ring simulator or the fencing simulator."""
 
     @property
@@ -71,7 +71,7 @@ class Verdict(Protocol):
         """The failure message."""
 
 
-def _run(mutant: Mutant, seed: int) -> Verdict:
+def _run(mutant: Mutant, seed: int) -> RunOutcome:
     """Run a seed with the stack and profile that suit the mutant, without applying the mutant."""
     if mutant.stack == "fencing":
         return judge_run(seed)
@@ -80,30 +80,30 @@ def _run(mutant: Mutant, seed: int) -> Verdict:
     return run_seed(Request(seed, stack=mutant.stack, profile=mutant.profile), _Bounded())
 
 
-def judge(mutant: Mutant, seed: int) -> Catch | None:
+def run_with_mutant(mutant: Mutant, seed: int) -> Catch | None:
     """Run one seed with the mutant applied. Return None if the mutant survives."""
-    with mutant.planted():
+    with mutant.applied():
         outcome = _run(mutant, seed)
     if "NameError" in outcome.text:
-        raise LineGone(f"{mutant.name}: the replacement uses an undefined name")
+        raise SnippetMismatch(f"{mutant.name}: the replacement uses an undefined name")
     return Catch(outcome.name, seed) if outcome.name else None
 
 
-def hunt(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
+def find_catch(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
     """Return the first catch among `seeds`, or None if the mutant survives them all."""
-    accident: Catch | None = None
+    crash: Catch | None = None
     for seed in seeds:
-        if accident is not None and seed > accident.seed + PATIENCE_SEEDS:
+        if crash is not None and seed > crash.seed + EXTRA_SEEDS:
             break
-        catch = judge(mutant, seed)
-        if catch is None or (accident is not None and catch.checker in ACCIDENTS):
+        catch = run_with_mutant(mutant, seed)
+        if catch is None or (crash is not None and catch.checker in CRASH_KINDS):
             continue
         if _run(mutant, seed).name:
             continue
-        if catch.checker not in ACCIDENTS:
+        if catch.checker not in CRASH_KINDS:
             return catch
-        accident = catch
-    return accident
+        crash = catch
+    return crash
 
 
 def report(task: tuple[str, int]) -> Report:
@@ -111,7 +111,7 @@ def report(task: tuple[str, int]) -> Report:
     name, last = task
     begin = time.monotonic()
     try:
-        catch = hunt(MUTANTS[name], range(1, last + 1))
-    except LineGone as gone:
-        return Report(name, None, 0.0, str(gone))
+        catch = find_catch(MUTANTS[name], range(1, last + 1))
+    except SnippetMismatch as error:
+        return Report(name, None, 0.0, str(error))
     return Report(name, catch, time.monotonic() - begin)
