@@ -53,7 +53,7 @@ class Tab:
     def _next(self) -> dict[str, Any]:
         while b"\0" not in self._buffer:
             chunk = os.read(self._read, 1 << 16)
-            assert chunk, "the browser has ended"
+            assert chunk, "the browser has exited"
             self._buffer += chunk
         first, _, self._buffer = self._buffer.partition(b"\0")
         return json.loads(first)
@@ -72,7 +72,7 @@ class Tab:
         """Wait until the element contains all of the given strings, and return its text."""
         end = time.monotonic() + SECONDS_MAX
         while not all(part in (found := self.text(selector)) for part in expected):
-            assert time.monotonic() < end, f"{selector} says {found!r}, not {expected}"
+            assert time.monotonic() < end, f"{selector} contains {found!r}, expected {expected}"
             time.sleep(POLL_INTERVAL_SECONDS)
         return found
 

@@ -19,7 +19,7 @@ POLL_INTERVAL_SECONDS = 0.003
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """The instance directory of a running single-node daemon."""
+    """Run a single-node daemon and yield its instance directory."""
     directory = tmp_path / "one"
     text = tmp_path / "one.conf"
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
@@ -55,7 +55,7 @@ def _await_start(directory: Path, daemon: "subprocess.Popen[bytes]", log: Path) 
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Path]:
-    """The instance directory of the first of two connected daemons that use ust.
+    """Run two connected daemons that use ust, and yield the first one's instance directory.
 
     A quorum device is configured, but corosync-qdevice is not running.
     """

@@ -68,7 +68,7 @@ class MetricsServer:
     def __init__(self, listen: str, instance: Path) -> None:
         arguments = command("--listen", listen, "--instance", instance)
         self.process = forked.start(*arguments, stderr=subprocess.PIPE, text=True)
-        self.where = self.line().partition("serving ")[2]
+        self.url = self.line().partition("serving ")[2]
         self.path = listen.removeprefix("unix:") if listen.startswith("unix:") else ""
 
     def line(self) -> str:
@@ -81,7 +81,7 @@ class MetricsServer:
             stream.settimeout(SECONDS_MAX)
             stream.connect(self.path)
             return stream
-        host, _, port = self.where.removeprefix("http://").partition("/")[0].rpartition(":")
+        host, _, port = self.url.removeprefix("http://").partition("/")[0].rpartition(":")
         return socket.create_connection((host.strip("[]"), int(port)), SECONDS_MAX)
 
     def get(self, **headers: str) -> tuple[http.client.HTTPResponse, str]:
@@ -141,11 +141,11 @@ def expected_samples(status: dict) -> Values:
 
 
 def await_pair(directory: Path) -> None:
-    end = time.monotonic() + SECONDS_MAX
+    deadline = time.monotonic() + SECONDS_MAX
     while True:
         status = query_status(directory)
         peers = status.get("daemon", {}).get("transport", {}).get("peers", [])
         if peers and peers[0]["links"][0]["latency_us"] and len(status["members"]) == 2:
             return
-        assert time.monotonic() < end
+        assert time.monotonic() < deadline
         time.sleep(0.05)

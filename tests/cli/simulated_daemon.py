@@ -42,15 +42,15 @@ class SimulatedDaemon:
     votes: dict[int, int] = field(default_factory=lambda: dict.fromkeys(NODES, 1))
     device: bool = False
     groups: tuple[tuple[bytes, int, int], ...] = ()
-    refusal: CsError | None = None
+    injected_error: CsError | None = None
     """If set, every connection attempt fails with this error."""
-    refused: dict[tuple[str, int], CsError] = field(default_factory=dict)
+    failing_requests: dict[tuple[str, int], CsError] = field(default_factory=dict)
     """Errors to return for specific requests, by service name and request ID."""
 
     def connect(self, endpoint: Endpoint) -> "Connection":
         """Stand in for opening a libqb connection."""
-        if self.refusal is not None:
-            raise ClusterError(self.refusal)
+        if self.injected_error is not None:
+            raise ClusterError(self.injected_error)
         return Connection(self, endpoint.name)
 
     @staticmethod
@@ -63,7 +63,7 @@ class Connection:
 
     def __init__(self, daemon: SimulatedDaemon, service: str) -> None:
         self._daemon = daemon
-        self._answer = getattr(self, f"_{service}")
+        self._dispatch = getattr(self, f"_{service}")
         self._service = service
         self._events: deque[bytes] = deque()
         self._iterated: list[str] = []
@@ -75,11 +75,11 @@ class Connection:
             raise ConnectionLost("the connection is closed")
         message = memoryview(request)
         ident = qb.message_id(message)
-        refusal = self._daemon.refused.get((self._service, ident))
-        if refusal is not None:
-            return qb.encode_status(0, refusal)
-        answer: bytes | None = self._answer(ident, message)
-        return qb.encode_status(0, CsError.OK) if answer is None else answer
+        injected_error = self._daemon.failing_requests.get((self._service, ident))
+        if injected_error is not None:
+            return qb.encode_status(0, injected_error)
+        response: bytes | None = self._dispatch(ident, message)
+        return qb.encode_status(0, CsError.OK) if response is None else response
 
     def read_event(self) -> bytes | None:
         return self._events.popleft() if self._events else None
@@ -89,7 +89,7 @@ class Connection:
         self.closed = True
 
     def fileno(self) -> int:
-        raise AssertionError("an event is awaited that does not come")
+        raise AssertionError("the tool is waiting for an event that will never arrive")
 
     def _cmap(self, ident: int, message: memoryview) -> bytes | None:
         keys = self._daemon.keys

@@ -38,13 +38,13 @@ def test_list_shows_owners_and_permissions(
 def test_list_shows_objects_of_other_users_only_with_admin(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    where = ["--json", "--instance", str(tmp_path / "root")]
-    assert run(["list", *where]) == 0
+    instance_options = ["--json", "--instance", str(tmp_path / "root")]
+    assert run(["list", *instance_options]) == 0
     assert json.loads(capsys.readouterr().out) == []
-    assert run(["list", "user/", "--admin", *where]) == 0
-    (found,) = json.loads(capsys.readouterr().out)
-    assert (found["name"], found["uid"], found["node"]) == ("user/1/sessions", 1, 1)
-    reported = cluster.call(lambda daemons: [each.operation for each in daemons.audit])
+    assert run(["list", "user/", "--admin", *instance_options]) == 0
+    (info,) = json.loads(capsys.readouterr().out)
+    assert (info["name"], info["uid"], info["node"]) == ("user/1/sessions", 1, 1)
+    reported = cluster.call(lambda daemons: [record.operation for record in daemons.audit])
     assert b"list as admin" in reported
 
 
@@ -66,18 +66,18 @@ def test_may_prints_decision_and_reason(
     status: int,
     reason: str,
 ) -> None:
-    where = ["--instance", str(tmp_path / "daemon")]
-    assert run(["may", user, operation, "user/1/sessions", *where]) == status
+    instance_options = ["--instance", str(tmp_path / "daemon")]
+    assert run(["may", user, operation, "user/1/sessions", *instance_options]) == status
     assert capsys.readouterr().out.startswith(reason)
 
 
 def test_may_reports_unknown_object_or_user(
     tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    where = ["--instance", str(tmp_path / "daemon")]
-    assert run(["may", "root", "lock", "news", *where]) == 1
+    instance_options = ["--instance", str(tmp_path / "daemon")]
+    assert run(["may", "root", "lock", "news", *instance_options]) == 1
     assert "no resource named 'news'" in capsys.readouterr().err
-    assert run(["may", "no-such-user", "read", "news", *where]) == 1
+    assert run(["may", "no-such-user", "read", "news", *instance_options]) == 1
     assert "unknown user 'no-such-user'" in capsys.readouterr().err
 
 
@@ -88,8 +88,8 @@ def test_audit_filters_records_from_log_file(
         root.channel("news").open()
     lines = [
         line
-        for what in cluster.call(lambda daemons: list(daemons.audit))
-        for line in AuditLog(1).write(what, 10**18)
+        for entry in cluster.call(lambda daemons: list(daemons.audit))
+        for line in AuditLog(1).write(entry, 10**18)
     ]
     file = tmp_path / "log"
     file.write_text("".join(f"Dec 24 [AUDIT ] {line}\nanother line\n" for line in lines))

@@ -80,18 +80,18 @@ def test_bb15_libqb_dump_prints_like_qb_blackbox(
     name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run([str(VECTORS / f"{name}.dump")]) == 0
-    shown = (VECTORS / f"{name}.txt").read_text().replace("\x1b", "?")
-    assert capsys.readouterr().out == shown
+    captured = (VECTORS / f"{name}.txt").read_text().replace("\x1b", "?")
+    assert capsys.readouterr().out == captured
 
 
 def test_bb15_corosync_dump_matches_qb_blackbox_except_for_its_format_bug(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert run([str(VECTORS / "corosync.dump")]) == 0
-    shown = capsys.readouterr().out.splitlines()
-    theirs = (VECTORS / "corosync.txt").read_text().splitlines()
-    assert len(shown) == len(theirs) > 300
-    different = [pair for pair in zip(shown, theirs, strict=True) if pair[0] != pair[1]]
+    captured = capsys.readouterr().out.splitlines()
+    reference = (VECTORS / "corosync.txt").read_text().splitlines()
+    assert len(captured) == len(reference) > 300
+    different = [pair for pair in zip(captured, reference, strict=True) if pair[0] != pair[1]]
     assert [tuple(line.partition("every ")[2] for line in pair) for pair in different] == [
         (
             "2250 ms (75% of Token Timeout)",
@@ -118,12 +118,13 @@ def test_bb15_corosync_lines_survive_parsing_and_formatting() -> None:
 
 def test_dump_prints_entries_and_origin(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run([str(write_dump(tmp_path, make_dump()))]) == 0
-    shown = capsys.readouterr()
-    assert shown.out.splitlines() == EXPECTED_LINES
+    captured = capsys.readouterr()
+    assert captured.out.splitlines() == EXPECTED_LINES
     assert (
-        "3 entries of process 4711 on node 3; terminated without a recorded signal\n" in shown.err
+        "3 entries of process 4711 on node 3; terminated without a recorded signal\n"
+        in captured.err
     )
-    assert "warning" not in shown.err
+    assert "warning" not in captured.err
 
 
 def test_bb8_dump_shows_fatal_signal_and_traceback(
@@ -131,14 +132,14 @@ def test_bb8_dump_shows_fatal_signal_and_traceback(
 ) -> None:
     path = write_dump(tmp_path, make_dump(words=TRACEBACK))
     assert run([str(path)]) == 0
-    shown = capsys.readouterr()
-    assert shown.out.splitlines() == [
+    captured = capsys.readouterr()
+    assert captured.out.splitlines() == [
         *EXPECTED_LINES[:2],
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0: Fatal Python error: Bus error",
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0: Stack (most recent call first):",
         "crit    Nov 21 15:23:31.703 fatal_signal(0):0:   File ?",
     ]
-    assert "5 entries of process 4711 on node 3; terminated by SIGBUS\n" in shown.err
+    assert "5 entries of process 4711 on node 3; terminated by SIGBUS\n" in captured.err
     assert run([str(path), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["signal"] == "SIGBUS"
 
@@ -147,14 +148,14 @@ def test_bb13_dump_identifies_other_boot_and_running_process(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run([str(write_dump(tmp_path, make_dump(bytes(16))))]) == 0
-    shown = capsys.readouterr()
-    assert shown.out.splitlines() == EXPECTED_LINES
-    assert "warning: this dump was written before the last boot" in shown.err
+    captured = capsys.readouterr()
+    assert captured.out.splitlines() == EXPECTED_LINES
+    assert "warning: this dump was written before the last boot" in captured.err
     data = make_dump(pid=os.getpid(), why=REQUESTED)
     assert run([str(write_dump(tmp_path, data))]) == 0
-    shown = capsys.readouterr()
-    assert shown.out.splitlines() == EXPECTED_LINES[:2]
-    assert f"process {os.getpid()} on node 3; written on request, still running" in shown.err
+    captured = capsys.readouterr()
+    assert captured.out.splitlines() == EXPECTED_LINES[:2]
+    assert f"process {os.getpid()} on node 3; written on request, still running" in captured.err
 
 
 def test_newest_dump_of_instance_is_the_default(
@@ -199,9 +200,9 @@ def test_missing_dump_exits_with_1(tmp_path: Path, capsys: pytest.CaptureFixture
         [str(fifo)],
     ):
         assert run(arguments) == 1
-        shown = capsys.readouterr()
-        assert shown.err.startswith("unisono blackbox: ")
-        assert not shown.out
+        captured = capsys.readouterr()
+        assert captured.err.startswith("unisono blackbox: ")
+        assert not captured.out
     with pytest.raises(UnisonoError):
         newest_dump(tmp_path)
 
@@ -214,16 +215,16 @@ def test_bb14_damaged_dump_prints_intact_entries_and_exits_with_2(
     damaged = tmp_path / "damaged"
     damaged.write_bytes(data)
     assert run([str(damaged)]) == 2
-    shown = capsys.readouterr()
+    captured = capsys.readouterr()
     expected = (VECTORS / "plain.txt").read_text().replace("\x1b", "?").splitlines()
-    assert shown.out.splitlines() == expected[:1] + expected[2:]
-    assert "damaged: no entry begins at byte" in shown.err
+    assert captured.out.splitlines() == expected[:1] + expected[2:]
+    assert "damaged: no entry begins at byte" in captured.err
     for garbage in (b"", b"nonsense", make_dump()[:100], b"\0" * 5_000):
         damaged.write_bytes(garbage)
         assert run([str(damaged)]) == 2
-        shown = capsys.readouterr()
-        assert not shown.out
-        assert len(shown.err.splitlines()) == 1
+        captured = capsys.readouterr()
+        assert not captured.out
+        assert len(captured.err.splitlines()) == 1
 
 
 def test_libqb_export_creates_private_file_with_same_entries(

@@ -27,7 +27,7 @@ VOLATILE_FIELDS = re.compile(r"^((?:Date|Ring ID): +).*", re.MULTILINE)
 PROCESSES = tuple(
     (name, node, pid) for name in (b"beta", b"my\\grp\x01") for node, pid in ((1, 270), (2, 35))
 )
-REFUSED = {
+FAILING_REQUESTS = {
     "cfgtool-R-parse-error": (("cfg", cfg.Request.RELOAD_CONFIG), CsError.INVALID_PARAM),
     "cmapctl-d-missing": (("cmap", cmap.Request.DELETE), CsError.NOT_EXIST),
     "cmapctl-s-badchar": (("cmap", cmap.Request.SET), CsError.NAME_TOO_LONG),
@@ -58,13 +58,13 @@ def daemon_for_capture(name: str) -> SimulatedDaemon:
     if words & {"down", "inquorate"}:
         daemon.members = (1,)
     if words & {"notrunning", "nonroot"}:
-        daemon.refusal = CsError.ACCESS if "nonroot" in words else CsError.LIBRARY
+        daemon.injected_error = CsError.ACCESS if "nonroot" in words else CsError.LIBRARY
     if "groups" in words:
         daemon.groups = PROCESSES
     if "v2" in words:
         daemon.votes[1] = 2
     daemon.device = "qdevice" in words
-    daemon.refused = dict([REFUSED[name]] if name in REFUSED else [])
+    daemon.failing_requests = dict([FAILING_REQUESTS[name]] if name in FAILING_REQUESTS else [])
     return daemon
 
 
@@ -149,7 +149,7 @@ def test_keygen_writes_no_key_if_random_source_is_short(run: Run, tmp_path: Path
 def test_rejected_request_prints_error_and_exits_with_1(
     line: str, service_name: str, request_id: int, printed: str, run: Run
 ) -> None:
-    daemon = SimulatedDaemon(KEYS, refused={(service_name, request_id): CsError.BUSY})
+    daemon = SimulatedDaemon(KEYS, failing_requests={(service_name, request_id): CsError.BUSY})
     output, errors, status = run(daemon, line.split())
     assert (output, status) == (printed, 1)
     assert errors
@@ -178,11 +178,11 @@ def test_cmapctl_load_continues_after_invalid_line(run: Run, tmp_path: Path) -> 
 def test_cmapctl_retries_while_daemon_is_starting(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    daemon = SimulatedDaemon(KEYS, refusal=CsError.TRY_AGAIN)
+    daemon = SimulatedDaemon(KEYS, injected_error=CsError.TRY_AGAIN)
 
     def start(seconds: float) -> None:
         assert seconds == service.PAUSE_SECONDS
-        daemon.refusal = None
+        daemon.injected_error = None
 
     monkeypatch.setattr("unisono._client.sync.retry.sleep", start)
     expected = ("totem.version (u32) = 2\n", "", 0)
@@ -287,7 +287,7 @@ def test_link_tools_replaces_only_its_own_symlinks(
     assert (tmp_path / "corosync-cfgtool").readlink() == Path("/usr/sbin/corosync-cfgtool")
     (tmp_path / "agents").mkdir()
     assert links.run([str(tmp_path / "agents"), "fence_xvm"]) == 0
-    assert [each.name for each in (tmp_path / "agents").iterdir()] == ["fence_xvm"]
+    assert [entry.name for entry in (tmp_path / "agents").iterdir()] == ["fence_xvm"]
     assert links.run([str(tmp_path), "fence_ipmi"]) == 1
     program = tmp_path / "corosync-quorumtool"
     result = subprocess.run([program, "-V"], check=True, capture_output=True, text=True)

@@ -89,9 +89,9 @@ def test_healthy_cluster_has_no_findings() -> None:
 
 @in_one_test(("device_state", "count"), [("absent", 1), ("silent", 1), ("votes", 0)])
 def test_unresponsive_quorum_device_suggests_restart(device_state: str, count: int) -> None:
-    found = list(examine({**HEALTHY, "quorum_device": device_state}))
-    assert len(found) == count
-    assert all("systemctl restart corosync-qdevice" in finding.remedy for finding in found)
+    findings = list(examine({**HEALTHY, "quorum_device": device_state}))
+    assert len(findings) == count
+    assert all("systemctl restart corosync-qdevice" in finding.remedy for finding in findings)
 
 
 def test_abstaining_device_is_reported_only_if_all_nodes_are_present() -> None:
@@ -111,16 +111,16 @@ def test_default_cluster_name_with_quorum_device_is_reported() -> None:
 
 
 @in_one_test(
-    ("ahead", "text"),
+    ("offset_ms", "text"),
     [(42_000, "42 s ahead"), (-7_200_000, "7,200 s behind"), (900, ""), (None, "")],
 )
-def test_clock_offset_over_one_second_is_reported(ahead: int | None, text: str) -> None:
+def test_clock_offset_over_one_second_is_reported(offset_ms: int | None, text: str) -> None:
     status = deepcopy(HEALTHY)
-    status["daemon"]["transport"]["peers"][1]["clock_ahead_ms"] = ahead
-    found = list(examine(status))
-    assert len(found) == bool(text)
-    assert all(f"node 3 is {text}" in finding.text for finding in found)
-    assert all("timedatectl" in finding.remedy for finding in found)
+    status["daemon"]["transport"]["peers"][1]["clock_ahead_ms"] = offset_ms
+    findings = list(examine(status))
+    assert len(findings) == bool(text)
+    assert all(f"node 3 is {text}" in finding.text for finding in findings)
+    assert all("timedatectl" in finding.remedy for finding in findings)
 
 
 def test_knet_peers_produce_no_false_findings() -> None:
@@ -128,7 +128,7 @@ def test_knet_peers_produce_no_false_findings() -> None:
     reported = Wires(3, crypto=CLEAR).machines[1].status(Nanos(0))
     assert isinstance(reported["peers"], list)
     status["daemon"]["transport"]["peers"] = [
-        {**each, "links": [LINK]} for each in reported["peers"]
+        {**peer_status, "links": [LINK]} for peer_status in reported["peers"]
     ]
     assert list(examine(status)) == []
 

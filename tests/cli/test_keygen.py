@@ -40,7 +40,7 @@ def test_keygen_writes_private_file_and_prints_fingerprint(
     printed = capsys.readouterr().out
     assert derive(key, "demo").fingerprint in printed
     assert key.hex() not in printed
-    assert sorted(each.name for each in tmp_path.iterdir()) == ["authkey", "corosync.conf"]
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["authkey", "corosync.conf"]
 
 
 def test_generated_keys_differ(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ SCRAPE = b"GET /metrics HTTP/1.1\r\n"
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[MetricsServer]:
-    """A metrics server whose daemon is not running."""
+    """Run a metrics server whose daemon is not running."""
     with run_server("127.0.0.1:0", tmp_path) as server:
         yield server
 
@@ -130,13 +130,13 @@ def test_up_metric_follows_daemon_restart(tmp_path: Path) -> None:
         assert "cannot query the daemon: " in lines[-2]
 
 
-def _await_up(server: MetricsServer, wanted: float) -> Values:
-    end = time.monotonic() + SECONDS_MAX
+def _await_up(server: MetricsServer, expected: float) -> Values:
+    deadline = time.monotonic() + SECONDS_MAX
     while True:
         values = server.scrape()
-        if values["unisono_up",] == wanted:
+        if values["unisono_up",] == expected:
             return values
-        assert time.monotonic() < end
+        assert time.monotonic() < deadline
         time.sleep(0.02)
 
 
@@ -196,7 +196,7 @@ def test_idle_connections_do_not_delay_scrapes(instance: Path) -> None:
             stream.sendall(b"GET /metrics HTTP/1.1\r\nX: ")
         start = time.monotonic()
         assert server.scrape()["unisono_up",] == 1
-        assert time.monotonic() - start < HTTP_REQUEST_SECONDS_MAX, "waited for a silent one"
+        assert time.monotonic() - start < HTTP_REQUEST_SECONDS_MAX, "blocked by an idle connection"
         assert streams[0].recv(1) == b""  # the oldest connection was evicted
 
 

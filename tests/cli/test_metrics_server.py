@@ -198,10 +198,10 @@ async def test_server_resumes_accepting_after_emfile(
             resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         second.send(GET)
         second.setblocking(False)
-        answer = b""
+        response = b""
         while chunk := await asyncio.get_running_loop().sock_recv(second, 4096):
-            answer += chunk
-        assert answer.endswith(b"page")
+            response += chunk
+        assert response.endswith(b"page")
         second.close()
         writer.write(GET)
         assert (await reader.read()).endswith(b"page")
@@ -256,9 +256,9 @@ async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.M
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
         cache = StatusCache(tmp_path, tasks, reported.append)
-        answers = [await cache.get() for _ in range(3)]
-    assert answers == [measure_down()] * 3
-    assert answers[0] is not answers[1]
+        results = [await cache.get() for _ in range(3)]
+    assert results == [measure_down()] * 3
+    assert results[0] is not results[1]
     assert len(reported) == 1
 
 

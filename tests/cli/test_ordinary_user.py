@@ -37,7 +37,7 @@ with unisono.blocking.connect(sys.argv[1]) as node, node.group("chat") as group:
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """The instance directory of a daemon that runs as an unprivileged user."""
+    """Run a daemon as an unprivileged user and yield its instance directory."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         if os.geteuid() == 0:

@@ -16,13 +16,13 @@ from unisono._client import request
 
 @pytest.fixture
 def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
-    """A fake daemon socket, with the client's timeouts shortened."""
+    """Listen on the daemon's socket without responding, and shorten the client's timeouts."""
     # With a frozen clock, the progress message always comes before the timeout.
     monkeypatch.setattr(request, "time", SimpleNamespace(monotonic=lambda: 0.0))
     monkeypatch.setattr(request, "_RETRY_SECONDS", 0.001)
     monkeypatch.setattr(request, "_PATIENCE_SECONDS", 0.001)
     monkeypatch.setattr(request, "_GRACE_SECONDS", 0.002)
-    monkeypatch.setattr(reload, "SECONDS_MAX", 0.002)
+    monkeypatch.setattr(reload, "TIMEOUT_SECONDS", 0.002)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "unisono.sock"))
         listener.listen()
@@ -33,7 +33,7 @@ def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket
 def test_hung_daemon_is_reported_with_remedy(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REFUSED
+    assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REJECTED
     waiting, error = capsys.readouterr().err.splitlines()
     assert waiting == f"unisono reload: waiting for the daemon (process {os.getpid()}) ..."
     assert "runs and does not answer" in error
@@ -48,7 +48,7 @@ def test_hung_peers_are_reported(
     with client, daemon:
         daemon.sendall(stream_protocol.encode_welcome(1, 1, RingId(NodeId(1), RingSeq(4))))
         monkeypatch.setattr(request, "connect_stream", lambda _endpoint: client)
-        assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REFUSED
+        assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REJECTED
     waiting, error = capsys.readouterr().err.splitlines()
     assert waiting == "unisono reload: waiting for the other nodes ..."
     assert "`unisono status`" in error

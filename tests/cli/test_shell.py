@@ -20,7 +20,7 @@ SECONDS_MAX = 40.0
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """The instance directory of a single-node daemon that runs in a thread."""
+    """Run a single-node daemon in a thread and yield its instance directory."""
     with daemon_in_thread(tmp_path):
         yield tmp_path
 
@@ -43,12 +43,12 @@ def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
             process.kill()
 
 
-def _expect(process: "subprocess.Popen[str]", wanted: str) -> str:
+def _expect(process: "subprocess.Popen[str]", expected: str) -> str:
     assert process.stdout is not None
     for line in process.stdout:
-        if wanted in line:
+        if expected in line:
             return line
-    raise AssertionError(f"never said {wanted!r}: {process.communicate()}")
+    raise AssertionError(f"output never contained {expected!r}: {process.communicate()}")
 
 
 def test_listen_prints_messages_in_order(instance: Path) -> None:

@@ -25,9 +25,9 @@ def _status(directory: Path, *options: str) -> "subprocess.CompletedProcess[str]
 
 
 def _await(condition: Callable[[], bool]) -> None:
-    end = time.monotonic() + SECONDS_MAX
+    deadline = time.monotonic() + SECONDS_MAX
     while not condition():
-        assert time.monotonic() < end
+        assert time.monotonic() < deadline
         time.sleep(0.05)
 
 

@@ -26,7 +26,7 @@ HOSTILE_NAME = "[bold]a[/bold]\x1b[2J\n\u202e"
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
-    """The instance directory of a single-node daemon that runs in a thread."""
+    """Run a single-node daemon in a thread and yield its instance directory."""
     with daemon_in_thread(tmp_path):
         yield tmp_path
 

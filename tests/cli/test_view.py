@@ -45,7 +45,7 @@ def run_view(instance: Path, *arguments: str) -> Iterator[str]:
 
 
 @in_one_test(
-    ("host", "is_ours"),
+    ("host", "is_allowed"),
     [
         ("localhost", True),
         ("LOCALHOST:8080", True),
@@ -61,8 +61,8 @@ def run_view(instance: Path, *arguments: str) -> Iterator[str]:
         ("example.org:localhost", False),
     ],
 )
-def test_only_loopback_hosts_are_accepted(host: str, is_ours: bool) -> None:
-    assert is_loopback(host) == is_ours
+def test_only_loopback_hosts_are_accepted(host: str, is_allowed: bool) -> None:
+    assert is_loopback(host) == is_allowed
 
 
 @pytest.mark.parametrize(

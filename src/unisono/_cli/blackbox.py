@@ -32,7 +32,7 @@ from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
 from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
 
-STATUS_DAMAGED: Final = 2
+EXIT_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
                   "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")  # fmt: skip
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
@@ -142,7 +142,7 @@ def read_file(path: Path) -> bytes:
         raise DumpError(f"cannot read {path}: {error.strerror}") from error
 
 
-def read(data: bytes) -> DecodedDump:
+def decode_any_dump(data: bytes) -> DecodedDump:
     """Decode a dump in either format. Raises WireError if it is unrecognised or unusable."""
     if is_dump(data):
         dump = decode_dump(data)
@@ -248,10 +248,10 @@ def _run(options: argparse.Namespace) -> int:
     )
     data = read_file(path)
     try:
-        decoded = read(data)
+        decoded = decode_any_dump(data)
     except WireError as error:
         _log(f"{path}: {error}")
-        return STATUS_DAMAGED
+        return EXIT_DAMAGED
     _log(_headline(path, decoded))
     for warning in decoded.warnings:
         _log(f"warning: {warning}")
@@ -261,7 +261,7 @@ def _run(options: argparse.Namespace) -> int:
         _print(path, decoded, as_json=options.json)
     for defect in decoded.defects:
         _log(f"damaged: {defect}")
-    return STATUS_DAMAGED if decoded.defects else 0
+    return EXIT_DAMAGED if decoded.defects else 0
 
 
 def run(arguments: Sequence[str]) -> int:

@@ -21,7 +21,7 @@ from unisono._runtime.cli_arguments import CommandParser, add_instance, report_e
 SECONDS_DEFAULT: Final = 30.0
 SECONDS_MIN: Final = 0.1
 KEY_BYTES: Final = 256
-EXIT_REFUSED: Final = 1
+EXIT_REJECTED: Final = 1
 Body = Mapping[str, Any]
 
 
@@ -59,7 +59,7 @@ def parser() -> CommandParser:
         "then remove the old one.",
         {
             0: "the command succeeded on all connected nodes",
-            EXIT_REFUSED: "the command was rejected, or a node did not respond",
+            EXIT_REJECTED: "the command was rejected, or a node did not respond",
         },
     )
     verbs = parser.add_subparsers(
@@ -101,16 +101,16 @@ def run(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     verb = Verb[options.verb.upper()]
     try:
-        answer = _send_command(options, verb)
+        response = _send_command(options, verb)
     except UnisonoError as error:
         return report_error("keyring", error, as_json=options.json)
     if options.json:
-        print(json.dumps(answer.body, indent=2))
-    elif answer.error is CsError.OK:
-        print("\n".join(_DESCRIBE[verb](answer.body)))
-    if answer.error is not CsError.OK:
-        print(f"unisono keyring: {_format_error(answer)}", file=sys.stderr)
-        return EXIT_REFUSED
+        print(json.dumps(response.body, indent=2))
+    elif response.error is CsError.OK:
+        print("\n".join(_DESCRIBE[verb](response.body)))
+    if response.error is not CsError.OK:
+        print(f"unisono keyring: {_format_error(response)}", file=sys.stderr)
+        return EXIT_REJECTED
     return 0
 
 
@@ -140,14 +140,14 @@ def _key_to_install(options: argparse.Namespace) -> bytes:
     return key
 
 
-def _format_error(answer: Said) -> str:
-    if answer.error is CsError.NOT_SUPPORTED and not answer.body:
+def _format_error(response: Said) -> str:
+    if response.error is CsError.NOT_SUPPORTED and not response.body:
         return (
             "this daemon does not use transport ust (totem.transport); with knet, write the new "
             "key file on all nodes, then run `unisono reload`"
         )
-    text = str(answer.body.get("text") or answer.error.name)
-    missing = answer.body.get("missing")
+    text = str(response.body.get("text") or response.error.name)
+    missing = response.body.get("missing")
     return f"{text}: {_format_nodes(missing)}" if missing else text
 
 

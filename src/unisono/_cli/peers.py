@@ -55,8 +55,8 @@ def describe_peers(transport: TransportStatus) -> Iterator[str]:
             name = ""
         if _uses_unknown_key(transport, peer):
             yield f"  {name:<10} session uses key {peer['key']}, which this node does not have"
-    if left_out := transport.get("left_out"):
-        nodes = " ".join(map(str, left_out))
+    if excluded := transport.get("left_out"):
+        nodes = " ".join(map(str, excluded))
         yield (
             f"  node {nodes} excluded from the ring: partial connectivity, see the log for details"
         )
@@ -92,7 +92,7 @@ def _describe_link(link: LinkStatus) -> str:
 
 def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:
     """Return True if a connected ust peer has a session with a key that this node does not have."""
-    ours = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
+    local_keys = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
     is_up = any(link["up"] for link in peer["links"])
     key = peer.get("key")
-    return bool(is_up and key and key not in ours)
+    return bool(is_up and key and key not in local_keys)

@@ -27,13 +27,13 @@ def counters(status: Status) -> dict[str, int]:
         "transport": transport,
         "dropped": transport.get("dropped", {}),
     }
-    found = {}
+    values = {}
     for prefix, section in sections.items():
         for name, value in section.items():
             if isinstance(value, int):
                 label = f"{prefix} {name.replace('_', ' ')}"
-                found[_LABELS.get(label, label)] = value
-    return found
+                values[_LABELS.get(label, label)] = value
+    return values
 
 
 def rates(before: Status, after: Status, seconds: float) -> dict[str, float]:

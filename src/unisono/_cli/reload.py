@@ -18,8 +18,8 @@ from unisono._client.discovery import find_instance
 from unisono._client.request import REQUEST, call
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
-SECONDS_MAX: Final = 60.0
-EXIT_REFUSED: Final = 1
+TIMEOUT_SECONDS: Final = 60.0
+EXIT_REJECTED: Final = 1
 Outcome = Mapping[str, Any]
 
 
@@ -49,7 +49,7 @@ def run(arguments: Sequence[str]) -> int:
         print("\n".join(describe(outcome)))
     if error is not CsError.OK:
         print(f"unisono reload: {outcome['text']}", file=sys.stderr)
-        return EXIT_REFUSED
+        return EXIT_REJECTED
     return 0
 
 
@@ -61,7 +61,7 @@ def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
         ClusterError: With code ACCESS or TIMEOUT.
     """
     query = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
-    for message in call(directory, query, seconds=SECONDS_MAX, tell=_log_waiting):
+    for message in call(directory, query, seconds=TIMEOUT_SECONDS, tell=_log_waiting):
         if isinstance(message, stream_protocol.Answer):
             error = cs_error(message.error)
             if error is CsError.ACCESS:

@@ -131,8 +131,10 @@ def usage_hints(daemons: Sequence[Daemon]) -> Iterator[str]:
 
 def _is_on_default_path() -> bool:
     """Return True if this installation is on the default PATH without activating its virtualenv."""
-    found = shutil.which("unisono", path="/usr/local/bin:/usr/bin:/bin")
-    return found is not None and Path(found).resolve().parent == Path(sys.prefix, "bin").resolve()
+    program = shutil.which("unisono", path="/usr/local/bin:/usr/bin:/bin")
+    return (
+        program is not None and Path(program).resolve().parent == Path(sys.prefix, "bin").resolve()
+    )
 
 
 def _supervise(daemons: Sequence[Daemon], pause: Callable[[], object]) -> None:

@@ -83,7 +83,7 @@ def describe(status: Status) -> Iterator[str]:
     yield line("daemon", f"pid {daemon.get('pid')}, up {daemon.get('uptime_seconds', 0):.0f} s")
     yield line("state", daemon.get("state"))
     yield line("ring", daemon.get("ring"))
-    yield line("members", _members(status))
+    yield line("members", _format_members(status))
     shortage = status.get("quorum_shortage")
     yield line(
         "quorum", "yes" if status.get("quorate") else f"NO: {shortage}" if shortage else "NO"
@@ -111,10 +111,10 @@ def describe(status: Status) -> Iterator[str]:
 def _describe_groups_and_rates(status: Status) -> Iterator[str]:
     yield "groups"
     for name, members in status.get("groups", {}).items():
-        shown = _join_or_none(f"{member['node']}:{member['pid']}" for member in members)
-        yield f"  {printable(name):<24} {len(members):>3}  {shown}"
-    if left_out := status.get("groups_left_out"):
-        yield f"  and {left_out} more; run `unisono cpgtool` to list all"
+        member_list = _join_or_none(f"{member['node']}:{member['pid']}" for member in members)
+        yield f"  {printable(name):<24} {len(members):>3}  {member_list}"
+    if omitted := status.get("groups_left_out"):
+        yield f"  and {omitted} more; run `unisono cpgtool` to list all"
     if not status.get("groups"):
         yield "  none"
     if "rates" in status:
@@ -122,7 +122,7 @@ def _describe_groups_and_rates(status: Status) -> Iterator[str]:
         yield from (f"  {name:<24} {rate:>12,.1f}" for name, rate in status["rates"].items())
 
 
-def _members(status: Status) -> str:
+def _format_members(status: Status) -> str:
     """Format the member list so that a single node ID cannot be mistaken for a count."""
     members = status.get("members", ())
     if len(members) < 2:

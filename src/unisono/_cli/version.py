@@ -12,7 +12,7 @@ def parser() -> CommandParser:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Print the version."""
+    """Print the version and return 0."""
     parser().parse_args(arguments)
     print(f"unisono {VERSION}")
     return 0

@@ -228,16 +228,16 @@ class ServiceUnavailableError(UnisonoError):
     """The connection to the CFG service failed."""
 
 
-def _connect(instance: str | None, *, named: bool = False) -> Service:
+def _connect(instance: str | None, *, use_error_name: bool = False) -> Service:
     """Connect to the CFG service.
 
     Depending on the action, the original tool reports a failure by error name or by number. Set
-    `named` to get the name.
+    `use_error_name` to get the name.
     """
     try:
         return Service("cfg", instance)
     except ClusterError as error:
-        detail = error_name(error) if named else error_number(error)
+        detail = error_name(error) if use_error_name else error_number(error)
         text = f"Could not initialize corosync configuration API error {detail}"
         raise ServiceUnavailableError(text) from error
 
@@ -258,7 +258,7 @@ def _reopen(options: argparse.Namespace) -> int:
 
 def _send_command(options: argparse.Namespace, request: bytes, error_message: str) -> int:
     """Send a request and return the exit status: 0, or the cs_error_t value on failure."""
-    with _connect(options.instance, named=True) as service:
+    with _connect(options.instance, use_error_name=True) as service:
         try:
             service.order(request, VOTE_SECONDS_MAX)
         except ClusterError as error:

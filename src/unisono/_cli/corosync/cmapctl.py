@@ -161,9 +161,9 @@ def _read_binary(name: str) -> bytes:
 def _print(options: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> int:
     """Print key-value pairs and return their number."""
     if options.json:
-        found = {key: to_json(value) for key, value in pairs}
-        print_json(found)
-        return len(found)
+        matches = {key: to_json(value) for key, value in pairs}
+        print_json(matches)
+        return len(matches)
     count = 0
     for key, value in pairs:
         count += 1
@@ -172,18 +172,18 @@ def _print(options: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> i
 
 
 def _print_prefixes(options: argparse.Namespace, keys: KeyMap) -> int:
-    found = (pair for prefix in options.keys or [""] for pair in keys.items(prefix))
-    return 0 if _print(options, found) else 1
+    matches = (pair for prefix in options.keys or [""] for pair in keys.items(prefix))
+    return 0 if _print(options, matches) else 1
 
 
 def _get(options: argparse.Namespace, keys: KeyMap) -> int:
-    def found() -> Iterable[tuple[str, Value]]:
+    def matches() -> Iterable[tuple[str, Value]]:
         for key in options.keys:
             with naming(f"Can't get key {key}. Error "):
                 value = keys.get(key)
             yield key, value
 
-    _print(options, found())
+    _print(options, matches())
     return 0
 
 

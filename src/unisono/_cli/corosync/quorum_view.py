@@ -108,12 +108,12 @@ class QuorumServices:
         Its nodelist name takes the place of the first address.
         """
         with naming(f"Unable to get node address for nodeid {node}: "):
-            found = node_addresses(self.cfg, node)
-        known = None if addresses.numeric else node_name(self._keys, node)
-        shown = [known or addresses.show(found[0])] if found or known else []
+            node_ips = node_addresses(self.cfg, node)
+        nodelist_name = None if addresses.numeric else node_name(self._keys, node)
+        labels = [nodelist_name or addresses.show(node_ips[0])] if node_ips or nodelist_name else []
         if addresses.show_all:
-            shown += map(addresses.show, found[1:])
-        return ", ".join(shown)
+            labels += map(addresses.show, node_ips[1:])
+        return ", ".join(labels)
 
 
 class AddressFormat:

@@ -10,7 +10,7 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.wire.ipc.cmap import ValueType
-from unisono._cli.blackbox import describe, read, read_file
+from unisono._cli.blackbox import decode_any_dump, describe, read_file
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._cli.local_config import state_directory
 from unisono._client.discovery import find_instance
@@ -54,7 +54,7 @@ def run(arguments: Sequence[str]) -> int:
     status = _trigger_dump(options.instance)
     path = (find_instance(options.instance) or state_directory()) / "fdata"
     try:
-        decoded = read(read_file(path))
+        decoded = decode_any_dump(read_file(path))
     except UnisonoError as error:
         return fail(f"corosync-blackbox: {error}")
     lines = [describe(entry) for entry in decoded.entries]
@@ -62,6 +62,6 @@ def run(arguments: Sequence[str]) -> int:
         print_json({"file": str(path), "is_new": not status, "lines": lines})
     else:
         print(f"Dumping the contents of {path}", *lines, sep="\n")
-    for fault in decoded.defects:
-        status = fail(f"damaged: {fault}")
+    for defect in decoded.defects:
+        status = fail(f"damaged: {defect}")
     return status

@@ -107,8 +107,10 @@ class History:
             return None
         first, last = self._samples[0], self._samples[-1]
         measured = rates(first.status, last.status, last.monotonic - first.monotonic)
-        always = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
-        return always | {name: rate for name, rate in measured.items() if name not in NEVER_SHOWN}
+        fixed_rates = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
+        return fixed_rates | {
+            name: rate for name, rate in measured.items() if name not in NEVER_SHOWN
+        }
 
     # -- change detection --------------------------------------------------------------------------
 

@@ -1,10 +1,6 @@
 """The data that the live views display. None means that a value is unknown."""
 
 from dataclasses import dataclass
-from typing import Final
-
-MEMBER: Final = "member"
-MISSING: Final = "not a member"
 
 
 @dataclass(frozen=True, slots=True)

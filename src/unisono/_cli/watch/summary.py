@@ -20,7 +20,7 @@ def summarize_status(status: Status) -> Daemon:
     """Extract the displayed fields from a status response."""
     daemon = status.get("daemon", {})
     groups = status.get("groups", {})
-    shown = sorted(groups)[:WATCH_GROUPS_MAX]
+    listed_names = sorted(groups)[:WATCH_GROUPS_MAX]
     return Daemon(
         node_id=status.get("node_id", 0),
         cluster=daemon.get("cluster_name") or "",
@@ -33,7 +33,7 @@ def summarize_status(status: Status) -> Daemon:
         votes_needed=status["votes"]["quorum"] if "votes" in status else None,
         transport=daemon.get("transport", {}).get("kind", ""),
         nodes=tuple(_nodes(status)),
-        groups=tuple(_group(name, groups[name]) for name in shown),
+        groups=tuple(_group(name, groups[name]) for name in listed_names),
         groups_total=len(groups),
         warnings=tuple(_warnings(daemon)),
     )
@@ -47,9 +47,9 @@ def _quorum_reason(status: Status) -> str:
 
 
 def _group(name: str, processes: list[GroupMember]) -> Group:
-    first = processes[:WATCH_GROUPS_MAX]
+    listed = processes[:WATCH_GROUPS_MAX]
     return Group(
-        name, len(processes), tuple(f"{member['node']}:{member['pid']}" for member in first)
+        name, len(processes), tuple(f"{member['node']}:{member['pid']}" for member in listed)
     )
 
 
@@ -89,8 +89,8 @@ def _link(link: LinkStatus) -> Link:
 def _warnings(daemon: DaemonStatus) -> Iterator[str]:
     """Yield warnings about conditions that need attention even if the cluster is working."""
     transport = daemon.get("transport", {})
-    if left_out := transport.get("left_out"):
-        nodes = " ".join(map(str, left_out))
+    if excluded := transport.get("left_out"):
+        nodes = " ".join(map(str, excluded))
         yield f"node {nodes} excluded from the ring: partial connectivity"
     if daemon.get("ring_slowed"):
         yield "the cluster is throttled: a local client is not keeping up with incoming messages"

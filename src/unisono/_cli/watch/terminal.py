@@ -23,9 +23,9 @@ from unisono._cli.watch.snapshot import Daemon, Event, Node, Snapshot
 from unisono._linux.command import EXIT_INTERRUPTED
 from unisono._runtime.printable import printable
 
-GOOD: Final = "green"
-BAD: Final = "bold red"
-DIM: Final = "dim"
+STYLE_OK: Final = "green"
+STYLE_ERROR: Final = "bold red"
+STYLE_DIM: Final = "dim"
 UNKNOWN: Final = "unknown"
 GROUPS_SHOWN_MAX: Final = 8
 """Maximum number of groups to list, so that the events below them stay on screen."""
@@ -70,28 +70,28 @@ def _parts(snapshot: Snapshot) -> Iterator[RenderableType]:
     daemon = snapshot.daemon
     yield _headline(snapshot)
     if snapshot.error:
-        yield Text(printable(snapshot.error), BAD)
+        yield Text(printable(snapshot.error), STYLE_ERROR)
     if daemon is not None:
-        yield Text(_format_summary(daemon), DIM)
-        yield from (Text(printable(warning), BAD) for warning in daemon.warnings)
+        yield Text(_format_summary(daemon), STYLE_DIM)
+        yield from (Text(printable(warning), STYLE_ERROR) for warning in daemon.warnings)
     yield Text("\nnodes", "bold")
-    yield _nodes(daemon.nodes) if daemon else Text(f"  {UNKNOWN}", DIM)
+    yield _nodes(daemon.nodes) if daemon else Text(f"  {UNKNOWN}", STYLE_DIM)
     yield Text("\nper second", "bold")
-    yield _rates(snapshot.rates) if snapshot.rates is not None else Text(f"  {UNKNOWN}", DIM)
+    yield _rates(snapshot.rates) if snapshot.rates is not None else Text(f"  {UNKNOWN}", STYLE_DIM)
     yield Text("\ngroups", "bold")
-    yield _groups(daemon) if daemon else Text(f"  {UNKNOWN}", DIM)
+    yield _groups(daemon) if daemon else Text(f"  {UNKNOWN}", STYLE_DIM)
     yield Text("\nrecent events", "bold")
     yield _events(snapshot.events)
 
 
 def _headline(snapshot: Snapshot) -> Text:
     daemon = snapshot.daemon
-    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), DIM)
+    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), STYLE_DIM)
     if daemon is None:
-        return line.append("cluster state unknown", BAD)
+        return line.append("cluster state unknown", STYLE_ERROR)
     line.append(printable(daemon.cluster) or "(unnamed cluster)", "bold")
-    verdict, style = ("quorate", GOOD) if daemon.quorate else ("NO QUORUM", BAD)
-    line.append("  ").append(verdict, style)
+    quorum_text, style = ("quorate", STYLE_OK) if daemon.quorate else ("NO QUORUM", STYLE_ERROR)
+    line.append("  ").append(quorum_text, style)
     return line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
 
 
@@ -111,9 +111,9 @@ def _table(*styles: str) -> Table:
 
 
 def _nodes(nodes: tuple[Node, ...]) -> Table:
-    table = _table("", "", "", DIM)
+    table = _table("", "", "", STYLE_DIM)
     for node in nodes:
-        state = Text("member", GOOD) if node.is_member else Text("not a member", BAD)
+        state = Text("member", STYLE_OK) if node.is_member else Text("not a member", STYLE_ERROR)
         table.add_row(f"node {node.node_id}", state, _links(node), Text(" ".join(node.addresses)))
     return table
 
@@ -121,13 +121,13 @@ def _nodes(nodes: tuple[Node, ...]) -> Table:
 def _links(node: Node) -> Text:
     """Format one line per link, or the reason why there are no links."""
     if node.is_local:
-        return Text("local node", DIM)
+        return Text("local node", STYLE_DIM)
     if not node.links:
-        return Text(node.note or f"links {UNKNOWN}", DIM)
+        return Text(node.note or f"links {UNKNOWN}", STYLE_DIM)
     lines = []
     for link in node.links:
         latency = "" if link.latency_ms is None else f"{link.latency_ms:8.2f} ms"
-        style = "" if link.state == "up" else BAD
+        style = "" if link.state == "up" else STYLE_ERROR
         lines.append(Text(f"link {link.number} {link.state}{latency}", style))
     return Text("\n").join(lines)
 
@@ -146,21 +146,21 @@ def _rates(rates: dict[str, float]) -> Table:
 
 def _groups(daemon: Daemon) -> RenderableType:
     if not daemon.groups:
-        return Text("  none", DIM)
-    table = _table("", DIM)
-    shown = daemon.groups[:GROUPS_SHOWN_MAX]
-    for group in shown:
+        return Text("  none", STYLE_DIM)
+    table = _table("", STYLE_DIM)
+    listed = daemon.groups[:GROUPS_SHOWN_MAX]
+    for group in listed:
         size = f"{group.size} process{'es' * (group.size != 1)}"
         table.add_row(Text(printable(group.name)), size)
-    if daemon.groups_total > len(shown):
-        table.add_row(f"and {daemon.groups_total - len(shown)} more", "")
+    if daemon.groups_total > len(listed):
+        table.add_row(f"and {daemon.groups_total - len(listed)} more", "")
     return table
 
 
 def _events(events: tuple[Event, ...]) -> RenderableType:
-    table = _table(DIM, "")
+    table = _table(STYLE_DIM, "")
     for event in events[:EVENTS_SHOWN_MAX]:
-        style = "" if event.is_good is None else GOOD if event.is_good else BAD
+        style = "" if event.is_good is None else STYLE_OK if event.is_good else STYLE_ERROR
         time_text = time.strftime("%H:%M:%S", time.localtime(event.time))
         table.add_row(time_text, Text(printable(event.text), style))
-    return table if events else Text(f"  {UNKNOWN}", DIM)
+    return table if events else Text(f"  {UNKNOWN}", STYLE_DIM)

@@ -14,7 +14,7 @@ from unisono._linux.listen_socket import UNIX, Listener
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance
 
 TOKEN_BYTES: Final = 16
-POLL_SECONDS: Final = 1.0
+POLL_INTERVAL_SECONDS: Final = 1.0
 
 
 def parser() -> CommandParser:
@@ -67,7 +67,7 @@ async def _serve(instance: Path | None, listener: Listener) -> None:
     token = secrets.token_urlsafe(TOKEN_BYTES)
 
     async def watch() -> None:
-        async for _ in poll(instance, history, POLL_SECONDS):
+        async for _ in poll(instance, history, POLL_INTERVAL_SECONDS):
             pass
 
     async with asyncio.TaskGroup() as tasks:
@@ -79,11 +79,11 @@ async def _serve(instance: Path | None, listener: Listener) -> None:
         watcher.cancel()
 
 
-def _format_address(where: str, token: str) -> str:
-    if where.startswith(UNIX):
-        path = where.removeprefix(UNIX)
+def _format_address(address: str, token: str) -> str:
+    if address.startswith(UNIX):
+        path = address.removeprefix(UNIX)
         return (
-            f"{where} serves /{token}/\nFrom another machine: ssh -L 8080:{path} THIS-MACHINE, "
+            f"{address} serves /{token}/\nFrom another machine: ssh -L 8080:{path} THIS-MACHINE, "
             f"then open http://localhost:8080/{token}/"
         )
-    return f"{where}/{token}/\nOpen this address in a browser. Press Ctrl-C to stop."
+    return f"{address}/{token}/\nOpen this address in a browser. Press Ctrl-C to stop."

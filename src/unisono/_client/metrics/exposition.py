@@ -18,7 +18,7 @@ _VERSIONS: Final = re.compile(r"version=([^;,]*)")
 _NUMBER: Final = re.compile(r"[0-9]{1,4}(\.[0-9]{1,4}){0,2}")
 
 
-class _Collected(Collector):
+class _StaticCollector(Collector):
     """A `prometheus_client` collector for metrics that have already been measured."""
 
     def __init__(self, measured: Sequence[Measured]) -> None:
@@ -41,4 +41,4 @@ def expose(measured: Sequence[Measured], accept: str = "") -> tuple[bytes, str]:
     # prometheus_client compares version parameters without checking that they are numeric.
     is_well_formed = all(_NUMBER.fullmatch(number.strip()) for number in _VERSIONS.findall(accept))
     encode, content_type = choose_encoder(accept if is_well_formed else "")
-    return encode(_Collected(measured)), content_type
+    return encode(_StaticCollector(measured)), content_type

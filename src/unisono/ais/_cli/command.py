@@ -12,7 +12,7 @@ from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_insta
 from unisono._runtime.printable import printable
 from unisono.ais import blocking
 from unisono.ais._cli.audit import LOG_FILE, read_audit
-from unisono.ais._cli.objects import OPERATIONS, list_objects, may
+from unisono.ais._cli.objects import OPERATIONS, check_access, list_objects
 
 EXIT_DENIED: Final = 3
 AUDIT_LINES: Final = 20
@@ -80,14 +80,14 @@ def run(arguments: Sequence[str]) -> int:
 
 def _list(options: argparse.Namespace) -> int:
     with blocking.connect(options.instance) as session:
-        found = list_objects(session, "".join(options.operands), as_admin=options.admin)
+        objects = list_objects(session, "".join(options.operands), as_admin=options.admin)
     if options.json:
-        print(json.dumps(found, indent=2))
+        print(json.dumps(objects, indent=2))
         return 0
-    if not found:
+    if not objects:
         print("No objects are visible to this user.")
         return 0
-    _print_table(found)
+    _print_table(objects)
     return 0
 
 
@@ -110,7 +110,7 @@ def _print_table(objects: Sequence[Mapping[str, Any]]) -> None:
 def _may(options: argparse.Namespace) -> int:
     user, operation, name = options.operands
     with blocking.connect(options.instance) as session:
-        verdicts = may(session, user, operation, name, as_admin=options.admin)
+        verdicts = check_access(session, user, operation, name, as_admin=options.admin)
     if options.json:
         print(json.dumps(verdicts, indent=2))
     else:

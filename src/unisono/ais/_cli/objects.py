@@ -49,14 +49,14 @@ def list_objects(
 def _objects(session: blocking.Session, kind: Kind, as_admin: bool) -> Iterator[ObjectInfo]:
     last = 0
     while True:
-        found: Objects = session.ask(ListObjects(kind, last, as_admin))
-        yield from found.objects
-        last = found.last
+        page: Objects = session.ask(ListObjects(kind, last, as_admin))
+        yield from page.objects
+        last = page.last
         if not last:
             return
 
 
-def may(
+def check_access(
     session: blocking.Session, user: str, operation: str, name: str, *, as_admin: bool = False
 ) -> list[dict[str, Any]]:
     """Return the access decision for each object called `name` that `operation` applies to.
