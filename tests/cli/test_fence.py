@@ -232,5 +232,5 @@ def test_attempts_to_connect_when_refused_then_are_seen(family: socket.AddressFa
         for port in (49_999, 50_000, 50_005, 50_010, 50_011):
             with socket.socket(family) as connection:
                 connection.connect_ex((here, port))
-        seen = attempts.seen()
+        seen = attempts.collect()
     assert seen == [(here, port) for port in (50_000, 50_005, 50_010)]

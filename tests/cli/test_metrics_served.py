@@ -228,5 +228,5 @@ def test_stale_socket_is_replaced_but_live_socket_is_not(
     with run_server(listen, tmp_path) as server:
         result = run_metrics("--listen", listen)
         assert result.returncode == 1
-        assert "another server listens there" in result.stderr
+        assert "another server is listening" in result.stderr
         assert server.scrape() == {("unisono_up",): 0.0}

@@ -1,4 +1,4 @@
-"""Commands end in a line or in silence, whatever the user, the disk or the reader does."""
+"""Tests for the argument types and exit handling of command-line programs."""
 
 import argparse
 import os
@@ -8,34 +8,40 @@ import sys
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._linux.command import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_PIPE_CLOSED, between, finish
+from unisono._linux.command import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_PIPE_CLOSED,
+    between,
+    run_command,
+)
 
 
 @in_one_test("text", ["", "x", "nan", "0", "17", "1.5"])
-def test_number_when_it_is_none_or_out_of_bounds_then_what_is_allowed_is_told(text: str) -> None:
-    with pytest.raises(argparse.ArgumentTypeError, match=f"found {text}; allowed: 1 to 16"):
+def test_invalid_number_reports_the_allowed_range(text: str) -> None:
+    with pytest.raises(argparse.ArgumentTypeError, match=f"from 1 to 16, got {text!r}"):
         between(1, 16, int)(text)
 
 
 @pytest.mark.parametrize("text", ["nan", "-1", "inf"])
-def test_number_when_not_finite_then_refused(text: str) -> None:
+def test_non_finite_and_negative_floats_are_rejected(text: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError):
         between(0, 3600, float)(text)
     assert between(0, 3600, float)("2.5") == 2.5
 
 
-def test_command_when_interrupted_then_ends_quietly(capsys: pytest.CaptureFixture[str]) -> None:
+def test_interrupt_exits_silently(capsys: pytest.CaptureFixture[str]) -> None:
     def run() -> int:
         raise KeyboardInterrupt
 
-    assert finish("unisono", run) == EXIT_INTERRUPTED
+    assert run_command("unisono", run) == EXIT_INTERRUPTED
     assert capsys.readouterr() == ("", "")
 
 
 def _print_to(output: int) -> subprocess.CompletedProcess[str]:
     script = (
-        "import sys; from unisono._linux.command import finish;"
-        "sys.exit(finish('unisono', lambda: print('é') or 0))"
+        "import sys; from unisono._linux.command import run_command;"
+        "sys.exit(run_command('unisono', lambda: print('é') or 0))"
     )
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}
     return subprocess.run(
@@ -44,25 +50,25 @@ def _print_to(output: int) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_command_when_its_output_cannot_be_written_then_says_so_in_one_line() -> None:
+def test_full_disk_is_reported_in_one_line() -> None:
     with open("/dev/full", "wb") as full:
-        answer = _print_to(full.fileno())
-    assert (answer.returncode, answer.stderr) == (
+        result = _print_to(full.fileno())
+    assert (result.returncode, result.stderr) == (
         EXIT_FAILED,
         "unisono: No space left on device\n",
     )
 
 
-def test_command_when_nobody_reads_its_output_then_ends_quietly() -> None:
+def test_closed_pipe_exits_silently() -> None:
     read_end, write_end = os.pipe()
     os.close(read_end)
     try:
-        answer = _print_to(write_end)
+        result = _print_to(write_end)
     finally:
         os.close(write_end)
-    assert (answer.returncode, answer.stderr) == (EXIT_PIPE_CLOSED, "")
+    assert (result.returncode, result.stderr) == (EXIT_PIPE_CLOSED, "")
 
 
-def test_command_when_the_terminal_lacks_a_letter_then_it_is_escaped() -> None:
-    answer = _print_to(subprocess.PIPE)
-    assert (answer.returncode, answer.stdout, answer.stderr) == (0, "\\xe9\n", "")
+def test_unencodable_characters_are_escaped() -> None:
+    result = _print_to(subprocess.PIPE)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "\\xe9\n", "")

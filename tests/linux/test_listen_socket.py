@@ -1,4 +1,4 @@
-"""Listening sockets: loopback or a path, and nobody's place is taken who still lives."""
+"""Tests for listening on loopback addresses and Unix socket paths."""
 
 import fcntl
 import os
@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
-from unisono._linux.listen_socket import BACKLOG, Listener, NotListening
+from unisono._linux.listen_socket import BACKLOG, Listener, ListenError
 
 Listen = Callable[[str], Listener]
 OPEN_AND_DIE = "import os, sys; from unisono._linux.listen_socket import Listener; "
@@ -23,7 +23,7 @@ OPEN_AND_DIE += "Listener(sys.argv[1]); os._exit(0)"
 
 @pytest.fixture
 def listen() -> Iterator[Listen]:
-    """Opens a listener that is closed after the test."""
+    """Provide a function that opens listeners, and close them after the test."""
     with ExitStack() as stack:
 
         def opened(address: str) -> Listener:
@@ -39,22 +39,22 @@ def _connect(path: Path) -> socket.socket:
 
 
 @pytest.mark.parametrize(
-    ("address", "where"),
+    ("address", "display_address"),
     [("127.0.0.1:0", "http://127.0.0.1:"), ("127.9.8.7:0", "http://127.9.8.7:"),
      ("[::1]:0", "http://[::1]:")],
 )  # fmt: skip
-def test_listener_when_on_loopback_then_it_tells_its_port(
-    listen: Listen, address: str, where: str
+def test_loopback_listener_reports_its_port(
+    listen: Listen, address: str, display_address: str
 ) -> None:
     listener = listen(address)
     port = listener.socket.getsockname()[1]
-    assert listener.where == f"{where}{port}"
+    assert listener.display_address == f"{display_address}{port}"
     with socket.create_connection((address.rpartition(":")[0].strip("[]"), port)):
         assert listener.socket.accept()[0].close() is None
 
 
 @in_one_test(
-    ("address", "words"),
+    ("address", "message"),
     [
         ("0.0.0.0:9166", "only loopback"),
         ("[::]:9166", "only loopback"),
@@ -71,18 +71,18 @@ def test_listener_when_on_loopback_then_it_tells_its_port(
         ("unix:", "path is missing"),
     ],
 )
-def test_address_when_not_loopback_then_refused_with_the_reason(address: str, words: str) -> None:
-    with pytest.raises(UsageError, match=words):
+def test_non_loopback_address_is_rejected(address: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
         Listener(address)
 
 
-def test_port_when_taken_then_refused(listen: Listen) -> None:
-    address = listen("127.0.0.1:0").where.removeprefix("http://")
-    with pytest.raises(NotListening, match="in use"):
+def test_port_in_use_is_rejected(listen: Listen) -> None:
+    address = listen("127.0.0.1:0").display_address.removeprefix("http://")
+    with pytest.raises(ListenError, match="in use"):
         Listener(address)
 
 
-def test_path_when_listened_on_then_group_may_connect_and_it_goes_away(
+def test_unix_socket_is_group_accessible_and_removed_on_close(
     listen: Listen, tmp_path: Path
 ) -> None:
     path = tmp_path / "socket"
@@ -95,7 +95,7 @@ def test_path_when_listened_on_then_group_may_connect_and_it_goes_away(
     assert os.listdir(tmp_path) == []
 
 
-def test_path_when_its_server_is_dead_then_replaced(listen: Listen, tmp_path: Path) -> None:
+def test_stale_socket_is_replaced(listen: Listen, tmp_path: Path) -> None:
     path = tmp_path / "socket"
     subprocess.run([sys.executable, "-c", OPEN_AND_DIE, f"unix:{path}"], check=True)
     with pytest.raises(ConnectionRefusedError), closing(socket.socket(socket.AF_UNIX)) as stream:
@@ -105,31 +105,27 @@ def test_path_when_its_server_is_dead_then_replaced(listen: Listen, tmp_path: Pa
     assert os.listdir(tmp_path) == ["socket"]
 
 
-def test_path_when_its_server_lives_then_refused_and_left_alone(
-    listen: Listen, tmp_path: Path
-) -> None:
+def test_socket_of_running_server_is_not_replaced(listen: Listen, tmp_path: Path) -> None:
     path = tmp_path / "socket"
     listen(f"unix:{path}")
-    with pytest.raises(NotListening, match="another server listens there"):
+    with pytest.raises(ListenError, match="another server is listening"):
         Listener(f"unix:{path}")
     _connect(path).close()
     assert os.listdir(tmp_path) == ["socket"]
 
 
-def test_path_when_its_server_lives_and_is_busy_then_refused(
-    listen: Listen, tmp_path: Path
-) -> None:
+def test_socket_with_full_backlog_is_not_replaced(listen: Listen, tmp_path: Path) -> None:
     path = tmp_path / "socket"
     listen(f"unix:{path}")
     with ExitStack() as stack:
         for _ in range(BACKLOG + 1):
             stack.enter_context(_connect(path))
-        with pytest.raises(NotListening, match="another server listens there"):
+        with pytest.raises(ListenError, match="another server is listening"):
             Listener(f"unix:{path}")
 
 
 @pytest.mark.parametrize("kind", ["file", "directory", "link"])
-def test_path_when_it_is_no_socket_then_refused_and_left_alone(tmp_path: Path, kind: str) -> None:
+def test_path_that_is_not_a_socket_is_left_untouched(tmp_path: Path, kind: str) -> None:
     path = tmp_path / "place"
     if kind == "file":
         path.write_text("mine")
@@ -138,32 +134,30 @@ def test_path_when_it_is_no_socket_then_refused_and_left_alone(tmp_path: Path, k
     else:
         path.symlink_to("elsewhere")
     before = path.lstat()
-    with pytest.raises(NotListening, match="not a socket"):
+    with pytest.raises(ListenError, match="not a socket"):
         Listener(f"unix:{path}")
     assert path.lstat() == before
 
 
-def test_path_when_another_one_starts_there_then_refused(tmp_path: Path) -> None:
+def test_concurrent_start_in_same_directory_is_rejected(tmp_path: Path) -> None:
     directory = os.open(tmp_path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
-        with pytest.raises(NotListening, match="another server starts"):
+        with pytest.raises(ListenError, match="another server is starting"):
             Listener(f"unix:{tmp_path}/socket")
     finally:
         os.close(directory)
 
 
-def test_path_when_it_cannot_be_made_then_refused_in_words(tmp_path: Path) -> None:
-    with pytest.raises(NotListening, match="No such file"):
+def test_unusable_path_reports_the_reason(tmp_path: Path) -> None:
+    with pytest.raises(ListenError, match="No such file"):
         Listener(f"unix:{tmp_path}/nowhere/socket")
-    with pytest.raises(NotListening, match="too long"):
+    with pytest.raises(ListenError, match="too long"):
         Listener(f"unix:{tmp_path}/{'x' * 100}")
     assert os.listdir(tmp_path) == []
 
 
-def test_path_when_taken_over_meanwhile_then_left_to_its_new_owner(
-    listen: Listen, tmp_path: Path
-) -> None:
+def test_close_keeps_socket_of_new_owner(listen: Listen, tmp_path: Path) -> None:
     path = tmp_path / "socket"
     first = listen(f"unix:{path}")
     path.unlink()

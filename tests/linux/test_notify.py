@@ -1,4 +1,4 @@
-"""Notices to a service manager that the test plays."""
+"""Tests for sd_notify messages, with the test acting as the service manager."""
 
 import os
 import socket
@@ -21,7 +21,7 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[so
     listener.close()
 
 
-def test_notices_when_there_is_a_manager_then_it_hears_them(
+def test_manager_receives_notifications(
     manager: tuple[socket.socket, str],
 ) -> None:
     listener, name = manager
@@ -29,11 +29,11 @@ def test_notices_when_there_is_a_manager_then_it_hears_them(
     notifier.ready("3 members\nREADY=0")
     notifier.alive()
     notifier.stopping()
-    heard = [listener.recv(4096).decode() for _ in range(3)]
-    assert heard == ["READY=1\nSTATUS=3 members READY=0", "WATCHDOG=1", "STOPPING=1"]
+    received = [listener.recv(4096).decode() for _ in range(3)]
+    assert received == ["READY=1\nSTATUS=3 members READY=0", "WATCHDOG=1", "STOPPING=1"]
 
 
-def test_environment_when_read_then_children_do_not_inherit_it() -> None:
+def test_variables_are_removed_from_the_environment() -> None:
     environ = {"NOTIFY_SOCKET": "/x", "WATCHDOG_USEC": "2000000", "WATCHDOG_PID": "1", "A": "b"}
     Notifier(environ)
     assert environ == {"A": "b"}
@@ -50,20 +50,20 @@ def test_environment_when_read_then_children_do_not_inherit_it() -> None:
         ({"WATCHDOG_USEC": "soon"}, None),
     ],
 )
-def test_watchdog_when_meant_for_this_process_then_known(
+def test_watchdog_applies_only_to_the_named_process(
     environ: dict[str, str], seconds: float | None
 ) -> None:
     assert Notifier(dict(environ)).watchdog_seconds == seconds
 
 
 @pytest.mark.parametrize("name", ["", "relative", "/nobody/listens", "@nobody/listens"])
-def test_notices_when_nobody_listens_then_nothing_happens(name: str) -> None:
+def test_missing_manager_is_ignored(name: str) -> None:
     notifier = Notifier({"NOTIFY_SOCKET": name})
     notifier.ready("")
     notifier.stopping()
 
 
-def test_notices_when_the_manager_is_full_then_they_do_not_wait(
+def test_full_socket_does_not_block_the_sender(
     manager: tuple[socket.socket, str],
 ) -> None:
     _, name = manager

@@ -1,4 +1,4 @@
-"""What the kernel says about whoever connects."""
+"""Tests for identifying the peer of a Unix socket."""
 
 import errno
 import os
@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from unisono._linux.peer import Peer, describe_peer, sees_all_users
+from unisono._linux.peer import Peer, describe_peer, maps_all_uids
 
 CLIENT = """
 import os, socket, sys
@@ -20,7 +20,7 @@ with socket.socket(socket.AF_UNIX) as stream:
 """
 
 
-def test_peer_when_this_process_then_told_as_it_is() -> None:
+def test_describes_the_current_process() -> None:
     one, other = socket.socketpair()
     with one, other:
         first, second = describe_peer(one), describe_peer(other)
@@ -28,11 +28,11 @@ def test_peer_when_this_process_then_told_as_it_is() -> None:
     assert (first.pid, first.uid, first.gid) == (os.getpid(), os.geteuid(), os.getegid())
     assert set(first.groups) == set(os.getgroups())
     assert first.process
-    assert not first.is_in_other_namespace
-    assert isinstance(sees_all_users(), bool)
+    assert not first.in_other_user_namespace
+    assert isinstance(maps_all_uids(), bool)
 
 
-def test_peer_when_descriptors_run_out_then_none_is_left_behind(
+def test_no_descriptor_leaks_on_emfile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def refuse(_value: int) -> int:
@@ -47,7 +47,7 @@ def test_peer_when_descriptors_run_out_then_none_is_left_behind(
 
 
 @pytest.mark.root
-def test_peer_when_another_user_with_groups_then_they_are_told() -> None:
+def test_reports_credentials_and_groups_of_another_user() -> None:
     many = " ".join(map(str, range(1000, 1300)))
     found = []
     with socket.socket(socket.AF_UNIX) as listener:

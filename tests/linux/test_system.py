@@ -1,4 +1,4 @@
-"""Kernel calls: the pid file, priority, memory, interfaces. (Sockets: tests/engine/net/sockets.)"""
+"""Tests for the pid file, scheduling priority, memory settings and interface lookup."""
 
 import fcntl
 import os
@@ -8,13 +8,13 @@ import sys
 import pytest
 
 from unisono._linux.interfaces import interface_of, local_addresses
-from unisono._linux.process import AlreadyRunning, PidFile, is_privilege_raised
+from unisono._linux.process import AlreadyRunning, PidFile, is_setuid
 
 SECONDS_MAX = 60
 
 
 def run(code: str) -> subprocess.CompletedProcess[str]:
-    """Code in a process of its own: what it changes must not stay."""
+    """Run code in a new process, so that its changes to the process state do not persist."""
     return subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=SECONDS_MAX
     )
@@ -43,7 +43,7 @@ def test_pid_file_holds_the_pid_and_is_removed(tmp_path):
     assert not path.exists()
 
 
-def test_pid_file_when_another_process_holds_it_names_that_process(tmp_path):
+def test_locked_pid_file_names_its_holder(tmp_path):
     path = tmp_path / "pid"
     with hold(path) as other:
         with pytest.raises(AlreadyRunning, match=f"pid {other.pid}"):
@@ -52,21 +52,21 @@ def test_pid_file_when_another_process_holds_it_names_that_process(tmp_path):
         other.communicate("\n")
 
 
-def test_pid_file_when_its_writer_died_is_taken_over(tmp_path):
+def test_stale_pid_file_is_taken_over(tmp_path):
     path = tmp_path / "pid"
-    path.write_text("1234567890123\n")  # longer than our own: nothing of it may stay
+    path.write_text("1234567890123\n")  # longer than our pid, to check truncation
     pid_file = PidFile(str(path))
     assert path.read_text() == f"{os.getpid()}\n"
     pid_file.remove()
 
 
-def test_pid_file_when_unlinked_between_open_and_lock_is_made_anew(tmp_path, monkeypatch):
+def test_pid_file_unlinked_before_locking_is_recreated(tmp_path, monkeypatch):
     path = tmp_path / "pid"
     lock = fcntl.lockf
 
     def late(descriptor, how):
         monkeypatch.setattr(fcntl, "lockf", lock)
-        path.unlink()  # the holder before us ended just now
+        path.unlink()  # the previous holder has just exited
         lock(descriptor, how)
 
     monkeypatch.setattr(fcntl, "lockf", late)
@@ -75,7 +75,7 @@ def test_pid_file_when_unlinked_between_open_and_lock_is_made_anew(tmp_path, mon
     pid_file.remove()
 
 
-def test_pid_file_when_it_is_a_symbolic_link_is_refused(tmp_path):
+def test_symlinked_pid_file_is_rejected(tmp_path):
     (tmp_path / "victim").write_text("precious")
     (tmp_path / "pid").symlink_to(tmp_path / "victim")
     with pytest.raises(OSError, match="symbolic links"):
@@ -83,20 +83,20 @@ def test_pid_file_when_it_is_a_symbolic_link_is_refused(tmp_path):
     assert (tmp_path / "victim").read_text() == "precious"
 
 
-def test_privilege_when_the_ids_are_equal_is_not_raised():
-    assert not is_privilege_raised()
+def test_ordinary_process_is_not_setuid():
+    assert not is_setuid()
 
 
 @pytest.mark.root
 @pytest.mark.parametrize("call", ["setresuid(65534, 0, 0)", "setresgid(65534, 0, 0)"])
-def test_privilege_when_real_and_effective_ids_differ_is_raised(call):
+def test_daemon_refuses_to_run_setuid_or_setgid(call):
     ran = run(f"import os; os.{call}; from unisono._engine.daemon.main import main; main(['-t'])")
     assert ran.returncode == 0
     assert ran.stderr == "unisonod: refusing to run set-uid or set-gid\n"
 
 
 @pytest.mark.root
-def test_priority_when_granted_is_nice_and_only_round_robin_when_asked_for():
+def test_default_priority_is_nice_and_not_real_time():
     ran = run(
         "import os; from unisono._linux.process import raise_priority as p\n"
         "print(repr(p(real_time=False)), os.getpriority(0, 0), os.sched_getscheduler(0))"
@@ -105,7 +105,7 @@ def test_priority_when_granted_is_nice_and_only_round_robin_when_asked_for():
 
 
 @pytest.mark.root
-def test_priority_when_refused_says_so_and_goes_on():
+def test_denied_priority_is_reported():
     ran = run(
         "import os; from unisono._linux.process import raise_priority as p\n"
         "os.setresuid(65534, 65534, 65534)\n"
@@ -116,7 +116,7 @@ def test_priority_when_refused_says_so_and_goes_on():
     assert second == "SCHED_RR: Operation not permitted"
 
 
-def test_descriptor_limit_when_raised_then_it_is_what_the_administrator_allows():
+def test_descriptor_limit_is_raised_to_hard_limit():
     code = (
         "import resource as r; from unisono._linux.process import raise_descriptor_limit;"
         "hard = r.getrlimit(r.RLIMIT_NOFILE)[1]; r.setrlimit(r.RLIMIT_NOFILE, (64, hard));"
@@ -125,7 +125,7 @@ def test_descriptor_limit_when_raised_then_it_is_what_the_administrator_allows()
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_lock_memory_when_the_limit_is_finite_refuses_and_leaves_allocation_working():
+def test_memory_is_not_locked_under_a_finite_limit():
     ran = run(
         "import os, resource\n"
         "resource.setrlimit(resource.RLIMIT_MEMLOCK, (65536, 65536))\n"
@@ -137,8 +137,8 @@ def test_lock_memory_when_the_limit_is_finite_refuses_and_leaves_allocation_work
     assert ran.stdout == "RLIMIT_MEMLOCK is 65536 bytes\n"
 
 
-def test_freed_memory_when_kept_is_not_faulted_in_again():
-    """A buffer of 4 MiB that comes and goes: with glibc's own thresholds each is new memory."""
+def test_freed_memory_is_not_faulted_in_again():
+    """With glibc's default thresholds, each 4 MiB buffer would need new pages."""
     code = (
         "import resource\n"
         "faults = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_minflt\n"
@@ -155,7 +155,7 @@ def test_freed_memory_when_kept_is_not_faulted_in_again():
     assert int(faults) < 1000
 
 
-def test_local_addresses_hold_loopback_with_prefix_and_index():
+def test_local_addresses_include_loopback():
     entries = [entry for entry in local_addresses() if entry.address == "127.0.0.1"]
     assert [(e.prefix_length, e.interface, e.is_loopback) for e in entries] == [(8, "lo", True)]
     assert entries[0].interface_index > 0
@@ -165,6 +165,6 @@ def test_local_addresses_hold_loopback_with_prefix_and_index():
     ("address", "interface"),
     [("127.0.0.1", "lo"), ("127.55.3.2", "lo"), ("203.0.113.77", None), ("2001:db8::77", None)],
 )
-def test_interface_of_knows_what_is_local(address, interface):
+def test_interface_lookup_finds_only_local_addresses(address, interface):
     entry = interface_of(address)
     assert (entry.interface if entry else None) == interface

@@ -11,7 +11,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._linux.command import finish
+from unisono._linux.command import run_command
 from unisono._runtime.cli_arguments import EXIT_USAGE
 
 
@@ -136,8 +136,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status."""
     invoked_as = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
     if argv is None and invoked_as in TOOLS:
-        return finish(invoked_as, lambda: _load(f".corosync.{TOOLS[invoked_as]}")(sys.argv[1:]))
-    return finish("unisono", lambda: _run(sys.argv[1:] if argv is None else argv))
+        return run_command(
+            invoked_as, lambda: _load(f".corosync.{TOOLS[invoked_as]}")(sys.argv[1:])
+        )
+    return run_command("unisono", lambda: _run(sys.argv[1:] if argv is None else argv))
 
 
 if __name__ == "__main__":

@@ -100,7 +100,7 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
         stream.connect(endpoint.address)
         uid = peer_credentials(stream).uid
         if uid not in (0, os.geteuid(), *trusted):
-            raise endpoint.foreign_server(uid)
+            raise endpoint.untrusted_server_error(uid)
     except BlockingIOError as reason:
         stream.close()
         raise ClusterError(CsError.TRY_AGAIN) from reason
@@ -110,7 +110,7 @@ def connect_stream(endpoint: Endpoint, *trusted: int) -> socket.socket:
         raise ClusterError(CsError.ACCESS, text) from reason
     except OSError as reason:
         stream.close()
-        raise endpoint.no_daemon() from reason
+        raise endpoint.not_running_error() from reason
     except BaseException:
         stream.close()
         raise
@@ -129,4 +129,4 @@ def connect_ais(directory: Path | None) -> socket.socket:
     try:
         return connect_stream(endpoint, AIS_RUN_DIR.lstat().st_uid)
     except FileNotFoundError as reason:
-        raise endpoint.no_daemon() from reason
+        raise endpoint.not_running_error() from reason

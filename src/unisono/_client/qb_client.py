@@ -80,12 +80,12 @@ def connect(
     try:
         stream = endpoint.connect(timeout_seconds)
     except OSError as reason:
-        raise endpoint.no_daemon() from reason
+        raise endpoint.not_running_error() from reason
     try:
         reply, server = _shake_hands(stream, message_bytes_max, timeout_seconds)
         for uid in (server.uid, peer_credentials(stream).uid):
             if uid not in {0, os.geteuid(), *server_uids}:
-                raise endpoint.foreign_server(uid)
+                raise endpoint.untrusted_server_error(uid)
         if reply.error:
             raise _refusal(abs(reply.error))
         stream.setblocking(False)

@@ -1,7 +1,6 @@
-"""Linux: the only package that touches kernel calls and C libraries by number.
+"""Thin wrappers around Linux system calls and the C library.
 
-Interface:   socket options, fork and locks, allocator and memory locking, interface addresses,
-             credentials, semaphores.
-Invariants:  asking is separate from needing: what is refused comes back as a value.
-Must not:    decides, logs or waits for events.
+These modules contain no policy and do not log. Optional features, such as real-time priority or
+locked memory, report a refusal through their return value, so that the caller can carry on without
+them.
 """

@@ -1,8 +1,9 @@
-"""Becomes another program that the kernel kills when its parent ends, whatever ends the parent.
+"""Execute a program that the kernel kills when its parent exits, for whatever reason.
 
-Interface:   `python -I -S bound_process.py PARENT SOURCE TARGET PROGRAM [ARGUMENT ...]`; descriptor
-             SOURCE becomes TARGET. prctl(2), PR_SET_PDEATHSIG, which outlives execve(2).
-Invariants:  without imports of ours: it is a file for a bare interpreter, not a module.
+Usage: python -I -S bound_process.py PARENT_PID SOURCE_FD TARGET_FD PROGRAM [ARGUMENT ...]
+
+The script sets PR_SET_PDEATHSIG, which survives execve(2), and moves descriptor SOURCE_FD to
+TARGET_FD. It runs in an isolated interpreter, so it cannot import `unisono`.
 """
 
 import ctypes
@@ -12,23 +13,22 @@ import sys
 from typing import Final
 
 _PR_SET_PDEATHSIG: Final = 1
-_NOT_STARTED: Final = 126
+_EXIT_NOT_STARTED: Final = 126
 
 
 def main() -> None:
-    """Never returns."""
     parent, source, target = map(int, sys.argv[1:4])
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:  # it ended before the kernel knew
-        sys.exit(_NOT_STARTED)
+    if os.getppid() != parent:  # the parent exited before prctl took effect
+        sys.exit(_EXIT_NOT_STARTED)
     if source != target:
         os.dup2(source, target)
         os.close(source)
     program = sys.argv[4:]
     try:
         os.execvp(program[0], program)
-    except OSError as reason:
-        sys.exit(f"{program[0]}: {reason.strerror}")
+    except OSError as error:
+        sys.exit(f"{program[0]}: {error.strerror}")
 
 
 if __name__ == "__main__":

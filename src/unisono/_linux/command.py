@@ -1,7 +1,7 @@
-"""Commands: numbers as arguments, and one exit status for everything that ends a command.
+"""Argument parsing and exit handling shared by the command-line programs.
 
-Invariants:  wrong use, Ctrl-C, a full disk and a closed pipe end in a line or in silence, never in
-             a traceback.
+Bad arguments, Ctrl-C, a full disk and a closed pipe produce at most a one-line message, never a
+traceback.
 """
 
 import argparse
@@ -14,48 +14,49 @@ from typing import Final, TypeVar
 EXIT_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE_CLOSED: Final = 141
-"""What a shell reports for SIGPIPE: nobody reads any more, which is no error of ours."""
+"""The exit status that a shell reports for a process killed by SIGPIPE."""
 Number = TypeVar("Number", int, float)
 
 
-def between(low: Number, high: Number, kind: type[Number]) -> Callable[[str], Number]:
-    """An argument's type: a number from `low` to `high`."""
+def between(low: Number, high: Number, number_type: type[Number]) -> Callable[[str], Number]:
+    """Return an argparse `type` that accepts numbers from `low` to `high`, inclusive."""
 
     def read(text: str) -> Number:
         try:
-            value = kind(text)
+            value = number_type(text)
             if low <= value <= high:
                 return value
         except ValueError:
             pass
-        raise argparse.ArgumentTypeError(f"found {text}; allowed: {low} to {high}")
+        raise argparse.ArgumentTypeError(f"expected a number from {low} to {high}, got {text!r}")
 
     return read
 
 
-def finish(name: str, run: Callable[[], int]) -> int:
-    """Run the command `name`; its exit status, whatever ends it."""
-    if isinstance(sys.stdout, io.TextIOWrapper):  # what others sent may be more than it can show
+def run_command(name: str, run: Callable[[], int]) -> int:
+    """Call `run` and return its exit status, converting interrupts and I/O errors to a status."""
+    # Remote text may contain characters that the terminal's encoding lacks.
+    if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         status = run()
-        if sys.stdout is not None:  # closed by whoever started us
+        if sys.stdout is not None:  # None if the program was started with stdout closed
             sys.stdout.flush()
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     except BrokenPipeError:
-        _drop_output()
+        _discard_output()
         return EXIT_PIPE_CLOSED
     except OSError as error:
-        where = f"{error.filename}: " if error.filename else ""
-        if not where:  # it was the output
-            _drop_output()
-        sys.stderr.write(f"{name}: {where}{error.strerror or error}\n")
+        prefix = f"{error.filename}: " if error.filename else ""
+        if not prefix:  # without a file name, the error came from stdout
+            _discard_output()
+        sys.stderr.write(f"{name}: {prefix}{error.strerror or error}\n")
         return EXIT_FAILED
     return status
 
 
-def _drop_output() -> None:
-    """Python would complain once more when it flushes at its end."""
+def _discard_output() -> None:
+    """Redirect stdout to /dev/null, so that the final flush at exit does not fail again."""
     if sys.stdout is not None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -1,7 +1,4 @@
-"""Random bytes from the kernel: getrandom(2).
-
-Interface:   `random_bytes`; `source` is another one where machines are simulated.
-"""
+"""Cryptographically secure random bytes. The simulator substitutes its own `source`."""
 
 import os
 from collections.abc import Callable
@@ -14,5 +11,5 @@ source: Final[ContextVar[Callable[[int], bytes]]] = ContextVar(
 
 
 def random_bytes(count: int) -> bytes:
-    """So many."""
+    """Return `count` random bytes from the current source."""
     return source.get()(count)

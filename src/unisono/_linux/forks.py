@@ -1,8 +1,8 @@
-"""Connections across fork(): a child gets copies of its parent's descriptors, and gives them up.
+"""Close inherited connections in the child process after a fork.
 
-Invariants:  the child says nothing to the daemon: to it, the parent goes on as before. Whoever uses
-             such a connection in the child is told to connect again. One that fails to be given up
-             does not keep the others.
+The child closes its copies of the descriptors without sending anything, so the parent's connections
+are unaffected. Using such a connection in the child raises an error. If closing one connection
+fails, the others are still closed.
 """
 
 import os
@@ -12,24 +12,24 @@ from weakref import WeakSet
 
 
 class Connection(Protocol):
-    """A connection that was opened before the fork."""
+    """A connection that a forked child must not use."""
 
     def disown(self) -> None:
-        """Close this process's descriptors, and nothing else; locks may be held for ever."""
+        """Close this process's descriptors without I/O or locking, as locks may be held forever."""
 
 
 _connections: Final[WeakSet[Connection]] = WeakSet()
 
 
 def watch(connection: Connection) -> None:
-    """From now on a forked child disowns the connection."""
+    """Register `connection` to be disowned in any child that is forked later."""
     _connections.add(connection)
 
 
 def _disown_all() -> None:
-    with ExitStack() as disowning:
+    with ExitStack() as stack:
         for connection in list(_connections):
-            disowning.callback(connection.disown)
+            stack.callback(connection.disown)
         _connections.clear()
 
 

@@ -1,7 +1,7 @@
-"""Shared words that the kernel changes for us: atomic 32-bit operations that cannot raise SIGBUS.
+"""Atomic 32-bit operations on shared memory that cannot raise SIGBUS.
 
-Interface:   futex(2), FUTEX_WAKE_OP and FUTEX_CMP_REQUEUE, on a mapping that we never touch.
-Invariants:  a page that its owner truncated gives False; the process gets no signal.
+The operations use FUTEX_WAKE_OP and FUTEX_CMP_REQUEUE (see futex(2)), so only the kernel touches
+the mapping. If the peer truncates the file, the system call fails instead of killing this process.
 """
 
 import ctypes
@@ -11,9 +11,9 @@ from itertools import starmap
 from typing import Final
 
 _NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "ppc64le": 221, "loongarch64": 98}
-"""__NR_futex of the 64-bit little-endian machines."""
+"""The futex system call number on each supported architecture."""
 _HAS_FUTEX: Final = os.uname().machine in _NUMBERS
-# Arguments that never change are C objects already: that halves the cost of the call.
+# Converting the constant arguments to ctypes objects in advance halves the cost of a call.
 _FUTEX: Final = ctypes.c_long(_NUMBERS.get(os.uname().machine, 0))
 _CMP_REQUEUE: Final = ctypes.c_long(4)
 _WAKE_OP: Final = ctypes.c_long(5)
@@ -25,7 +25,7 @@ ADD_MAX: Final = 2_047
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _syscall = ctypes.PyDLL(None).syscall
-"""PyDLL: these calls never block, so giving up the interpreter lock would only cost."""
+"""These calls never block, so PyDLL avoids the cost of releasing the GIL."""
 _syscall.restype = ctypes.c_long
 _syscall.argtypes = [ctypes.c_long] * 7
 _mmap = _libc.mmap
@@ -45,17 +45,21 @@ _MAP_FAILED: Final = ctypes.c_void_p(-1).value
 
 
 class SharedWords:
-    """The 32-bit words of a file, mapped shared; reached through the kernel alone.
+    """A shared file mapping whose 32-bit words are accessed only through futex(2).
 
-    Each method returns False (never a signal) when the word is not there any more.
+    The methods return False if the word no longer exists because the file was truncated.
     """
 
     __slots__ = ("_bytes", "_words", "address")
 
     def __init__(self, fd: int, length: int) -> None:
-        """Map the first `length` bytes of `fd`; OSError when the kernel or the machine cannot."""
+        """Map the first `length` bytes of `fd`. Raise OSError if that fails or is unsupported."""
         if not _HAS_FUTEX:
-            raise OSError(38, f"no futex number known for {os.uname().machine}")
+            raise OSError(
+                38,
+                f"unsupported architecture {os.uname().machine}: the futex system call number "
+                "is unknown",
+            )
         protection = mmap.PROT_READ | mmap.PROT_WRITE
         address = _mmap(None, length, protection, mmap.MAP_SHARED, fd, 0)
         if address is None or address == _MAP_FAILED:
@@ -72,9 +76,10 @@ class SharedWords:
         return bool(_syscall(_FUTEX, word, _WAKE_OP, wake, _NONE, word, operation) >= 0)
 
     def add_once(self, offset: int, amount: int, results: list[int]) -> None:
-        """`add`, waking a waiter for each 1; appends the result, which is negative if it failed.
+        """Add `amount`, wake that many waiters, and append the result (negative on failure).
 
-        Both in one call, so that an exception from a signal handler cannot come between.
+        The system call and the append happen in one C call, so an exception from a signal handler
+        cannot separate them.
         """
         word = self._word(offset)
         operation = _OP_ADD | (amount & 0xFFF) << 12
@@ -87,19 +92,19 @@ class SharedWords:
         return bool(_syscall(_FUTEX, word, _WAKE_OP, _NONE, _NONE, word, _OP_SET) >= 0)
 
     def equals(self, offset: int, value: int) -> bool:
-        """Whether a word, read in one piece, holds `value` (wakes and moves nobody)."""
+        """Atomically test whether a word equals `value`, without waking any waiter."""
         word = self._word(offset)
         return bool(_syscall(_FUTEX, word, _CMP_REQUEUE, _NONE, _NONE, word, value) >= 0)
 
     def _word(self, offset: int) -> ctypes.c_long:
-        """The address of a word, made once."""
+        """Return the address of a word as a cached ctypes object."""
         word = self._words.get(offset)
         if word is None:
             word = self._words[offset] = ctypes.c_long(self.address + offset)
         return word
 
     def close(self) -> None:
-        """Unmap; the object must not be used afterwards. Twice is harmless."""
+        """Unmap the file. This is idempotent; no other method may be called afterwards."""
         if self.address:
             _munmap(self.address, self._bytes)
             self.address = 0

@@ -1,9 +1,7 @@
-"""Network interfaces of this host and their addresses, as the kernel tells them.
+"""Addresses and MTUs of the local network interfaces, from getifaddrs(3) and netdevice(7).
 
-Interface:   getifaddrs(3) through ctypes; glibc and musl have it; netdevice(7), SIOCGIFMTU.
-Corosync:    corosync exec/totemip.c, totemip_getifaddrs.
-Invariants:  an address of the loopback network (127.0.0.0/8) counts as local although only
-             127.0.0.1 is listed.
+All of 127.0.0.0/8 counts as local, although the kernel lists only 127.0.0.1. Corosync's equivalent
+is `totemip_getifaddrs` in exec/totemip.c.
 """
 
 import ctypes
@@ -13,19 +11,19 @@ import socket
 import struct
 from typing import Final, NamedTuple
 
-LISTED_MAX: Final = 65_536
-"""Entries read at most (ours); the kernel's list is finite, a damaged one would not be."""
+ENTRIES_MAX: Final = 65_536
+"""Maximum number of list entries to follow, as a guard against a corrupt list."""
 _FAMILY_LAYOUT_BYTES: Final = {socket.AF_INET: (4, 4), socket.AF_INET6: (8, 16)}
 _IFF_UP: Final = 1
 _IFF_LOOPBACK: Final = 8
 SIOCGIFMTU: Final = 0x8921
 _IFREQ_LAYOUT: Final = struct.Struct("=16si20x")
-"""struct ifreq of a 64-bit kernel: the name, then the MTU."""
+"""struct ifreq on 64-bit kernels: the interface name, followed by the MTU."""
 assert _IFREQ_LAYOUT.size == 40
 
 
 class LocalAddress(NamedTuple):
-    """One address of one interface: numeric text, prefix length, interface name and index."""
+    """An IP address of a local interface."""
 
     address: str
     prefix_length: int
@@ -35,7 +33,7 @@ class LocalAddress(NamedTuple):
 
 
 class _IfAddrs(ctypes.Structure):
-    """struct ifaddrs."""
+    """The C library's `struct ifaddrs`."""
 
 
 _IfAddrs._fields_ = [
@@ -50,7 +48,7 @@ _IfAddrs._fields_ = [
 
 
 def local_addresses() -> list[LocalAddress]:
-    """IPv4 and IPv6 addresses of every interface that is up; OSError when the kernel refuses."""
+    """Return the IPv4 and IPv6 addresses of all interfaces that are up, or raise OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
     first = ctypes.POINTER(_IfAddrs)()
     if libc.getifaddrs(ctypes.byref(first)) != 0:
@@ -62,8 +60,8 @@ def local_addresses() -> list[LocalAddress]:
 
 
 def _collect(entry: "ctypes._Pointer[_IfAddrs]") -> list[LocalAddress]:
-    found = []
-    for _ in range(LISTED_MAX):
+    addresses = []
+    for _ in range(ENTRIES_MAX):
         if not bool(entry):  # a null pointer ends the list
             break
         row = entry.contents
@@ -72,7 +70,7 @@ def _collect(entry: "ctypes._Pointer[_IfAddrs]") -> list[LocalAddress]:
         if packed is not None and row.flags & _IFF_UP:
             name = row.name.decode(errors="surrogateescape")
             prefix = sum(byte.bit_count() for byte in mask) if mask else len(packed) * 8
-            found.append(
+            addresses.append(
                 LocalAddress(
                     str(ipaddress.ip_address(packed)),
                     prefix,
@@ -82,11 +80,11 @@ def _collect(entry: "ctypes._Pointer[_IfAddrs]") -> list[LocalAddress]:
                 )
             )
         entry = row.next
-    return found
+    return addresses
 
 
 def _packed_address(pointer: int | None) -> bytes | None:
-    """Address bytes of a struct sockaddr, None for another family."""
+    """Return the packed IP address in a `struct sockaddr`, or None for other families."""
     if not pointer:
         return None
     family = ctypes.c_ushort.from_address(pointer).value
@@ -105,7 +103,7 @@ def _index_of(name: str) -> int:
 
 
 def interface_of(address: str) -> LocalAddress | None:
-    """The entry that makes `address` (numeric, `%zone` allowed) local, or None."""
+    """Return the local entry that covers a numeric address (`%zone` is allowed), or None."""
     text, _, zone = address.partition("%")
     wanted = ipaddress.ip_address(text)
     entries = [entry for entry in local_addresses() if not zone or _is_zone(entry, zone)]
@@ -124,7 +122,7 @@ def _is_zone(entry: LocalAddress, zone: str) -> bool:
 
 
 def interface_mtu(sock: socket.socket, interface: str) -> int:
-    """MTU in bytes of an interface; OSError when there is none of that name. Any socket will do."""
+    """Return the MTU of an interface in bytes, using any socket. Raise OSError if it is unknown."""
     request = _IFREQ_LAYOUT.pack(interface.encode(errors="surrogateescape"), 0)
-    answer: tuple[bytes, int] = _IFREQ_LAYOUT.unpack(fcntl.ioctl(sock, SIOCGIFMTU, request))
-    return answer[1]
+    result: tuple[bytes, int] = _IFREQ_LAYOUT.unpack(fcntl.ioctl(sock, SIOCGIFMTU, request))
+    return result[1]

@@ -1,10 +1,8 @@
-"""The key file: for its owner's eyes only, written whole or not at all.
+"""Read and write key files, which only their owner may access.
 
-Interface:   open(2), fchmod(2), link(2), rename(2), fsync(2).
-Corosync:    corosync tools/corosync-keygen.c; exec/totemconfig.c, read_keyfile.
-Invariants:  a key that exists is never overwritten unless that is asked for; a reader of the file
-             finds the old key or the new one, never a part; a file that others may open is refused;
-             no message shows what is in it.
+Writes are atomic and never replace an existing key unless the caller asks for it. Reads reject a
+file that other users can open. Error messages never include key material. Compare corosync-keygen.c
+and `read_keyfile` in Corosync's exec/totemconfig.c.
 """
 
 import os
@@ -21,26 +19,26 @@ _OTHERS_READ: Final = stat.S_IRGRP | stat.S_IROTH
 
 
 class MissingKeyFile(ConfigError):
-    """There is no key file."""
+    """The key file does not exist."""
 
 
 def next_path(path: Path) -> Path:
-    """Where the key waits that will follow the one at `path`."""
+    """Return the path of the key that is staged to replace the one at `path`."""
     return path.with_name(f"{path.name}.next")
 
 
 def previous_path(path: Path) -> Path:
-    """Where the key stays for a while that was at `path` before."""
+    """Return the path where the previous key is kept during a rotation."""
     return path.with_name(f"{path.name}.previous")
 
 
 def retired_path(path: Path) -> Path:
-    """Where the fingerprints stand of keys that were removed."""
+    """Return the path of the file that lists the fingerprints of removed keys."""
     return path.with_name(f"{path.name}.retired")
 
 
 def remove_key_file(path: Path) -> None:
-    """See that there is no such file, also after a power failure. OSError."""
+    """Durably remove a key file if it exists. Raise OSError on failure."""
     try:
         path.unlink()
     except FileNotFoundError:
@@ -49,14 +47,21 @@ def remove_key_file(path: Path) -> None:
 
 
 def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
-    """Make `path` with mode 0400. FileExistsError unless `replace`; OSError as it comes."""
+    """Atomically write a key file with mode 0400.
+
+    Raises:
+        FileExistsError: If the file exists and `replace` is false.
+        OSError: If the file cannot be written.
+    """
     write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
 
 
 def read_key_file(path: Path, bytes_max: int) -> bytes:
-    """Up to `bytes_max` + 1 bytes of the key; ConfigError when others may open the file.
+    """Return the contents of a key file, up to `bytes_max` + 1 bytes.
 
-    MissingKeyFile, a ConfigError, when there is none.
+    Raises:
+        MissingKeyFile: If the file does not exist.
+        ConfigError: If the file is unreadable, not a regular file, or accessible to other users.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -73,30 +78,33 @@ def read_key_file(path: Path, bytes_max: int) -> bytes:
 
 
 def check_config_file(path: Path) -> None:
-    """ConfigError when others may read a configuration file that holds the key itself."""
+    """Raise ConfigError if other users can read a configuration file that contains a key."""
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError as error:
-        raise ConfigError(f"cannot look at {path}: {error.strerror}") from error
-    if found.st_mode & _OTHERS_READ:
+        raise ConfigError(f"cannot stat {path}: {error.strerror}") from error
+    if status.st_mode & _OTHERS_READ:
         raise ConfigError(
-            f"{path} holds totem.key and others can read it "
-            f"(mode {stat.S_IMODE(found.st_mode):04o}): run chmod 0600 {path}"
+            f"{path} contains totem.key and is readable by other users (mode "
+            f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
         )
 
 
-def _check(found: os.stat_result, path: Path) -> None:
-    if not stat.S_ISREG(found.st_mode):
+def _check(status: os.stat_result, path: Path) -> None:
+    if not stat.S_ISREG(status.st_mode):
         raise ConfigError(f"the key file {path} is not a regular file")
     others = _OTHERS
-    if found.st_uid == 0 != os.geteuid():  # root gives it to a group: so come Kubernetes' secrets
+    # Allow root to share the key with a group, which is how Kubernetes mounts secrets.
+    if status.st_uid == 0 != os.geteuid():
         others &= ~stat.S_IRGRP
-    if found.st_mode & others:
-        mode = stat.S_IMODE(found.st_mode)
+    if status.st_mode & others:
+        mode = stat.S_IMODE(status.st_mode)
         raise ConfigError(
-            f"the key file {path} is open to others (mode {mode:04o}): run chmod 0400 {path}"
+            f"the key file {path} is accessible to other users (mode {mode:04o}): run chmod 0400 "
+            f"{path}"
         )
-    if found.st_uid not in (0, os.geteuid()):
+    if status.st_uid not in (0, os.geteuid()):
         raise ConfigError(
-            f"the key file {path} belongs to uid {found.st_uid}: run chown root {path}"
+            f"the key file {path} is owned by uid {status.st_uid}, expected root or the current "
+            f"user: run chown root {path}"
         )

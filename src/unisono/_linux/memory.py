@@ -1,8 +1,7 @@
-"""Memory of the process: allocator thresholds, locked pages, no core files, objects that stay.
+"""Process memory settings: allocator thresholds, memory locking and core dumps.
 
-Interface:   mallopt(3), mlockall(2), prctl(2) through ctypes.
-Corosync:    corosync exec/main.c, corosync_mlockall.
-Invariants:  what is refused is answered with False or a reason, never raised.
+Failures are returned, not raised, because the daemon can run without these settings. Compare
+`corosync_mlockall` in Corosync's exec/main.c.
 """
 
 import ctypes
@@ -21,8 +20,9 @@ MALLOC_THRESHOLDS: Final = (
     (_M_TRIM_THRESHOLD, 32 * MIB),
     (_M_TOP_PAD, 1 * MIB),
 )
-"""Datagrams and blocks of 64 kB come and go all the time; with glibc's own thresholds their pages
-go back to the kernel and are faulted in anew, which costs more than the bytes do."""
+"""Options for mallopt(3). With glibc's defaults, every freed 64 kB buffer goes back to the kernel,
+and faulting its pages in again costs more than copying the data.
+"""
 
 _CAP_IPC_LOCK: Final = 14
 _PR_SET_DUMPABLE: Final = 4
@@ -32,22 +32,22 @@ _MCL_ONFAULT: Final = 4
 
 
 def keep_freed_memory() -> bool:
-    """Raise the allocator's thresholds; False where the C library has no mallopt (musl)."""
+    """Make malloc keep freed memory. Return False if the C library has no mallopt (musl)."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
     except AttributeError:
         return False
-    answers = [mallopt(option, value) for option, value in MALLOC_THRESHOLDS]
-    return all(answers)
+    results = [mallopt(option, value) for option, value in MALLOC_THRESHOLDS]
+    return all(results)
 
 
-def keep_forever(value: object) -> None:
-    """Python frees this object no more, not even at the end of the process."""
+def leak_reference(value: object) -> None:
+    """Leak a reference to `value`, so that it is not freed even at interpreter shutdown."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
 
 
-def _is_above_limits() -> bool:
-    """Whether the process has CAP_IPC_LOCK, to which RLIMIT_MEMLOCK does not apply."""
+def _has_ipc_lock() -> bool:
+    """Return True if the process has CAP_IPC_LOCK, which exempts it from RLIMIT_MEMLOCK."""
     try:
         status = Path("/proc/self/status").read_text()
         capabilities = int(status.partition("CapEff:")[2].split()[0], 16)
@@ -56,10 +56,10 @@ def _is_above_limits() -> bool:
     return bool(capabilities >> _CAP_IPC_LOCK & 1)
 
 
-def forbid_core_files() -> str:
-    """Keep secrets out of core files and out of reach of debuggers; empty when granted, or why not.
+def disable_core_dumps() -> str:
+    """Disable core dumps and ptrace, to protect keys. Return "" on success, or the error.
 
-    prctl(2), PR_SET_DUMPABLE; core(5).
+    See PR_SET_DUMPABLE in prctl(2), and core(5).
     """
     try:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -72,17 +72,17 @@ def forbid_core_files() -> str:
 
 
 def lock_memory() -> str:
-    """Keep touched pages out of swap; empty when granted, else the reason in words.
+    """Lock the process's memory to prevent swapping. Return "" on success, or the error.
 
-    Pages are locked as they are touched (MCL_ONFAULT): what is mapped and never used costs nothing.
-    A finite RLIMIT_MEMLOCK that binds us would make later allocations fail: then nothing is locked.
+    Pages are locked on first use (MCL_ONFAULT), so unused mappings cost nothing. If a finite
+    RLIMIT_MEMLOCK applies, nothing is locked, because later allocations would fail.
     """
     unlimited = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     try:
         resource.setrlimit(resource.RLIMIT_MEMLOCK, unlimited)
     except (OSError, ValueError):
         limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
-        if limit != resource.RLIM_INFINITY and not _is_above_limits():
+        if limit != resource.RLIM_INFINITY and not _has_ipc_lock():
             return f"RLIMIT_MEMLOCK is {limit} bytes"
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mlockall(_MCL_CURRENT | _MCL_FUTURE | _MCL_ONFAULT) != 0:

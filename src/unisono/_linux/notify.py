@@ -1,8 +1,6 @@
-"""Notices to the service manager: ready, stopping, alive.
+"""Status notifications for the service manager, using the protocol of sd_notify(3).
 
-Interface:   sd_notify(3)'s protocol: lines in one datagram to the socket named by NOTIFY_SOCKET.
-Corosync:    corosync exec/main.c, sd_notify; libsystemd, which this replaces.
-Invariants:  a manager that does not listen is none of our business: nothing raises, nothing waits.
+Sending never blocks or raises, even if no manager is listening.
 """
 
 import os
@@ -18,41 +16,41 @@ _US_PER_SECOND: Final = 1_000_000
 
 
 class Notifier:
-    """The line to the manager that started this process, if there is one."""
+    """A connection to the service manager that started this process, if there is one."""
 
     __slots__ = ("_address", "watchdog_seconds")
 
     def __init__(self, environ: MutableMapping[str, str]) -> None:
-        """Takes the variables out of `environ`: they are not meant for children of ours."""
+        """Read the manager's variables and remove them from `environ`, to hide them from children."""
         self._address = environ.pop(_SOCKET, "")
         pid = environ.pop(_WATCHDOG_PID, "")
         microseconds = environ.pop(_WATCHDOG_US, "")
         is_ours = pid in {"", str(os.getpid())}
         self.watchdog_seconds: float | None = None
-        """`alive` must be said at least that often, or the manager ends this process."""
+        """The manager kills the process unless `alive` is called within this interval."""
         if is_ours and microseconds.isdecimal() and int(microseconds):
             self.watchdog_seconds = int(microseconds) / _US_PER_SECOND
 
     def ready(self, status: str) -> None:
-        """Started up; `status` is a sentence for people."""
-        self._tell("READY=1", f"STATUS={status}")
+        """Report that start-up is complete, with a human-readable `status`."""
+        self._send("READY=1", f"STATUS={status}")
 
     def stopping(self) -> None:
-        """Beginning to end."""
-        self._tell("STOPPING=1")
+        """Report that shutdown has begun."""
+        self._send("STOPPING=1")
 
     def alive(self) -> None:
-        """The loop turns."""
-        self._tell("WATCHDOG=1")
+        """Reset the manager's watchdog timer."""
+        self._send("WATCHDOG=1")
 
     def status(self, text: str) -> None:
-        """One sentence for people."""
-        self._tell(f"STATUS={text}")
+        """Update the human-readable status line."""
+        self._send(f"STATUS={text}")
 
-    def _tell(self, *lines: str) -> None:
+    def _send(self, *lines: str) -> None:
         if self._address[:1] not in {"/", "@"}:
             return
-        # An abstract name begins with a zero byte, which an environment cannot hold.
+        # "@" stands for the leading NUL of an abstract address, which a variable cannot contain.
         address = "\0" + self._address[1:] if self._address[0] == "@" else self._address
         text = "\n".join(line.replace("\n", " ") for line in lines)
         with (

@@ -1,9 +1,8 @@
-"""Peer: all that the kernel says about the process at the other end of a Unix stream socket.
+"""Identify the process at the other end of a Unix stream socket.
 
-Interface:   `describe_peer`, when a connection is accepted; SO_PEERCRED, SO_PEERGROUPS,
-             SO_PEERPIDFD, SO_PEERSEC (unix(7)), user_namespaces(7).
-Invariants:  nothing that the peer says itself is used; what the kernel of this host does not tell
-             is zero or empty. `process` differs between a process and a later one with its number.
+All information comes from the kernel (SO_PEERCRED, SO_PEERGROUPS, SO_PEERPIDFD and SO_PEERSEC; see
+unix(7)), never from the peer. Fields that this kernel cannot provide are zero or empty.
+`Peer.process` distinguishes a process from a later one that reuses its pid.
 """
 
 import os
@@ -19,67 +18,67 @@ from unisono._linux.process_identity import start_ticks
 SO_PEERSEC: Final = 31
 SO_PEERGROUPS: Final = 59
 SO_PEERPIDFD: Final = 77
-"""Since Linux 6.5."""
+"""Available since Linux 6.5."""
 NOBODY: Final = 65_534
-"""What the kernel says for a user without a number in this user namespace (user_namespaces(7))."""
+"""The overflow uid, reported for users that have no mapping in our user namespace."""
 _GROUP: Final = Struct("=I")
 _LABEL_BYTES_MAX: Final = 255
 _ALL_USERS: Final = ["0", "0", "4294967295"]
 
 
 class Peer(NamedTuple):
-    """Whoever connected, as he was at that moment."""
+    """The identity of a peer at the time it connected."""
 
     pid: int
-    """0: in another pid namespace."""
+    """The process id, or 0 if the peer is in another pid namespace."""
     uid: int
-    """Effective."""
+    """The effective user id."""
     gid: int
     groups: tuple[int, ...] = ()
     has_more_groups: bool = False
     process: int = 0
     label: bytes = b""
-    is_in_other_namespace: bool = False
-    """Of users."""
+    in_other_user_namespace: bool = False
+    """Whether the peer is in another user namespace."""
 
 
 def describe_peer(stream: socket.socket) -> Peer:
-    """The process that connected. OSError when it is gone already."""
-    who = peer_credentials(stream)
+    """Return the identity of the connected process. Raise OSError if it is already gone."""
+    credentials = peer_credentials(stream)
     groups, has_more = _groups(stream)
     return Peer(
-        who.pid,
-        who.uid,
-        who.gid,
+        credentials.pid,
+        credentials.uid,
+        credentials.gid,
         groups,
         has_more,
-        _process(stream, who.pid),
+        _process(stream, credentials.pid),
         _label(stream),
-        _is_foreign(who.pid),
+        _in_other_user_namespace(credentials.pid),
     )
 
 
-def sees_all_users() -> bool:
-    """Whether every user has a number of its own here; else several look like one."""
+def maps_all_uids() -> bool:
+    """Return True if our user namespace maps every uid, so that all users can be told apart."""
     return _user_map("self") in ([], _ALL_USERS)
 
 
 def _groups(stream: socket.socket) -> tuple[tuple[int, ...], bool]:
     try:
         raw = stream.getsockopt(socket.SOL_SOCKET, SO_PEERGROUPS, AIS_GROUPS_MAX * _GROUP.size)
-    except OSError:  # ERANGE: they do not fit
+    except OSError:  # ERANGE: too many groups for the buffer
         return (), True
     return tuple(sorted(group for (group,) in iter_unpack(_GROUP.format, raw))), False
 
 
 def _process(stream: socket.socket, pid: int) -> int:
-    """The inode of its pidfd, which is never used again; else when it was started."""
+    """Return an id that survives pid reuse: the pidfd's inode, or else the process start time."""
     with suppress(OSError):
         descriptor = stream.getsockopt(socket.SOL_SOCKET, SO_PEERPIDFD)
         try:
-            found = os.fstat(descriptor)
-            if found.st_dev != _anonymous_device():  # before Linux 6.9 all have one inode
-                return found.st_ino
+            status = os.fstat(descriptor)
+            if status.st_dev != _anonymous_device():  # before Linux 6.9, all pidfds share one inode
+                return status.st_ino
         finally:
             os.close(descriptor)
     return start_ticks(pid) if pid else 0
@@ -100,13 +99,13 @@ def _label(stream: socket.socket) -> bytes:
         return b""
 
 
-def _is_foreign(pid: int) -> bool:
-    """For people: the process may be another one by now."""
+def _in_other_user_namespace(pid: int) -> bool:
+    """Return True if `pid` is in another user namespace. This is racy; use it for display only."""
     return not pid or _user_map(str(pid)) not in ([], _user_map("self"))
 
 
 def _user_map(process: str) -> list[str]:
-    """Empty when it is not told."""
+    """Return the fields of a process's uid_map, or an empty list if it cannot be read."""
     try:
         with open(f"/proc/{process}/uid_map", "rb") as file:
             return file.read().decode().split()

@@ -1,7 +1,6 @@
-"""UDP ports of this host, as the kernel lists them: looking takes no socket.
+"""Check whether a UDP port is available, by reading /proc instead of binding a socket.
 
-Interface:   /proc/net/udp and udp6 (proc(5)), net.ipv4.ip_unprivileged_port_start (ip(7)).
-Invariants:  what cannot be read counts as free: whoever binds hears the truth.
+If /proc cannot be read, the port is assumed to be available, and bind() reports any error later.
 """
 
 import socket
@@ -17,7 +16,7 @@ _WORD_BYTES: Final = 4
 
 
 def needs_privileges(port: int) -> bool:
-    """Whether binding to the port takes CAP_NET_BIND_SERVICE, which this process lacks."""
+    """Return True if binding `port` requires CAP_NET_BIND_SERVICE and this process lacks it."""
     try:
         start = int(_UNPRIVILEGED_START.read_text())
         status = dict(line.split(":", 1) for line in _STATUS.read_text().splitlines())
@@ -28,7 +27,7 @@ def needs_privileges(port: int) -> bool:
 
 
 def is_port_taken(address: str, port: int) -> bool:
-    """Whether a socket is bound to the numeric address, or to all addresses, with this port."""
+    """Return True if a UDP socket is bound to `port` on `address` or on the wildcard address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     packed = socket.inet_pton(family, address.partition("%")[0])
     try:
@@ -37,12 +36,16 @@ def is_port_taken(address: str, port: int) -> bool:
         return False
     taken = {tuple(row.split()[1].split(":")) for row in rows}
     hexadecimal = f"{port:04X}"
-    return any((_as_listed(one), hexadecimal) in taken for one in (packed, bytes(len(packed))))
+    return any(
+        (_format_address(candidate), hexadecimal) in taken
+        for candidate in (packed, bytes(len(packed)))
+    )
 
 
-def _as_listed(packed: bytes) -> str:
-    """Words of 32 bits, each as this machine's number."""
+def _format_address(packed: bytes) -> str:
+    """Format an address as /proc/net/udp does: as hexadecimal 32-bit words in host byte order."""
     words = range(0, len(packed), _WORD_BYTES)
     return "".join(
-        f"{int.from_bytes(packed[at : at + _WORD_BYTES], sys.byteorder):08X}" for at in words
+        f"{int.from_bytes(packed[offset : offset + _WORD_BYTES], sys.byteorder):08X}"
+        for offset in words
     )

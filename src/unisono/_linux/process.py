@@ -1,10 +1,9 @@
-"""The process itself: becoming a daemon, the pid file, privileges and priority.
+"""Daemonising, the pid file, privileges and scheduling priority.
 
-Interface:   fork(2), setsid(2), fcntl(2) locks, setpriority(2), sched_setscheduler(2), pidfds.
-Corosync:    corosync exec/main.c, corosync_tty_detach and corosync_flock.
-Invariants:  the pid file is written only through the descriptor that holds its lock; a stale file
-             never blocks, and another one's is never removed; the parent's exit status tells
-             whether the daemon came up, and a signal to the parent reaches the daemon.
+The pid file is written only through the descriptor that holds its lock. A stale file never prevents
+a start, and another daemon's file is never removed. When daemonising, the original process waits
+and exits with the daemon's start-up status, and forwards a request to stop. Compare
+`corosync_tty_detach` and `corosync_flock` in Corosync's exec/main.c.
 """
 
 import contextlib
@@ -25,68 +24,68 @@ from unisono._base.errors import UnisonoError
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640
-NICE_WANTED: Final = -15
+NICE_LEVEL: Final = -15
 _STANDARD_ERROR: Final = 2
 _LOCK_ATTEMPTS_MAX: Final = 10
 _LOCK_LAYOUT: Final = struct.Struct("hhqqi4x")
-"""struct flock of a 64-bit kernel: type, whence, start, length, pid."""
+"""struct flock on 64-bit kernels: type, whence, start, length and pid."""
 assert _LOCK_LAYOUT.size == 32
 _PIPE_TEXT_BYTES_MAX: Final = 4096
 
 
 class AlreadyRunning(UnisonoError):
-    """Another daemon holds the lock of the pid file."""
+    """Another daemon holds the lock on the pid file."""
 
 
-def is_privilege_raised() -> bool:
-    """Whether the program runs set-uid or set-gid: the environment cannot be trusted then."""
+def is_setuid() -> bool:
+    """Return True if the program runs set-uid or set-gid, and so cannot trust its environment."""
     return os.getuid() != os.geteuid() or os.getgid() != os.getegid()
 
 
 class NoNullDevice(UnisonoError):
-    """/dev/null cannot be opened: there is nowhere to leave the starter's streams for."""
+    """/dev/null cannot be opened, so the daemon cannot detach from its standard streams."""
 
 
 def open_standard_streams() -> None:
-    """Lead those to the null device that our starter has closed: no other file gets their numbers.
+    """Open /dev/null on any standard stream that is closed, so that no file takes its number.
 
-    Call before anything is opened.
+    Call this before opening any other file.
     """
     for descriptor in range(_STANDARD_ERROR + 1):
         try:
             os.fstat(descriptor)
-        except OSError:  # it is the lowest that is free
-            with contextlib.suppress(OSError):  # no null device; who needs it will say so
+        except OSError:  # open() returns the lowest free descriptor, which is this one
+            with contextlib.suppress(OSError):  # `daemonise` reports a missing /dev/null
                 os.open(os.devnull, os.O_RDWR)
     sys.stdout = sys.stdout or io.StringIO()
     sys.stderr = sys.stderr or io.StringIO()
 
 
-def hold_signals(numbers: Iterable[signal.Signals]) -> None:
-    """Let these signals wait: what is being made or removed now is not left half done."""
+def block_signals(numbers: Iterable[signal.Signals]) -> None:
+    """Block signals, so that a handler cannot interrupt set-up or clean-up halfway."""
     signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
 
 
-def release_signals(numbers: Iterable[signal.Signals]) -> None:
-    """Take these signals again, those that have waited first."""
+def unblock_signals(numbers: Iterable[signal.Signals]) -> None:
+    """Unblock signals. Any that are pending are delivered immediately."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, numbers)
 
 
 class ReadyPipe:
-    """The daemon's line to the process that started it; used once."""
+    """A one-shot pipe through which the daemon reports its start-up result to the parent."""
 
     __slots__ = ("_descriptor", "_null")
 
     def __init__(self, descriptor: int, null: int) -> None:
-        """`null` is the null device, open: later there may be none."""
+        """Take the pipe and an open /dev/null, which might be impossible to open later."""
         self._descriptor = descriptor
         self._null = null
 
-    def tell(self, status: int, text: str = "") -> None:
-        """Let the starter print `text` and end with `status`; detach from its streams."""
+    def report_status(self, status: int, text: str = "") -> None:
+        """Make the parent print `text` and exit with `status`, then detach from its streams."""
         if self._descriptor < 0:
             return
-        with contextlib.suppress(OSError):  # the starter may be gone
+        with contextlib.suppress(OSError):  # the parent may have exited
             os.write(
                 self._descriptor,
                 bytes([status]) + text.encode(errors="backslashreplace")[:_PIPE_TEXT_BYTES_MAX],
@@ -99,12 +98,16 @@ class ReadyPipe:
 
 
 def daemonise(directory: str) -> ReadyPipe:
-    """Fork twice, leave the session, work in `directory`; only the daemon returns.
+    """Fork twice, start a new session and change to `directory`. Only the daemon returns.
 
-    The starter waits until the daemon says how it went and exits with that status; a daemon that
-    dies before it has said so counts as status 1. Call before any event loop exists, and with
-    signals held: the starter takes them again, the daemon has to. NoNullDevice; OSError, also in
-    the process between the two, when a fork is refused: its exit status is then the starter's.
+    The original process waits for the daemon's report and exits with that status, or with 1 if the
+    daemon dies first. Call this before creating an event loop, with signals blocked. The original
+    process unblocks them itself; the daemon must do so later.
+
+    Raises:
+        NoNullDevice: If /dev/null cannot be opened.
+        OSError: If a fork fails. If the second one fails, the original process exits with the
+            status of the intermediate process.
     """
     sys.stdout.flush()
     sys.stderr.flush()
@@ -113,69 +116,77 @@ def daemonise(directory: str) -> ReadyPipe:
     except OSError as error:
         raise NoNullDevice(f"cannot open {os.devnull}: {error.strerror}") from error
     read_end, write_end = os.pipe()
-    ours, theirs = socket.socketpair()
-    if (between := os.fork()) != 0:
+    parent_end, child_end = socket.socketpair()
+    if (intermediate := os.fork()) != 0:
         os.close(write_end)
-        theirs.close()
-        _await_daemon(between, read_end, ours)
+        child_end.close()
+        _await_daemon(intermediate, read_end, parent_end)
     os.close(read_end)
-    ours.close()
+    parent_end.close()
     os.setsid()
     if (daemon := os.fork()) != 0:
-        # The number is the daemon's as long as we, its parent, live; the descriptor is for ever.
-        with contextlib.suppress(OSError):  # without it the starter cannot stop the daemon
-            socket.send_fds(theirs, [b"d"], [pidfd_open(daemon)])
-        os._exit(0)  # the session leader ends: the daemon can never get a terminal again
-    theirs.close()
+        # The pid cannot be reused while we, its parent, are alive. The pidfd stays valid after
+        # that.
+        with contextlib.suppress(OSError):  # The original process needs it only to stop the daemon.
+            socket.send_fds(child_end, [b"d"], [pidfd_open(daemon)])
+        os._exit(0)  # the daemon is not the session leader, so it can never acquire a terminal
+    child_end.close()
     os.chdir(directory)
     return ReadyPipe(write_end, null)
 
 
-def _await_daemon(between: int, read_end: int, line: socket.socket) -> NoReturn:
-    failure = os.waitstatus_to_exitcode(os.waitpid(between, 0)[1])
-    daemon = socket.recv_fds(line, 1, 1)[1]
-    answer, is_interrupted = _hear(read_end, daemon)
-    status = answer[0] if answer else abs(failure) or 1
-    text = answer[1:].decode(errors="replace")
-    if is_interrupted and not (answer and status):  # a daemon that we stop need not answer
+def _await_daemon(intermediate: int, read_end: int, channel: socket.socket) -> NoReturn:
+    failure = os.waitstatus_to_exitcode(os.waitpid(intermediate, 0)[1])
+    daemon = socket.recv_fds(channel, 1, 1)[1]
+    report, is_interrupted = _read_report(read_end, daemon)
+    status = report[0] if report else abs(failure) or 1
+    text = report[1:].decode(errors="replace")
+    if is_interrupted and not (report and status):  # an interrupted daemon may exit silently
         status, text = 1, "unisonod: interrupted while starting"
-    elif not answer and not failure:
-        text = "the daemon died at start"
+    elif not report and not failure:
+        text = "the daemon exited during start-up"
     if text:
         sys.stderr.write(f"{text}\n")
         sys.stderr.flush()
     os._exit(status)
 
 
-def _hear(read_end: int, daemon: list[int]) -> tuple[bytes, bool]:
-    """All that the daemon says, and whether somebody wanted to stop us: that is passed on to it."""
-    answer = bytearray()
+def _read_report(read_end: int, daemon: list[int]) -> tuple[bytes, bool]:
+    """Read the daemon's report, and return it with a flag that is True if we were interrupted.
+
+    An interrupt is forwarded to the daemon as SIGTERM.
+    """
+    report = bytearray()
     is_interrupted = False
-    while len(answer) <= 2 * _PIPE_TEXT_BYTES_MAX:
+    while len(report) <= 2 * _PIPE_TEXT_BYTES_MAX:
         try:
-            release_signals(signal.valid_signals())
+            unblock_signals(signal.valid_signals())
             chunk = os.read(read_end, _PIPE_TEXT_BYTES_MAX)
         except KeyboardInterrupt:
             is_interrupted = True
             with contextlib.suppress(ProcessLookupError):
-                for each in daemon:
-                    pidfd_send_signal(each, signal.SIGTERM)
+                for pidfd in daemon:
+                    pidfd_send_signal(pidfd, signal.SIGTERM)
             continue
         if not chunk:
             break
-        answer += chunk
-    return bytes(answer), is_interrupted
+        report += chunk
+    return bytes(report), is_interrupted
 
 
 class PidFile:
-    """A locked file that holds this process's id as long as it lives."""
+    """A pid file that stays locked for as long as this process lives."""
 
     __slots__ = ("_descriptor", "path")
 
     def __init__(self, path: str) -> None:
-        """Lock and write `path`; AlreadyRunning when another process holds it, OSError otherwise.
+        """Lock `path` and write our pid to it.
 
-        POSIX locks do not survive fork(2): create it in the daemon, not before.
+        POSIX locks are not inherited across fork(2), so create this after daemonising.
+
+        Raises:
+            AlreadyRunning: If another process holds the lock.
+            OSError: If the file cannot be opened or written.
         """
         self.path = path
         self._descriptor = _open_locked(path)
@@ -187,19 +198,19 @@ class PidFile:
             raise
 
     def remove(self) -> None:
-        """Unlink while the lock is still held, then let go; a file that took its place stays."""
+        """Unlink the file, unless it has been replaced, and then release the lock."""
         with contextlib.suppress(OSError):
             if _is_same_file(self._descriptor, self.path):
                 os.unlink(self.path)
         os.close(self._descriptor)
 
 
-def holder_of(path: str) -> int | None:
-    """The process that holds the pid file at `path`, None when nobody does; only looks."""
+def lock_holder(path: str) -> int | None:
+    """Return the pid of the process that has locked `path`, or None. This takes no lock."""
     try:
         with open(path, "rb") as file:
-            wanted = _LOCK_LAYOUT.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-            kind, _, _, _, pid = _LOCK_LAYOUT.unpack(fcntl.fcntl(file, fcntl.F_GETLK, wanted))
+            request = _LOCK_LAYOUT.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+            kind, _, _, _, pid = _LOCK_LAYOUT.unpack(fcntl.fcntl(file, fcntl.F_GETLK, request))
     except OSError:
         return None
     return None if kind == fcntl.F_UNLCK else int(pid)
@@ -215,13 +226,15 @@ def _open_locked(path: str) -> int:
         except BaseException:
             os.close(descriptor)
             raise
-        os.close(descriptor)  # its last holder unlinked it between our open and our lock
-    raise AlreadyRunning(f"{path} is being replaced all the time")
+        os.close(descriptor)  # the previous holder unlinked it between our open and our lock
+    raise AlreadyRunning(
+        f"cannot lock {path}: the file was replaced {_LOCK_ATTEMPTS_MAX} times in a row"
+    )
 
 
 def _lock(descriptor: int, path: str) -> None:
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-        raise OSError(errno.EINVAL, "it is no regular file")
+        raise OSError(errno.EINVAL, "not a regular file")
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except (BlockingIOError, PermissionError) as error:
@@ -239,24 +252,24 @@ def _is_same_file(descriptor: int, path: str) -> bool:
 
 
 def raise_descriptor_limit() -> None:
-    """Let this process open as many files as the administrator allows (RLIMIT_NOFILE, hard).
+    """Raise the soft RLIMIT_NOFILE to the hard limit.
 
-    The usual soft limit of 1024 is for programs that call select(2).
+    The usual soft limit of 1024 only protects programs that use select(2).
     """
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 def raise_priority(*, real_time: bool) -> str:
-    """Ask for nice -15, or for SCHED_RR when `real_time`; empty when granted, else the reason."""
+    """Request nice -15, or SCHED_RR if `real_time`. Return "" on success, or the error."""
     try:
         if real_time:
             highest = os.sched_get_priority_max(os.SCHED_RR)
-            # Threads and processes that we start are not the ring: theirs is the usual class.
+            # Only the ring needs real-time priority, not the threads and processes that we start.
             policy = os.SCHED_RR | os.SCHED_RESET_ON_FORK
             os.sched_setscheduler(0, policy, os.sched_param(highest))
-        elif os.getpriority(os.PRIO_PROCESS, 0) > NICE_WANTED:
-            os.setpriority(os.PRIO_PROCESS, 0, NICE_WANTED)
+        elif os.getpriority(os.PRIO_PROCESS, 0) > NICE_LEVEL:
+            os.setpriority(os.PRIO_PROCESS, 0, NICE_LEVEL)
     except OSError as error:
-        return f"{'SCHED_RR' if real_time else f'nice {NICE_WANTED}'}: {error.strerror}"
+        return f"{'SCHED_RR' if real_time else f'nice {NICE_LEVEL}'}: {error.strerror}"
     return ""

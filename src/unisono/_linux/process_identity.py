@@ -1,7 +1,6 @@
-"""Process identity: what tells it from every other one that had or will have its number.
+"""Boot id and start time, which together identify a process despite pid reuse.
 
-Interface:   /proc/sys/kernel/random/boot_id, /proc/PID/stat (proc(5)).
-Invariants:  what /proc does not tell is answered with zeros: a container may hide it.
+Containers may hide /proc. The functions then return zeros.
 """
 
 from pathlib import Path
@@ -10,29 +9,30 @@ from typing import Final
 BOOT_ID_BYTES: Final = 16
 _START_FIELD: Final = 22
 _FIELDS_BEFORE_STATE: Final = 2
-_ENDED: Final = ("Z", "X")
-"""States of a process that runs no more."""
+_EXITED_STATES: Final = ("Z", "X")
+"""The states in /proc/PID/stat of a process that has exited."""
 
 
 def boot_id() -> bytes:
-    """16 bytes that the kernel drew when this host was started."""
+    """Return the 16 random bytes that identify the current boot of this host."""
     try:
         text = Path("/proc/sys/kernel/random/boot_id").read_text()
-        found = bytes.fromhex(text.strip().replace("-", ""))
+        value = bytes.fromhex(text.strip().replace("-", ""))
     except (OSError, ValueError):
         return bytes(BOOT_ID_BYTES)
-    return found if len(found) == BOOT_ID_BYTES else bytes(BOOT_ID_BYTES)
+    return value if len(value) == BOOT_ID_BYTES else bytes(BOOT_ID_BYTES)
 
 
 def start_ticks(pid: int) -> int:
-    """When the process was started, in clock ticks since boot; 0 when it has ended.
+    """Return the start time of a process in clock ticks since boot, or 0 if it has exited.
 
-    A process that has ended and whose parent has not collected it (a zombie) counts as ended.
+    A zombie counts as having exited.
     """
     try:
-        # The second field is the program's name in brackets, and may hold blanks and brackets.
+        # The second field is the command name in parentheses. It may contain spaces and
+        # parentheses.
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        if fields[0] in _ENDED:
+        if fields[0] in _EXITED_STATES:
             return 0
         return int(fields[_START_FIELD - _FIELDS_BEFORE_STATE - 1])
     except (OSError, ValueError, IndexError):

@@ -1,8 +1,7 @@
-"""Sealed memory: shared memory without a name, whose size nobody can change.
+"""Anonymous shared memory that cannot be resized, based on memfd_create(2) and file seals.
 
-Interface:   memfd_create(2), fcntl(2) F_ADD_SEALS, fallocate(2), mmap(2).
-Corosync:    libqb lib/unix.c, qb_sys_mmap_file_open, whose files have names in /dev/shm.
-Invariants:  every page exists when `create` returns: a later write cannot meet SIGBUS.
+Unlike libqb's files in /dev/shm, the memory has no name that could collide. All pages are allocated
+up front, so a later write cannot raise SIGBUS.
 """
 
 import fcntl
@@ -24,12 +23,12 @@ SEALS: Final = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL
 
 
 class SealedMemory:
-    """A descriptor and its mapping."""
+    """A sealed memfd and its mapping."""
 
     __slots__ = ("_mapping", "descriptor", "view")
 
     def __init__(self, label: str, size: int) -> None:
-        """`label` is seen in /proc/PID/fd only. OSError when the memory is refused."""
+        """Allocate `size` bytes, or raise OSError. `label` appears only in /proc/PID/fd."""
         self.descriptor = memfd_create(label, MFD_CLOEXEC | MFD_ALLOW_SEALING)
         try:
             os.posix_fallocate(self.descriptor, 0, size)
@@ -41,7 +40,7 @@ class SealedMemory:
         self.view = memoryview(self._mapping)
 
     def close(self) -> None:
-        """Unmap and close; the memory lives on as long as others hold it."""
+        """Unmap and close the memory. It persists while other processes have it open."""
         self.view.release()
         self._mapping.close()
         os.close(self.descriptor)

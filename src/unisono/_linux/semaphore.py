@@ -1,8 +1,7 @@
-"""Process-shared semaphores of glibc at an address in shared memory.
+"""Process-shared POSIX semaphores, as used by libqb's lib/ringbuffer_helper.c.
 
-Interface:   sem_init, sem_post, sem_trywait, sem_timedwait, sem_getvalue (sem_overview(7)).
-Corosync:    libqb lib/ringbuffer_helper.c, the POSIX semaphore notifier.
-Invariants:  for memory whose owner we trust; a server uses linux.futex on its clients' pages.
+These functions access the memory directly, so use them only if its owner is trusted. A server uses
+`futex` on its clients' memory instead.
 """
 
 import ctypes
@@ -30,7 +29,7 @@ _libc.sem_getvalue.argtypes = [ctypes.c_void_p, ctypes.POINTER(ctypes.c_int)]
 
 
 def initial_semaphore() -> bytes:
-    """The bytes of a process-shared semaphore of value 0, as this machine's libc makes them."""
+    """Return the C library's in-memory representation of a process-shared semaphore of value 0."""
     memory = ctypes.create_string_buffer(SEMAPHORE_BYTES)
     if _libc.sem_init(memory, 1, 0) != 0:
         _raise()
@@ -38,7 +37,7 @@ def initial_semaphore() -> bytes:
 
 
 class Semaphore:
-    """A semaphore that lies at `address` (a mapping that outlives this object)."""
+    """A semaphore at `address`, in a mapping that must outlive this object."""
 
     __slots__ = ("_address",)
 
@@ -46,12 +45,12 @@ class Semaphore:
         self._address = address
 
     def post(self) -> None:
-        """Add one and wake a waiter; OSError(EOVERFLOW) at the top."""
+        """Increment the semaphore and wake one waiter. Raise OSError on overflow."""
         if _libc.sem_post(self._address) != 0:
             _raise()
 
     def try_wait(self) -> bool:
-        """Take one if there is one."""
+        """Decrement the semaphore without blocking. Return False if it is zero."""
         while _libc.sem_trywait(self._address) != 0:
             if ctypes.get_errno() == EAGAIN:
                 return False
@@ -60,7 +59,7 @@ class Semaphore:
         return True
 
     def timed_wait(self, seconds: float) -> bool:
-        """Take one, waiting up to `seconds`; blocks this thread only. False also on EINTR."""
+        """Wait up to `seconds` to decrement the semaphore. Return False on timeout or EINTR."""
         end_ns = time.time_ns() + int(seconds * 1e9)
         limit = _Timespec(*divmod(end_ns, 1_000_000_000))
         if _libc.sem_timedwait(self._address, ctypes.byref(limit)) == 0:
@@ -71,7 +70,7 @@ class Semaphore:
 
     @property
     def value(self) -> int:
-        """The present value."""
+        """The current value of the semaphore."""
         value = ctypes.c_int()
         if _libc.sem_getvalue(self._address, ctypes.byref(value)) != 0:
             _raise()

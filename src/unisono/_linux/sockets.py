@@ -1,10 +1,8 @@
-"""Socket options of Linux that the standard library does not name: UDP batches, multicast, buffers.
+"""Socket set-up for the ring: UDP offload, multicast, buffer sizes and path MTU options.
 
-Interface:   UDP_SEGMENT, UDP_GRO, IP and IPv6 multicast options, SO_*BUFFORCE, *_MTU_DISCOVER.
-See also:    udp(7), ip(7), ipv6(7), socket(7); corosync exec/totemudp.c, totemudpu.c.
-Invariants:  an option that is refused is answered with False or the value in force, never raised,
-             unless the socket is of no use without it.
-Must not:    reads or writes datagrams (transport).
+An option that the kernel rejects raises an error only if the socket is useless without it.
+Otherwise the function returns False or the value in effect. See udp(7), ip(7), ipv6(7) and
+socket(7), and Corosync's exec/totemudp.c and totemudpu.c.
 """
 
 import contextlib
@@ -26,14 +24,14 @@ IPV6_MULTICAST_ALL: Final = 29
 IP_MTU_DISCOVER: Final = 10
 IPV6_MTU_DISCOVER: Final = 23
 PMTUDISC_PROBE: Final = 3
-"""Never fragment, and believe nobody about the path: only the device's own MTU counts."""
+"""Never fragment, and ignore the kernel's path MTU estimate. Only the device MTU applies."""
 _IPV4_UDP_HEADER_BYTES: Final = 28
 _IPV6_UDP_HEADER_BYTES: Final = 48
 
 PRIORITY_INTERACTIVE: Final = 6
 """SO_PRIORITY of ring traffic, TC_PRIO_INTERACTIVE, as Corosync sets it."""
 GRO_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(4)
-"""Space for the one control message that UDP_GRO adds."""
+"""Buffer size for the one control message that UDP_GRO adds."""
 
 MREQN_LAYOUT: Final = struct.Struct("=4s4si")
 assert MREQN_LAYOUT.size == 12
@@ -49,14 +47,14 @@ Ancillary: TypeAlias = tuple[int, int, bytes]
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """AF_INET6 for a numeric IPv6 address (a `%zone` is allowed), else AF_INET."""
+    """Return the address family of a numeric address, which may have a `%zone`."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
 def socket_address(address: str, port: int) -> SocketAddress:
-    """The tuple that bind() and sendto() want; a zone becomes the index of its interface.
+    """Return the address tuple for bind() and sendto(), resolving an IPv6 zone to its index.
 
-    OSError while there is no such interface.
+    Raise OSError if the zone names an interface that does not exist.
     """
     if ":" not in address:
         return (address, port)
@@ -65,13 +63,13 @@ def socket_address(address: str, port: int) -> SocketAddress:
     if zone:
         try:
             index = int(zone) if zone.isdecimal() else socket.if_nametoindex(zone)
-        except OSError as error:  # it has no number
-            raise OSError(errno.EADDRNOTAVAIL, f"there is no interface {zone}") from error
+        except OSError as error:  # this error has no errno
+            raise OSError(errno.EADDRNOTAVAIL, f"interface {zone} does not exist") from error
     return (text, port, 0, index)
 
 
 def connect_from(local: str, target: SocketAddress, kind: int) -> socket.socket:
-    """A non-blocking socket, connected from `local` to `target` now or soon; OSError."""
+    """Return a non-blocking socket that is bound to `local` and is connecting to `target`."""
     sock = socket.socket(family_of(local), kind | socket.SOCK_NONBLOCK)
     try:
         sock.bind(socket_address(local, 0))
@@ -83,8 +81,8 @@ def connect_from(local: str, target: SocketAddress, kind: int) -> socket.socket:
     return sock
 
 
-def source_of(target: str) -> str | None:
-    """This machine's address on the way to a numeric one; None without a way. Nothing is sent."""
+def source_address_for(target: str) -> str | None:
+    """Return the local address that routes to `target`, or None. No packet is sent."""
     with socket.socket(family_of(target), socket.SOCK_DGRAM) as sock:
         try:
             sock.connect(socket_address(target, 1))
@@ -94,9 +92,9 @@ def source_of(target: str) -> str | None:
 
 
 def open_udp(address: SocketAddress, *, shared: bool = False) -> socket.socket:
-    """A non-blocking UDP socket bound to `address`; OSError when it cannot be bound.
+    """Return a non-blocking UDP socket bound to `address`, or raise OSError.
 
-    `shared` sets SO_REUSEADDR (several multicast receivers on one host).
+    `shared` sets SO_REUSEADDR, which allows several multicast receivers on one host.
     """
     family = family_of(address[0])
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -109,15 +107,15 @@ def open_udp(address: SocketAddress, *, shared: bool = False) -> socket.socket:
     except BaseException:
         sock.close()
         raise
-    with contextlib.suppress(OSError):  # a container may forbid it; only a hint to the queue
+    with contextlib.suppress(OSError):  # only a hint, and containers may forbid it
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, PRIORITY_INTERACTIVE)
     return sock
 
 
 def listen_tcp(address: SocketAddress) -> socket.socket:
-    """A non-blocking TCP socket that listens at `address`; OSError when it cannot.
+    """Return a non-blocking TCP socket that listens on `address`, or raise OSError.
 
-    For connections that nobody reads: the kernel keeps as little as it can of what comes there.
+    The receive buffer is as small as possible, because these connections are never read.
     """
     family = family_of(address[0])
     sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -135,9 +133,9 @@ def listen_tcp(address: SocketAddress) -> socket.socket:
 
 
 def is_bindable(address: SocketAddress) -> bool:
-    """Whether a socket can be bound to the address (any port) now.
+    """Return True if a socket can currently be bound to the address, on any port.
 
-    Not yet for an IPv6 address while the kernel looks for duplicates of it.
+    A new IPv6 address is not bindable until duplicate address detection has finished.
     """
     try:
         open_udp((address[0], 0, *address[2:])).close()
@@ -147,7 +145,7 @@ def is_bindable(address: SocketAddress) -> bool:
 
 
 def grow_buffers(sock: socket.socket, wanted_bytes: int) -> int:
-    """Ask for `wanted_bytes` of receive and send buffer; the smaller of what is now in force."""
+    """Request receive and send buffers of `wanted_bytes`, and return the smaller size granted."""
     granted = []
     for option, force in (
         (socket.SO_RCVBUF, SO_RCVBUFFORCE),
@@ -163,7 +161,7 @@ def grow_buffers(sock: socket.socket, wanted_bytes: int) -> int:
 
 
 def enable_receive_offload(sock: socket.socket) -> bool:
-    """UDP_GRO: let one read return several datagrams of equal size; False on an old kernel."""
+    """Enable UDP_GRO, so one read can return several datagrams. Return False if unsupported."""
     try:
         sock.setsockopt(SOL_UDP, UDP_GRO, 1)
     except OSError:
@@ -172,12 +170,12 @@ def enable_receive_offload(sock: socket.socket) -> bool:
 
 
 def segment_ancillary(segment_bytes: int) -> list[Ancillary]:
-    """Control messages that make one sendmsg() leave as datagrams of `segment_bytes` each."""
+    """Return the control message that splits one sendmsg() into `segment_bytes` datagrams."""
     return [(SOL_UDP, UDP_SEGMENT, SEGMENT_LAYOUT.pack(segment_bytes))]
 
 
 def received_segment_bytes(ancillary: Iterable[Ancillary]) -> int:
-    """Size of the datagrams that one read joined; 0 when it returned a single datagram."""
+    """Return the size of the datagrams that UDP_GRO coalesced, or 0 for a single datagram."""
     for level, kind, data in ancillary:
         if level == SOL_UDP and kind == UDP_GRO and len(data) >= INT_LAYOUT.size:
             size: int = INT_LAYOUT.unpack_from(data)[0]
@@ -186,7 +184,7 @@ def received_segment_bytes(ancillary: Iterable[Ancillary]) -> int:
 
 
 def never_fragment(sock: socket.socket) -> None:
-    """What is larger than the device takes is refused with EMSGSIZE, never cut; OSError."""
+    """Make the socket reject datagrams above the device MTU with EMSGSIZE, not fragment them."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE)
     else:
@@ -194,19 +192,19 @@ def never_fragment(sock: socket.socket) -> None:
 
 
 def udp_header_bytes(family: int) -> int:
-    """What IP, without options, and UDP put before the payload."""
+    """Return the combined size of the UDP header and an IP header without options."""
     return _IPV6_UDP_HEADER_BYTES if family == socket.AF_INET6 else _IPV4_UDP_HEADER_BYTES
 
 
 def udp_max_payload(family: int, mtu_bytes: int) -> int:
-    """Largest UDP payload that fits into one IP packet of `mtu_bytes`."""
+    """Return the largest UDP payload that fits in an IP packet of `mtu_bytes`."""
     return max(0, min(mtu_bytes - udp_header_bytes(family), UDP_PAYLOAD_BYTES_MAX))
 
 
 def set_multicast_sender(
     sock: socket.socket, local: SocketAddress, *, interface_index: int, ttl: int
 ) -> None:
-    """Send multicasts from `local` out of the interface, `ttl` hops far, heard on this host too."""
+    """Set the source address, interface and TTL of outgoing multicasts, and enable loopback."""
     if sock.family == socket.AF_INET:
         request = MREQN_LAYOUT.pack(bytes(4), socket.inet_aton(local[0]), interface_index)
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
@@ -219,7 +217,7 @@ def set_multicast_sender(
 
 
 def join_group(sock: socket.socket, group: str, *, interface_index: int) -> None:
-    """Receive the multicast `group` on that interface and no group that others have joined."""
+    """Join a multicast group on an interface, and ignore groups that other sockets have joined."""
     if sock.family == socket.AF_INET:
         request = MREQN_LAYOUT.pack(socket.inet_aton(group), bytes(4), interface_index)
         sock.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
@@ -229,7 +227,7 @@ def join_group(sock: socket.socket, group: str, *, interface_index: int) -> None
         request = IPV6_MREQ_LAYOUT.pack(packed, interface_index)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
         level, option = socket.IPPROTO_IPV6, IPV6_MULTICAST_ALL
-    with contextlib.suppress(OSError):  # IPv6: since Linux 4.20
+    with contextlib.suppress(OSError):  # IPv6 has this option since Linux 4.20
         sock.setsockopt(level, option, 0)
 
 

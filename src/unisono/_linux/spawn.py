@@ -1,8 +1,7 @@
-"""Spawning: a small Python of our own, with given descriptors and nothing else of ours.
+"""Start an isolated Python helper process that inherits only the given descriptors.
 
-Interface:   posix_spawn(3), setsid(2), pidfd_open(2), waitid(2).
-Invariants:  the new process has its own session: no terminal's signal reaches it; signals that
-             would end it politely are blocked from its first instruction on.
+The helper runs in its own session, so terminal signals do not reach it. Catchable termination and
+stop signals are blocked from its first instruction.
 """
 
 import fcntl
@@ -17,10 +16,10 @@ from typing import Final
 
 from unisono._linux.syscalls import P_PIDFD, pidfd_open, pidfd_send_signal
 
-FIRST: Final = 3
-"""Where the given descriptors begin in the new process."""
-_OUT_OF_THE_WAY: Final = 64
-_POLITE: Final = (
+FIRST_FD: Final = 3
+"""The number of the first inherited descriptor in the new process."""
+_SCRATCH_FD_MIN: Final = 64
+_BLOCKED_SIGNALS: Final = (
     signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2,
     signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU, signal.SIGALRM,
 )  # fmt: skip
@@ -31,26 +30,27 @@ _BOOTSTRAP: Final = (
 
 
 def spawn_module(module: str, descriptors: Sequence[int]) -> int:
-    """Run `module`.main() in a new process, `descriptors` at 3, 4 and so on; its pid. OSError.
+    """Run `module.main()` in a new process and return its pid, or raise OSError.
 
-    The interpreter reads neither site directories nor the environment, which is empty.
+    The child receives `descriptors` as 3, 4 and so on. Its environment is empty, and it does not
+    load site-packages.
     """
     root = str(Path(__file__).resolve().parents[2])
-    # Copies far above the places: no copy is overwritten before it has been put into its own.
+    # Duplicate to high numbers first, so that no dup2 overwrites a descriptor that is still needed.
     copies: list[int] = []
     try:
         for descriptor in descriptors:
-            copies.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _OUT_OF_THE_WAY))
+            copies.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, _SCRATCH_FD_MIN))
         return os.posix_spawn(
             sys.executable,
             [sys.executable, "-I", "-S", "-B", "-c", _BOOTSTRAP, root, module],
             {},
             file_actions=[
                 *((os.POSIX_SPAWN_OPEN, stream, os.devnull, os.O_RDWR, 0) for stream in range(3)),
-                *((os.POSIX_SPAWN_DUP2, copy, FIRST + n) for n, copy in enumerate(copies)),
+                *((os.POSIX_SPAWN_DUP2, copy, FIRST_FD + n) for n, copy in enumerate(copies)),
             ],
             setsid=True,
-            setsigmask=_POLITE,
+            setsigmask=_BLOCKED_SIGNALS,
             setsigdef=[signal.SIGPIPE],
         )
     finally:
@@ -58,20 +58,20 @@ def spawn_module(module: str, descriptors: Sequence[int]) -> int:
             os.close(copy)
 
 
-def end_child(pid: int, patience_seconds: float) -> None:
-    """Wait for a child to end, kill it when it does not, and leave no zombie.
+def reap_child(pid: int, timeout_seconds: float) -> None:
+    """Reap a child process, killing it if it does not exit within `timeout_seconds`.
 
-    Without a free descriptor it is left alone.
+    Do nothing if no descriptor is available for the pidfd.
     """
     with suppress(OSError):
-        watch = pidfd_open(pid)
+        pidfd = pidfd_open(pid)
         try:
-            # Somebody else may have waited for it, and its number be a stranger's by now.
-            os.waitid(P_PIDFD, watch, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            # Check that it is still our child: if it has been reaped, the pid may have been reused.
+            os.waitid(P_PIDFD, pidfd, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             poll = select.poll()
-            poll.register(watch, select.POLLIN)
-            if not poll.poll(patience_seconds * 1000):
-                pidfd_send_signal(watch, signal.SIGKILL)
-            os.waitid(P_PIDFD, watch, os.WEXITED)
+            poll.register(pidfd, select.POLLIN)
+            if not poll.poll(timeout_seconds * 1000):
+                pidfd_send_signal(pidfd, signal.SIGKILL)
+            os.waitid(P_PIDFD, pidfd, os.WEXITED)
         finally:
-            os.close(watch)
+            os.close(pidfd)

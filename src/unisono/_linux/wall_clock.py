@@ -1,6 +1,6 @@
-"""The wall clock, which anybody may set: only for times that people or other programs gave.
+"""The wall clock, for timestamps that people or other programs supply or read.
 
-Interface:   `wall_time`; `clock` is another one where machines are simulated.
+It can jump, so never use it for timeouts. The simulator substitutes its own `clock`.
 """
 
 import time
@@ -12,5 +12,5 @@ clock: Final[ContextVar[Callable[[], int]]] = ContextVar("unisono_wall_clock", d
 
 
 def wall_time() -> int:
-    """Nanoseconds since 1970."""
+    """Return the time in nanoseconds since the Unix epoch."""
     return clock.get()()

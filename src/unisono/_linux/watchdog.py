@@ -1,8 +1,7 @@
-"""A watchdog of the kernel: it resets the machine unless somebody writes to it in time.
+"""A kernel watchdog device, which resets the host unless it is fed in time.
 
-Interface:   `Watchdog(path)`, which arms it; `feed`, `disarm`, `abandon`.
-See also:    Linux Documentation/watchdog/watchdog-api.rst; linux/watchdog.h.
-Invariants:  who ends without `disarm` leaves it armed.
+A process that exits without calling `disarm` leaves the watchdog armed. See
+Documentation/watchdog/watchdog-api.rst in the Linux source.
 """
 
 import fcntl
@@ -25,12 +24,12 @@ def _ioctl(descriptor: int, request: int, argument: bytes) -> bytes:
 
 
 class Watchdog:
-    """One that is armed."""
+    """An armed watchdog device."""
 
     __slots__ = ("_descriptor", "_ioctl", "timeout_seconds")
 
     def __init__(self, path: str, timeout_seconds: int, ioctl: Ioctl = _ioctl) -> None:
-        """Arm it; OSError when it cannot be had, and then it is not armed."""
+        """Open and arm the device. If this raises OSError, the watchdog is not armed."""
         self._ioctl = ioctl
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
@@ -39,20 +38,20 @@ class Watchdog:
             self.disarm()
             raise
         self.timeout_seconds: int = _NUMBER.unpack(answer)[0]
-        """What the device has made of it."""
+        """The timeout in effect, which the driver may have rounded."""
 
     def feed(self) -> None:
-        """Begin the time-out anew. OSError."""
+        """Restart the timeout. Raise OSError on failure."""
         os.write(self._descriptor, b"\0")
 
     def disarm(self) -> None:
-        """The machine goes on without it. A driver that cannot be stopped logs that itself."""
-        with suppress(OSError):  # not every driver knows this one
+        """Stop the watchdog and close the device. A driver that cannot stop logs that itself."""
+        with suppress(OSError):  # not every driver supports this ioctl
             self._ioctl(self._descriptor, WDIOC_SETOPTIONS, _NUMBER.pack(WDIOS_DISABLECARD))
         with suppress(OSError):
             os.write(self._descriptor, MAGIC_CLOSE)
         os.close(self._descriptor)
 
     def abandon(self) -> None:
-        """Nobody feeds it any more: the machine will be reset."""
+        """Close the device and leave it armed, so that the host will be reset."""
         os.close(self._descriptor)

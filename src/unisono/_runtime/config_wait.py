@@ -1,6 +1,6 @@
 """Waiting for the configuration: a host that boots may get addresses and names after the daemon.
 
-Interface:   `tell` and `await_configuration` before there is a loop, `await_addresses` in it.
+Interface:   `report_errors` and `await_configuration` before there is a loop, `await_addresses` in it.
 Corosync:    corosync with knet, which starts and joins when the address is there.
 Invariants:  what mends itself never ends the daemon; one line says what it waits for. The file is
              read again each time, so that a correction counts as well.
@@ -27,7 +27,7 @@ ADDRESS_PAUSE_SECONDS: Final = 0.1
 Read = Callable[[], tuple[Loaded, str]]
 
 
-def tell(name: str, error: ConfigErrors, notifier: Notifier) -> str:
+def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
     """Say once what is missing, to who started the daemon and to the service manager."""
     text = f"Waiting until this host is ready: {'; '.join(error.errors)}"
     sys.stderr.write(f"{name}: {text}\n")
@@ -56,7 +56,7 @@ def await_configuration(
             warning = f"Waited {waited:.0f} s for this host. {text}"
             return replace(loaded, warnings=[warning, *loaded.warnings]), file
         if ready is not None and waited >= STARTER_SECONDS_MAX:
-            ready.tell(0, f"{name}: running in the background. {text}")
+            ready.report_status(0, f"{name}: running in the background. {text}")
 
 
 async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:

@@ -29,13 +29,13 @@ from unisono._linux.process import (
     NoNullDevice,
     PidFile,
     ReadyPipe,
+    block_signals,
     daemonise,
-    hold_signals,
-    is_privilege_raised,
+    is_setuid,
     open_standard_streams,
     raise_descriptor_limit,
     raise_priority,
-    release_signals,
+    unblock_signals,
 )
 from unisono._runtime import config_wait
 from unisono._runtime.errno_hints import errno_hint
@@ -104,11 +104,11 @@ class Running:
         loop.add_signal_handler(signal.SIGHUP, hang_up)
         for number in _IGNORED_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
-        release_signals(_HELD_SIGNALS)
+        unblock_signals(_HELD_SIGNALS)
         try:
             yield
         finally:
-            hold_signals(_HELD_SIGNALS)  # the loop leaves them to their defaults, which kill
+            block_signals(_HELD_SIGNALS)  # the loop leaves them to their defaults, which kill
             if self._collector is not None:
                 self._collector.stop()
 
@@ -162,8 +162,8 @@ class Daemon:
             signal.signal(number, signal.default_int_handler)
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # lines for a terminal must not stop us
         try:
-            release_signals(_STOP_SIGNALS)  # held while all this was loaded
-            if is_privilege_raised():
+            unblock_signals(_STOP_SIGNALS)  # held while all this was loaded
+            if is_setuid():
                 raise Refused("refusing to run set-uid or set-gid")
             self.started_in = self._working_directory()
             directory = self.started_in / self._directory if self._directory else None
@@ -193,9 +193,9 @@ class Daemon:
                 raise
             temporary = error
         try:
-            missing = config_wait.tell(self.name, temporary, self._notifier)
+            missing = config_wait.report_errors(self.name, temporary, self._notifier)
             self._enter(str(self.started_in))  # who waits can be stopped as who runs
-            release_signals(_STOP_SIGNALS)
+            unblock_signals(_STOP_SIGNALS)
             return config_wait.await_configuration(self.name, read, missing, self._ready)
         except KeyboardInterrupt:
             raise Refused("stopped while it waited", 0) from None
@@ -253,7 +253,7 @@ class Daemon:
 
     def _enter(self, directory: str) -> None:
         """Become the daemon, and the only one of the instance; later only change the directory."""
-        hold_signals(_HELD_SIGNALS)
+        block_signals(_HELD_SIGNALS)
         if self._ready is not None:
             os.chdir(directory)
         elif not self.in_front:
@@ -285,7 +285,7 @@ class Daemon:
     def _refuse(self, status: int, text: str) -> int:
         self._unlock()
         if self._ready is not None:  # no daemon runs, so that the starter fails in any case
-            self._ready.tell(status or STATUS_BAD, text)
+            self._ready.report_status(status or STATUS_BAD, text)
         else:
             sys.stderr.write(f"{text}\n")
         return status

@@ -91,7 +91,7 @@ class Readiness:
         if self._pipe is not None and not self._is_told:
             self._is_told = True
             self._flush()
-            self._pipe.tell(status, text)
+            self._pipe.report_status(status, text)
 
     def _live(self) -> None:
         """Twice as often as the manager wants it."""

@@ -21,7 +21,7 @@ class StatusServer:
     """Answers until it is closed."""
 
     def __init__(self, path: Path, status: Callable[[], dict[str, Any]]) -> None:
-        """NotListening."""
+        """ListenError."""
         self._status = status
         self._listener = Listener(f"unix:{path}")
         path.chmod(MODE)

@@ -192,7 +192,7 @@ class ProcessState:
         """Connect to the local daemon. Raises ConnectionLost if it is not running."""
         await self.block_if_killed()
         if endpoint.name == "cpg" or not self.server.node.running:
-            raise endpoint.no_daemon()
+            raise endpoint.not_running_error()
         return StreamConnection(self.open_stream())
 
     def open_stream(self) -> SimulatedSocket:

@@ -91,7 +91,7 @@ def test_inaccessible_file_error_includes_the_cause(tmp_path: Path) -> None:
     assert refusal(SecureSettings(key_file=str(path))) == (
         f"cannot read the key file {path}: Not a directory"
     )
-    assert refusal(SecureSettings(key="x" * 128), path) == f"cannot look at {path}: Not a directory"
+    assert refusal(SecureSettings(key="x" * 128), path) == f"cannot stat {path}: Not a directory"
 
 
 @pytest.mark.parametrize("name", ["authkey", "authkey.next", "authkey.previous"])
@@ -126,7 +126,7 @@ def test_inline_key_needs_no_key_file(tmp_path: Path) -> None:
 def test_inline_key_in_readable_configuration_is_refused(tmp_path: Path, mode: int) -> None:
     config = put(tmp_path / "corosync.conf", b"", mode)
     assert refusal(SecureSettings(key="tell-tale" * 20), config) == (
-        f"{config} holds totem.key and others can read it (mode {mode:04o}): "
+        f"{config} contains totem.key and is readable by other users (mode {mode:04o}): "
         f"run chmod 0600 {config}"
     )
 

@@ -15,7 +15,7 @@ from unisono._cli.metrics import command as metrics_command
 from unisono._client.discovery import AIS_RUN_DIR, FENCED_RUN_DIR
 from unisono._fencing.core.settings import FencingSettings
 from unisono._fencing.daemon import main as fenced
-from unisono._linux.listen_socket import read_loopback
+from unisono._linux.listen_socket import parse_loopback
 from unisono._runtime.daemon import STATUS_BAD, STATUS_NO_STATE_DIR, STATUS_RUNNING
 from unisono.ais._daemon import main as aisd
 
@@ -223,7 +223,7 @@ def test_metrics_unit_matches_the_command_and_its_user():
     name, _, address = service["Environment"].partition("=")
     assert listen == f"${{{name}}}"
     given = metrics_command.parser().parse_args([option, address])
-    assert read_loopback(given.listen) == ("127.0.0.1", 9166)
+    assert parse_loopback(given.listen) == ("127.0.0.1", 9166)
     # The daemon's abstract socket is not visible from another network namespace.
     assert "PrivateNetwork" not in service
     assert "AF_UNIX" in service["RestrictAddressFamilies"].split()

@@ -8,7 +8,7 @@ from unisono._base.errors import UsageError
 from unisono._engine.embedded import addresses, names
 from unisono._engine.embedded.addresses import Peer, find_local_address, parse_peers
 from unisono._engine.embedded.names import replace_loopback_addresses
-from unisono._linux.sockets import source_of
+from unisono._linux.sockets import source_address_for
 
 HERE, THERE = Peer("127.0.0.1", 7000), Peer("192.0.2.1", 7000)
 
@@ -113,7 +113,9 @@ def test_loopback_hostname_is_replaced_by_the_external_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     own, other, unknown = Peer("one", 7000), Peer("two", 7000), Peer("three", 7000)
-    monkeypatch.setattr(names, "source_of", {"192.0.2.7": "192.0.2.5", "192.0.2.1": None}.get)
+    monkeypatch.setattr(
+        names, "source_address_for", {"192.0.2.7": "192.0.2.5", "192.0.2.1": None}.get
+    )
     alone = {own: ("127.0.1.1",), HERE: (HERE.host,)}
     assert replace_loopback_addresses(alone) == alone
     both = {own: ("127.0.1.1", "fd00::1"), other: ("192.0.2.7",)}
@@ -123,5 +125,5 @@ def test_loopback_hostname_is_replaced_by_the_external_address(
 
 
 def test_source_address_is_none_without_a_route() -> None:
-    assert source_of("127.0.0.1") == "127.0.0.1"
-    assert source_of("255.255.255.255") is None
+    assert source_address_for("127.0.0.1") == "127.0.0.1"
+    assert source_address_for("255.255.255.255") is None

@@ -57,5 +57,9 @@ def test_group_readable_key_is_accepted_only_if_owned_by_root(
     found = os.stat_result((stat.S_IFREG | mode, 1, 1, 1, owner, 0, 256, 0, 0, 0))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "geteuid", lambda: user)
-        with nullcontext() if is_good else pytest.raises(ConfigError, match="open to others"):
+        with (
+            nullcontext()
+            if is_good
+            else pytest.raises(ConfigError, match="accessible to other users")
+        ):
             key_file._check(found, Path("shop.key"))

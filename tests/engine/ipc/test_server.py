@@ -646,7 +646,7 @@ def test_listen_replaces_a_stale_socket(tmp_path: Path) -> None:
     assert endpoint.path is not None
     assert endpoint.path.exists()
     endpoint.listen().close()
-    endpoint.withdraw()
+    endpoint.unlink()
     assert not endpoint.path.exists()
 
 

@@ -113,7 +113,7 @@ def strange(kind: str) -> list[object]:
 
 
 @pytest.mark.parametrize(
-    ("kind", "text"), [("pipe", "it is no regular file"), ("directory", "Is a directory")]
+    ("kind", "text"), [("pipe", "not a regular file"), ("directory", "Is a directory")]
 )
 def test_bb18_pid_file_when_it_is_no_file_then_refused_and_told(kind: str, text: str) -> None:
     status, output = inside(strange, kind)

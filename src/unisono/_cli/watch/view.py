@@ -73,7 +73,7 @@ async def _serve(instance: Path | None, listener: Listener) -> None:
     async with asyncio.TaskGroup() as tasks:
         server = Server(listener.socket, serve_page(token, lambda: history.snapshot), tasks)
         watcher = tasks.create_task(watch())
-        print(_format_address(listener.where, token), flush=True)
+        print(_format_address(listener.display_address, token), flush=True)
         await stop.wait()
         server.close()
         watcher.cancel()

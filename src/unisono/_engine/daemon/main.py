@@ -26,7 +26,7 @@ from unisono._engine.driver.config_files import (
 )
 from unisono._engine.driver.start_checks import find_startup_errors
 from unisono._engine.services.service import EXIT_KILLED
-from unisono._linux.memory import forbid_core_files
+from unisono._linux.memory import disable_core_dumps
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.config_wait import await_addresses
 from unisono._runtime.daemon import (
@@ -141,7 +141,7 @@ async def _serve(loaded: Loaded, files: Files, instance: Instance, running: Runn
         Refused: If the ring sequence cannot be stored.
     """
     settings, log = loaded.settings, running.log
-    if settings.transport.linked is not None and (error_text := forbid_core_files()):
+    if settings.transport.linked is not None and (error_text := disable_core_dumps()):
         log.write(
             Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {error_text}"
         )

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from unisono._base.config.settings import UDP, LoggingSettings, Settings
 from unisono._linux.ports import is_port_taken, needs_privileges
-from unisono._linux.process import holder_of
+from unisono._linux.process import lock_holder
 from unisono._linux.qb.endpoint import check_instance_directory
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
@@ -39,7 +39,7 @@ def find_startup_errors(
     if instance.directory is None and (reason := _check_file(instance.pid_file)):
         errors.append(f"pid file {instance.pid_file}: {reason}")
     errors += find_log_file_errors(settings.logging)
-    if not is_running and holder_of(str(instance.pid_file)) is None:
+    if not is_running and lock_holder(str(instance.pid_file)) is None:
         errors += _find_port_errors(settings)
     return errors
 

@@ -13,7 +13,7 @@ from unisono._base.config.hosts import is_loopback
 from unisono._engine.driver.peer_resolver import look_up
 from unisono._engine.embedded.addresses import Addresses, Peer
 from unisono._engine.limits import LOOK_UPS_MAX
-from unisono._linux.sockets import family_of, source_of
+from unisono._linux.sockets import family_of, source_address_for
 from unisono._runtime.blocking_calls import BlockingCalls
 
 LOOKUP_TIMEOUT_SECONDS: Final = 5.0
@@ -90,7 +90,7 @@ def replace_loopback_addresses(addresses: Addresses) -> Addresses:
         target = next(
             (host for host in external if family_of(host) == family), ROUTE_PROBE_ADDRESSES[family]
         )
-        return source_of(target) or address
+        return source_address_for(target) or address
 
     return {
         peer: tuple(

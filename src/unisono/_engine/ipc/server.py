@@ -153,7 +153,7 @@ class Server(ABC, Generic[_HandshakeT]):
             self._acceptor.stop()
             self._listener.close()
             self._listener = None
-            self.endpoint.withdraw()
+            self.endpoint.unlink()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None

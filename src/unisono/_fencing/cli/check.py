@@ -121,7 +121,7 @@ def _call(options: Options, key: bytes) -> tuple[Events, Answer, list[str] | Non
     with watch:
         answer = ask(options, MULTICAST, key, events.note)
         own = events.of("listening")
-        return events, answer, [host for host, port in watch.seen() if str(port) in own]
+        return events, answer, [host for host, port in watch.collect() if str(port) in own]
 
 
 def _about_silence(

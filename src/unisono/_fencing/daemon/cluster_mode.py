@@ -18,7 +18,7 @@ from unisono._fencing.daemon.confirmation_server import ConfirmationServer
 from unisono._fencing.daemon.fencing_sources import Command, PacemakerHistory
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
-from unisono._linux.listen_socket import NotListening
+from unisono._linux.listen_socket import ListenError
 from unisono._linux.qb.endpoint import Endpoint
 
 CLOSE_SECONDS_MAX: Final = 5.0
@@ -58,7 +58,7 @@ class ClusterMode:
             self._socket.parent.mkdir(mode=0o755, exist_ok=True)
             self._server = ConfirmationServer(self._socket, self._confirmer)
             works.append(self._server.run())
-        except (OSError, NotListening) as reason:
+        except (OSError, ListenError) as reason:
             self._tell(f"nobody can confirm here that a host is off: {reason}")
         self._tasks = [asyncio.create_task(each) for each in works]
         for task in self._tasks:

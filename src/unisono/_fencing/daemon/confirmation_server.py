@@ -27,7 +27,7 @@ class ConfirmationServer:
     """Answers one after the other until it is closed."""
 
     def __init__(self, path: Path, confirmer: Confirmer) -> None:
-        """NotListening."""
+        """ListenError."""
         self._confirmer = confirmer
         self._listener = Listener(f"unix:{path}")
         path.chmod(MODE)

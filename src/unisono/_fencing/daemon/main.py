@@ -19,8 +19,8 @@ from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono._fencing.daemon.first_configuration import add_questions, write_first_configuration
 from unisono._fencing.daemon.service import FencingService
-from unisono._linux.listen_socket import NotListening
-from unisono._linux.memory import forbid_core_files
+from unisono._linux.listen_socket import ListenError
+from unisono._linux.memory import disable_core_dumps
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.daemon import (
@@ -115,7 +115,7 @@ async def _serve(
 ) -> int:
     """Serve until a signal comes; the exit status. ConfigError, Refused at start."""
     log = running.log
-    if refused := forbid_core_files():
+    if refused := disable_core_dumps():
         log.write(Level.WARNING, "MAIN", f"Core files may show keys: {refused}")
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     try:
@@ -144,6 +144,6 @@ def _open_status(
     try:
         path.parent.mkdir(mode=0o755, exist_ok=True)
         return StatusServer(path, service.status)
-    except (OSError, NotListening) as error:
+    except (OSError, ListenError) as error:
         running.log.write(Level.WARNING, "MAIN", f"No metrics: {error}")
         return None

@@ -1,8 +1,8 @@
-"""Where a local server listens: libqb's abstract names, or sockets in an instance's directory.
+"""Socket addresses of local servers: libqb's abstract names, or paths in a run directory.
 
-Interface:   unix(7) addresses; abstract names are NUL padded to 108 bytes, as libqb makes them.
-Corosync:    libqb lib/ipc_setup.c, qb_ipcs_us_publish, set_sock_addr.
-Invariants:  a directory that others may write to is refused; a living server is never replaced.
+Abstract names are padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. A run
+directory that other users can write to is rejected, and a running server's socket is never
+replaced.
 """
 
 import contextlib
@@ -21,13 +21,13 @@ from unisono._linux.credentials import pass_credentials
 BACKLOG: Final = 128
 _TIMEVAL: Final = Struct("@ll")
 ADDRESS_BYTES: Final = 108
-"""sizeof(sun_path)."""
+"""The size of `sun_path` in `struct sockaddr_un`."""
 BUFFER_SLACK_BYTES: Final = 4_096
-"""Space for the kernel's own account of a datagram of the agreed maximum."""
+"""Extra socket buffer space for the kernel's per-datagram overhead."""
 _SO_SNDBUFFORCE: Final = 32
 _SO_RCVBUFFORCE: Final = 33
 SOCKET_MODE: Final = 0o666
-"""Everyone may connect: access is decided by the credentials that the kernel gives."""
+"""Any user may connect. Access control uses the peer's credentials instead."""
 DIRECTORY_MODE: Final = 0o755
 FORCE_FILESYSTEM: Final = Path("/etc/libqb/force-filesystem-sockets")
 """If this file exists, libqb's clients (Debian's build) look for sockets in SOCKET_DIRECTORY."""
@@ -36,7 +36,7 @@ SOCKET_DIRECTORY: Final = Path("/tmp")  # noqa: S108  the directory is libqb's c
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One listening address: `path` in the file system, or an abstract `name` when it is None."""
+    """The address of a local server: the file `path`, or the abstract `name` if that is None."""
 
     name: str
     path: Path | None = None
@@ -46,15 +46,15 @@ class Endpoint:
         """The address for bind() and connect()."""
         return abstract_address(self.name) if self.path is None else str(self.path)
 
-    def no_daemon(self) -> ConnectionLost:
-        """What a client raises when nobody listens here."""
+    def not_running_error(self) -> ConnectionLost:
+        """Return the error for a client to raise if no server is listening here."""
         directory = SOCKET_DIRECTORY if self.path is None else self.path.parent
         instance = "default" if directory == SOCKET_DIRECTORY else directory
         daemon = self.name if self.name.startswith("unisono-") else "unisonod"
         return ConnectionLost(f"Cannot connect to {daemon}: is it running? (instance: {instance})")
 
-    def foreign_server(self, uid: int) -> ClusterError:
-        """What a client raises when somebody else poses as the daemon."""
+    def untrusted_server_error(self, uid: int) -> ClusterError:
+        """Return the error for a client to raise if the server runs as an untrusted user."""
         text = f"Refused to connect: {self} is served by uid {uid}, not by root or this user"
         return ClusterError(CsError.SECURITY, text)
 
@@ -62,9 +62,10 @@ class Endpoint:
         return f"@{self.name}" if self.path is None else str(self.path)
 
     def listen(self, *, credentials: bool = False) -> socket.socket:
-        """A non-blocking listening stream socket; OSError (EADDRINUSE: a server lives there).
+        """Return a non-blocking socket that listens at this endpoint.
 
-        With `credentials` the sockets that it accepts attach them from the very first byte.
+        If `credentials` is true, accepted sockets receive SCM_CREDENTIALS from their first byte on.
+        Raise OSError on failure, with EADDRINUSE if another server is running.
         """
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         try:
@@ -75,22 +76,22 @@ class Endpoint:
             if self.path is not None:
                 self.path.chmod(SOCKET_MODE)
             listener.listen(BACKLOG)
-        except OSError as reason:
+        except OSError as error:
             listener.close()
-            raise OSError(reason.errno, f"{self}: {reason.strerror or reason}") from reason
+            raise OSError(error.errno, f"{self}: {error.strerror or error}") from error
         return listener
 
-    def withdraw(self) -> None:
-        """Remove the socket from the file system, if it is there."""
+    def unlink(self) -> None:
+        """Remove the socket file, if there is one."""
         if self.path is not None:
             with contextlib.suppress(OSError):
                 self.path.unlink()
 
     def connect(self, timeout_seconds: float) -> socket.socket:
-        """A connected stream socket in blocking mode with a timeout; OSError if nobody listens."""
+        """Return a connected blocking socket with a timeout. Raise OSError if nothing is listening."""
         stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            # A socket in Python's time-out mode would be refused at once by a full backlog.
+            # With a Python-level timeout, connect() would fail immediately if the backlog is full.
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(timeout_seconds))
             stream.connect(self.address)
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(0))
@@ -101,7 +102,7 @@ class Endpoint:
         return stream
 
     def _remove_stale(self, path: Path) -> None:
-        """Unlink a socket that nobody listens on; EADDRINUSE if someone does or it is none."""
+        """Unlink a stale socket. Raise EADDRINUSE if it is in use or `path` is not a socket."""
         try:
             if not stat.S_ISSOCK(path.lstat().st_mode):
                 raise OSError(errno.EADDRINUSE, "exists and is not a socket")
@@ -112,7 +113,7 @@ class Endpoint:
         except ConnectionRefusedError:
             path.unlink()
             return
-        raise OSError(errno.EADDRINUSE, "another daemon listens there")
+        raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
 
 
 def _timeval(seconds: float) -> bytes:
@@ -120,15 +121,18 @@ def _timeval(seconds: float) -> bytes:
 
 
 def abstract_address(name: str) -> bytes:
-    """The abstract address that libqb makes of a name: 108 bytes with the leading NUL."""
+    """Return libqb's abstract socket address for `name`, padded to 108 bytes."""
     address = b"\0" + name.encode()
     if len(address) > ADDRESS_BYTES:
-        raise OSError(errno.ENAMETOOLONG, f"socket name {name}")
+        raise OSError(
+            errno.ENAMETOOLONG,
+            f"socket name {name!r} is too long (maximum {ADDRESS_BYTES - 1} bytes)",
+        )
     return address.ljust(ADDRESS_BYTES, b"\0")
 
 
 def datagram_socket(message_bytes_max: int) -> socket.socket:
-    """A non-blocking datagram socket whose buffers hold one message, if the kernel lets us."""
+    """Create a non-blocking datagram socket, with buffers for one full message if permitted."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     wanted = message_bytes_max + BUFFER_SLACK_BYTES
     for plain, forced in (
@@ -145,33 +149,35 @@ def datagram_socket(message_bytes_max: int) -> socket.socket:
 
 
 def default_endpoint(name: str) -> Endpoint:
-    """Where unmodified libqb clients look for the service `name` on this machine."""
+    """Return the endpoint at which unmodified libqb clients look for the service `name`."""
     if FORCE_FILESYSTEM.exists():
         return Endpoint(name, SOCKET_DIRECTORY / name)
     return Endpoint(name)
 
 
 def instance_endpoint(directory: Path, name: str) -> Endpoint:
-    """The service `name` of the instance whose run directory this is."""
+    """Return the endpoint of the service `name` in an instance's run directory."""
     return Endpoint(name, directory / name)
 
 
 def make_instance_directory(directory: Path) -> None:
-    """Create the directory (mode 0755) or check it: ours (or root's), writable by its owner only.
-
-    PermissionError says what is wrong with it.
-    """
+    """Create a run directory with mode 0755 if necessary, and check that it is safe to use."""
     with contextlib.suppress(FileExistsError):
         directory.mkdir(mode=DIRECTORY_MODE)
     check_instance_directory(directory)
 
 
 def check_instance_directory(directory: Path) -> None:
-    """Check that it is ours (or root's) and writable by its owner only. OSError says what not."""
-    found = directory.lstat()
-    if not stat.S_ISDIR(found.st_mode):
+    """Raise OSError unless `directory` is owned by us or root, and only its owner can write."""
+    status = directory.lstat()
+    if not stat.S_ISDIR(status.st_mode):
         raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
-    if found.st_uid not in (0, os.geteuid()):
-        raise PermissionError(errno.EPERM, f"{directory} belongs to uid {found.st_uid}")
-    if found.st_mode & 0o022:
-        raise PermissionError(errno.EPERM, f"{directory} can be written by others")
+    if status.st_uid not in (0, os.geteuid()):
+        raise PermissionError(
+            errno.EPERM,
+            f"{directory} is owned by uid {status.st_uid}, expected root or the current user",
+        )
+    if status.st_mode & 0o022:
+        raise PermissionError(
+            errno.EPERM, f"{directory} is writable by other users: run chmod go-w {directory}"
+        )

@@ -1,10 +1,10 @@
-"""libqb's ring in shared memory, producer and consumer, without ever touching the shared pages.
+"""The producer and consumer of a libqb shared-memory ring (libqb's lib/ringbuffer.c).
 
-Interface:   header file (indices, semaphore, flow-control word) and data file (chunks).
-Corosync:    libqb lib/ringbuffer.c, ringbuffer_int.h, ringbuffer_helper.c.
-Invariants:  our own index is private; theirs is checked before use; bytes go by pread and pwrite,
-             words that both sides change by futex(2): no truncation or scribble can hurt us.
-See:         DESIGN.md in this directory for why this is sound.
+A ring consists of a header file (indices, semaphore and flow control) and a data file (chunks). The
+peer is untrusted, so we never access the shared pages directly: data moves with pread and pwrite,
+and shared words change through futex(2). We keep a private copy of our own index and validate the
+peer's. The peer therefore cannot crash us by truncating or overwriting the files.
+`_engine/ipc/DESIGN.md` has the full argument.
 """
 
 import contextlib
@@ -31,30 +31,30 @@ from unisono._linux.futex import ADD_MAX, SharedWords
 from unisono._linux.semaphore import initial_semaphore
 
 WINDOW_BYTES: Final = 64 * 1024
-"""Most that one read takes out of the ring, unless a single chunk is larger (ours)."""
+"""Maximum number of bytes per read, unless a single chunk is larger."""
 JOIN_BYTES_MAX: Final = 64 * 1024
-"""Up to here one copy in memory is cheaper than a gathering write (measured)."""
-GATHER_PIECES_MAX: Final = 1_000
-"""Pieces of one gathering write; IOV_MAX is 1024."""
-INDEX_TRIES_MAX: Final = 8
+"""Up to this size, joining the buffers was measured to be cheaper than pwritev."""
+IOVEC_COUNT_MAX: Final = 1_000
+"""Maximum number of buffers per pwritev call. IOV_MAX is 1024."""
+INDEX_ATTEMPTS_MAX: Final = 8
 _PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 
 
 Message: TypeAlias = tuple[int, Sequence[Buffer]]
-"""A message to write: its length in bytes, and its pieces."""
+"""A message to write: its total length in bytes and its buffers."""
 
 
 class RingBroken(WireError):
-    """The other side damaged, truncated or misused its ring: drop it."""
+    """The peer has corrupted, truncated or misused the ring, and must be disconnected."""
 
 
 class Ring:
-    """Both files of one ring. Close it once; a closed ring must not be used."""
+    """The two files of a ring. Close it exactly once, and do not use it afterwards."""
 
     __slots__ = ("data_fd", "header_fd", "message_bytes_max", "word_size", "words")
 
     def __init__(self, header_fd: int, data_fd: int, message_bytes_max: int) -> None:
-        """Take over two open files; OSError, and both are closed, if mapping the header fails."""
+        """Take ownership of both descriptors. If mapping fails, close them and raise OSError."""
         self.header_fd = header_fd
         self.data_fd = data_fd
         self.message_bytes_max = message_bytes_max
@@ -67,7 +67,7 @@ class Ring:
             raise
 
     def set_flow_control(self, level: int) -> None:
-        """Store 0..2 in the word that the client tests before it sends; RingBroken if it cannot."""
+        """Set the flow-control level (0 to 2) that the client checks before it sends."""
         self._store(FLOW_AT, level)
 
     def set_reference_count(self, count: int) -> None:
@@ -75,20 +75,20 @@ class Ring:
         self._store(REFERENCE_COUNT_AT, count)
 
     def load(self, offset: int) -> int:
-        """A word of the header, perhaps torn: for hints, and for words of which one byte varies."""
+        """Read a header word non-atomically. Use it only for hints, or if just one byte can change."""
         raw = os.pread(self.header_fd, 4, offset)
         if len(raw) != 4:
-            raise RingBroken("header file is truncated")
+            raise RingBroken("ring header file is truncated")
         return int(WORD.unpack(raw)[0])
 
     def _store(self, offset: int, value: int) -> None:
         try:
             os.pwrite(self.header_fd, WORD.pack(value), offset)
-        except OSError as reason:
-            raise RingBroken(f"header file: {reason}") from reason
+        except OSError as error:
+            raise RingBroken(f"cannot write to the ring header file: {error}") from error
 
     def close(self) -> None:
-        """Unmap and close."""
+        """Unmap the header and close both files."""
         self.words.close()
         os.close(self.header_fd)
         os.close(self.data_fd)
@@ -97,10 +97,17 @@ class Ring:
 def create_ring(
     directory_fd: int, base: str, message_bytes_max: int, owner: tuple[int, int] | None
 ) -> Ring:
-    """New files `<base>-header` and `<base>-data` (mode 0600) in the directory `directory_fd`.
+    """Create a ring's files, `<base>-header` and `<base>-data`, and reserve their memory.
 
-    `base` is an absolute path whose last part names the files; `owner` is (uid, gid) or None to
-    keep ours. The memory is reserved. OSError when any of it fails; the files may then exist.
+    Args:
+        directory_fd: The directory in which to create the files, with mode 0600.
+        base: The absolute path prefix, which is recorded in the header. Its last component names
+            the files.
+        message_bytes_max: The size of the largest message.
+        owner: The (uid, gid) to own the files, or None for this process's.
+
+    Raises:
+        OSError: If any step fails. The files may be left behind.
     """
     name = base.rpartition("/")[2]
     size = data_bytes(message_bytes_max, _PAGE_BYTES)
@@ -125,7 +132,7 @@ def create_ring(
 
 
 def create_file(directory_fd: int, name: str, size: int, owner: tuple[int, int] | None) -> int:
-    """A new file of so many zeros, opened; OSError. `owner` gets it."""
+    """Create a zero-filled file of `size` bytes, owned by `owner`, and return its descriptor."""
     flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     fd = os.open(name, flags, 0o600, dir_fd=directory_fd)
     try:
@@ -139,12 +146,14 @@ def create_file(directory_fd: int, name: str, size: int, owner: tuple[int, int] 
 
 
 def open_ring(base: str, message_bytes_max: int) -> Ring:
-    """The files that a server made, as a client opens them; OSError, or RingBroken if odd."""
+    """Open a ring that a server has created. Raise OSError, or RingBroken if it is malformed."""
     header_fd = os.open(f"{base}-header", os.O_RDWR | os.O_CLOEXEC)
     try:
         raw = os.pread(header_fd, HEADER.size, 0)
         if len(raw) < HEADER.size:
-            raise RingBroken(f"{base}-header has {len(raw)} bytes")
+            raise RingBroken(
+                f"{base}-header is truncated: {len(raw)} bytes, expected at least {HEADER.size}"
+            )
         fields = HEADER.unpack(raw)
         data_path = fields[4].partition(b"\0")[0]
         data_fd = os.open(data_path, os.O_RDWR | os.O_CLOEXEC)
@@ -154,12 +163,14 @@ def open_ring(base: str, message_bytes_max: int) -> Ring:
     ring = Ring(header_fd, data_fd, message_bytes_max)
     if fields[2] != ring.word_size or os.fstat(data_fd).st_size != ring.word_size * 4:
         ring.close()
-        raise RingBroken(f"{base}: {fields[2]} words, expected {ring.word_size}")
+        raise RingBroken(
+            f"ring {base} has the wrong size: {fields[2]} words, expected {ring.word_size}"
+        )
     return ring
 
 
 class Consumer:
-    """The reading side of a ring: one per ring."""
+    """The reading end of a ring. A ring has exactly one."""
 
     __slots__ = ("_chunk_bytes", "_read", "_ring")
 
@@ -170,77 +181,83 @@ class Consumer:
 
     @property
     def committed(self) -> int:
-        """How many chunks wait, by the producer's own count."""
+        """The number of unread chunks, according to the producer."""
         return self._ring.load(SEMAPHORE_AT)
 
     def take(self, count: int, *, counted: bool = True) -> list[memoryview]:
-        """Take at least one and up to `count` chunks, each a private copy.
+        """Remove between one and `count` chunks and return private copies of them.
 
-        The caller knows that `count` were committed (a byte came for each). With `counted` False
-        the caller has waited on the semaphore already. RingBroken when a chunk is not one.
+        The caller must know that `count` chunks are committed, from the notification byte sent for
+        each. Pass `counted=False` if the caller has already decremented the semaphore. Raise
+        RingBroken if a chunk is invalid.
         """
-        found, length = self._find(count)
-        if counted and not self._ring.words.add(SEMAPHORE_AT, -len(found)):
-            raise RingBroken("header file is truncated")
-        self._chunk_bytes = length // len(found)
+        chunks, length = self._find(count)
+        if counted and not self._ring.words.add(SEMAPHORE_AT, -len(chunks)):
+            raise RingBroken("ring header file is truncated")
+        self._chunk_bytes = length // len(chunks)
         self._advance(length // 4)
-        return found
+        return chunks
 
     def _find(self, count: int) -> tuple[list[memoryview], int]:
-        """The next chunks, at least one and up to `count`, and the bytes that they take."""
-        window = self._window(self._guess(count))
-        found, at = self._parse(window, count)
-        if not found:
+        """Return between one and `count` chunks, and the number of ring bytes that they occupy."""
+        window = self._window(self._estimate_read_size(count))
+        chunks, offset_in_window = self._parse(window, count)
+        if not chunks:
             length = self._chunk_length(window)
             window = self._window(CHUNK.size + length)
-            found, at = self._parse(window, 1)
-            if not found:
-                raise RingBroken("data file is truncated")
-        return found, at
+            chunks, offset_in_window = self._parse(window, 1)
+            if not chunks:
+                raise RingBroken("ring data file is truncated")
+        return chunks, offset_in_window
 
     def _parse(self, window: bytes, count: int) -> tuple[list[memoryview], int]:
-        """The whole chunks of `window`, at most `count`, and where the next one begins."""
-        found: list[memoryview] = []
+        """Return up to `count` complete chunks from `window`, and the offset of the next chunk."""
+        chunks: list[memoryview] = []
         view = memoryview(window)
-        at = 0
+        offset_in_window = 0
         end = len(window) - CHUNK.size
         longest = self._ring.message_bytes_max
         unpack = CHUNK.unpack_from
-        while at <= end and count:
-            length, magic = unpack(window, at)
+        while offset_in_window <= end and count:
+            length, magic = unpack(window, offset_in_window)
             if magic != COMMITTED or length > longest:
-                raise RingBroken(f"chunk of {length} bytes, magic {magic:#x}")
-            start = at + 8
+                raise RingBroken(
+                    f"invalid chunk with length {length} and magic {magic:#x}: expected at "
+                    f"most {longest} bytes and magic {COMMITTED:#x}"
+                )
+            start = offset_in_window + 8
             if start + length > len(window):
                 break
-            found.append(view[start : start + length])
-            at = start + (length + 3 & ~3)
+            chunks.append(view[start : start + length])
+            offset_in_window = start + (length + 3 & ~3)
             count -= 1
-        return found, at
+        return chunks, offset_in_window
 
     def _chunk_length(self, window: bytes) -> int:
         if len(window) < CHUNK.size:
-            raise RingBroken("data file is truncated")
+            raise RingBroken("ring data file is truncated")
         return int(CHUNK.unpack_from(window)[0])
 
-    def _guess(self, count: int) -> int:
-        """How much to read for `count` chunks, if they are as large as those before."""
+    def _estimate_read_size(self, count: int) -> int:
+        """Estimate how many bytes to read for `count` chunks, from the size of the previous ones."""
         return min(_PAGE_BYTES + count * self._chunk_bytes, WINDOW_BYTES)
 
     def _window(self, length: int) -> bytes:
-        """`length` bytes of the data file from our index on, around its end."""
+        """Read `length` bytes from the read index, wrapping around at the end of the file."""
         ring = self._ring
         offset, size = self._read * 4, ring.word_size * 4
         if offset + length <= size:
             return os.pread(ring.data_fd, length, offset)
         head = os.pread(ring.data_fd, size - offset, offset)
         if len(head) != size - offset:
-            raise RingBroken("data file is truncated")
+            raise RingBroken("ring data file is truncated")
         return head + os.pread(ring.data_fd, length - len(head), 0)
 
     def _advance(self, steps: int) -> None:
-        """Publish our index. The producer may look at any time: every value on the way is true,
-        because each is one of old, new, or between them in the direction of reading.
+        """Advance the shared read index by `steps` words.
+
+        The producer may read the index at any time, so every intermediate value must lie between
+        the old and the new position.
         """
         words, old = self._ring.words, self._read
         new = old + steps
@@ -254,12 +271,12 @@ class Consumer:
             intact = words.add(READ_AT, step)
             old += step
         if not intact:
-            raise RingBroken("header file is truncated")
+            raise RingBroken("ring header file is truncated")
         self._read = new
 
 
 class Producer:
-    """The writing side of a ring: one per ring."""
+    """The writing end of a ring. A ring has exactly one."""
 
     __slots__ = ("_free", "_ring", "_write")
 
@@ -269,11 +286,11 @@ class Producer:
         self._free = ring.word_size - 1
 
     def put(self, messages: Iterable[Message]) -> int:
-        """Append messages, as many as fit; how many that were.
+        """Append as many messages as fit and return their number.
 
-        They become visible together. RingBroken when the ring is damaged.
+        They become visible to the consumer together. Raise RingBroken if the ring is corrupt.
         """
-        pieces: list[Buffer] = []
+        buffers: list[Buffer] = []
         count = words = 0
         refreshed = False
         for length, message in messages:
@@ -284,36 +301,36 @@ class Producer:
                     self._refresh()
                 if words + need >= self._free:
                     break
-            pieces.append(CHUNK.pack(length, COMMITTED))
-            pieces.extend(message)
+            buffers.append(CHUNK.pack(length, COMMITTED))
+            buffers.extend(message)
             if length & 3:
-                pieces.append(bytes(-length & 3))
+                buffers.append(bytes(-length & 3))
             words += need
             count += 1
         if count:
-            self._write_pieces(pieces, words * 4)
+            self._write_buffers(buffers, words * 4)
             self._commit(words, count)
         return count
 
-    def _write_pieces(self, pieces: list[Buffer], length: int) -> None:
+    def _write_buffers(self, buffers: list[Buffer], length: int) -> None:
         ring = self._ring
         offset, size = self._write * 4, ring.word_size * 4
         try:
             if offset + length > size:
-                whole = b"".join(pieces)
-                done = os.pwrite(ring.data_fd, whole[: size - offset], offset)
-                done += os.pwrite(ring.data_fd, whole[size - offset :], 0)
+                whole = b"".join(buffers)
+                written = os.pwrite(ring.data_fd, whole[: size - offset], offset)
+                written += os.pwrite(ring.data_fd, whole[size - offset :], 0)
             elif length <= JOIN_BYTES_MAX:
-                done = os.pwrite(ring.data_fd, b"".join(pieces), offset)
+                written = os.pwrite(ring.data_fd, b"".join(buffers), offset)
             else:
-                done = 0
-                for at in range(0, len(pieces), GATHER_PIECES_MAX):
-                    batch = pieces[at : at + GATHER_PIECES_MAX]
-                    done += os.pwritev(ring.data_fd, batch, offset + done)
-        except OSError as reason:
-            raise RingBroken(f"data file: {reason}") from reason
-        if done != length:
-            raise RingBroken(f"data file: {done} of {length} bytes written")
+                written = 0
+                for start in range(0, len(buffers), IOVEC_COUNT_MAX):
+                    batch = buffers[start : start + IOVEC_COUNT_MAX]
+                    written += os.pwritev(ring.data_fd, batch, offset + written)
+        except OSError as error:
+            raise RingBroken(f"cannot write to the ring data file: {error}") from error
+        if written != length:
+            raise RingBroken(f"short write to the ring data file: {written} of {length} bytes")
 
     def _commit(self, words: int, count: int) -> None:
         ring = self._ring
@@ -323,26 +340,28 @@ class Producer:
         while count:
             step = min(count, ADD_MAX)
             if not ring.words.add(SEMAPHORE_AT, step, step):
-                raise RingBroken("header file is truncated")
+                raise RingBroken("ring header file is truncated")
             count -= step
 
     def _publish(self) -> None:
-        """Readers go by the semaphore and their own index; write_pt is a courtesy that may tear."""
+        """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
         with contextlib.suppress(OSError):
             os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_AT)
 
     def _refresh(self) -> None:
-        """Learn how far the reader is: its index may only have moved towards ours."""
+        """Recompute the free space from the consumer's read index, which may only move forward."""
         ring = self._ring
-        for _ in range(INDEX_TRIES_MAX):
+        for _ in range(INDEX_ATTEMPTS_MAX):
             read = ring.load(READ_AT)
             if ring.words.equals(READ_AT, read):
                 break
         else:
             return
         if read >= ring.word_size:
-            raise RingBroken(f"read index {read} of {ring.word_size}")
+            raise RingBroken(
+                f"read index {read} is out of range: the ring has {ring.word_size} words"
+            )
         free = (read - self._write - 1) % ring.word_size
         if free < self._free:
-            raise RingBroken(f"read index {read} went back")
+            raise RingBroken(f"read index moved backwards to {read}")
         self._free = free

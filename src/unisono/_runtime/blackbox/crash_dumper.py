@@ -18,7 +18,7 @@ from unisono._base.event import event
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux import forks
-from unisono._linux.spawn import end_child, spawn_module
+from unisono._linux.spawn import reap_child, spawn_module
 from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox.crash_dumper_process import (
     ANSWER_FAILED,
@@ -177,4 +177,4 @@ class CrashDumper:
 
     def _bury(self) -> None:
         self.close()
-        end_child(self._pid, PATIENCE_SECONDS)
+        reap_child(self._pid, PATIENCE_SECONDS)

@@ -45,7 +45,7 @@ class Admission:
         of each rejected one.
 
         Raises:
-            NotListening: If the socket cannot be bound.
+            ListenError: If the socket cannot be bound.
         """
         self.admitted: tuple[Entry, ...] = ()
         self.connections_max = 0
@@ -152,7 +152,7 @@ class Admission:
             flags |= CredentialFlag.UNMAPPED
         if peer.has_more_groups:
             flags |= CredentialFlag.GROUPS_TRUNCATED
-        if peer.is_in_other_namespace:
+        if peer.in_other_user_namespace:
             flags |= CredentialFlag.FOREIGN_NAMESPACE
         return Principal(
             self._node,

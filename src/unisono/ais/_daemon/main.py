@@ -15,8 +15,8 @@ from typing import Final
 from unisono._base.errors import ConfigError, UnisonoError
 from unisono._base.version import VERSION
 from unisono._client.discovery import ais_endpoint
-from unisono._linux.listen_socket import NotListening
-from unisono._linux.memory import forbid_core_files
+from unisono._linux.listen_socket import ListenError
+from unisono._linux.memory import disable_core_dumps
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.daemon import (
@@ -98,7 +98,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 async def _serve(configuration: Configuration, read: Read, socket: Path, running: Running) -> int:
     """Serve clients until stopped by a signal, and return the exit status."""
     log = running.log
-    if refused := forbid_core_files():
+    if refused := disable_core_dumps():
         log.write(
             Level.WARNING,
             "MAIN",
@@ -114,7 +114,7 @@ async def _serve(configuration: Configuration, read: Read, socket: Path, running
         with running.signals(process.stop, process.hang_up):
             try:
                 status = StatusServer(socket.with_name("ais-status.sock"), service.status)
-            except (OSError, NotListening) as error:
+            except (OSError, ListenError) as error:
                 log.write(
                     Level.WARNING,
                     "MAIN",

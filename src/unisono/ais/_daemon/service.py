@@ -18,7 +18,7 @@ from unisono._base.crypto.hashing import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.version import VERSION
-from unisono._linux.peer import sees_all_users
+from unisono._linux.peer import maps_all_uids
 from unisono._linux.wall_clock import wall_time
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.logs.log_messages import Level
@@ -103,7 +103,7 @@ class AisService:
             ConfigError: If the ring is unauthenticated and that is not allowed.
             ClusterError: If the ring daemon rejects the connection.
         """
-        if not sees_all_users():
+        if not maps_all_uids():
             text = "The user namespace does not map all user IDs; unmapped users will be rejected"
             self._log(Level.WARNING, text)
         try:

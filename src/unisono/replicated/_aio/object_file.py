@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB, MIB
 from unisono._linux import forks
-from unisono._linux.memory import keep_forever
+from unisono._linux.memory import leak_reference
 from unisono.replicated._core.command_machine import CommandMachine
 from unisono.replicated._core.plain_values import decode, encode, pack
 from unisono.replicated._core.program import name_class
@@ -226,7 +226,7 @@ class ObjectFile:
 
     def disown(self) -> None:
         """Abandon the connection after a fork, since closing it would delete the parent's WAL."""
-        keep_forever(self._database)
+        leak_reference(self._database)
         self._database = sqlite3.connect(":memory:")
         self._database.close()  # later writes raise an error
 

@@ -15,7 +15,7 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
 
-from unisono._linux.command import between, finish
+from unisono._linux.command import between, run_command
 from unisono.testing._simulator.fault_profiles import NODES_DRAWN_MAX, load_fault_profiles
 from unisono.testing._simulator.html_report import Recorder, render
 from unisono.testing._simulator.plan import STACKS, draw_plan
@@ -108,7 +108,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status."""
-    return finish("unisono-sim", lambda: _run(build_parser().parse_args(arguments)))
+    return run_command("unisono-sim", lambda: _run(build_parser().parse_args(arguments)))
 
 
 def _run(options: argparse.Namespace) -> int:

@@ -17,7 +17,7 @@ from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, SECOND, NodeId, RingId
 from unisono._engine.services import ServiceManager
-from unisono._linux.command import finish
+from unisono._linux.command import run_command
 from unisono.testing._simulator.cluster import Cluster, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 
@@ -333,4 +333,4 @@ def run(file: str, output: str, output_format: str) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(finish("corosync-vqsim", lambda: run(*sys.argv[1:])))
+    sys.exit(run_command("corosync-vqsim", lambda: run(*sys.argv[1:])))
