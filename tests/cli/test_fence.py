@@ -1,4 +1,4 @@
-"""`unisono fence` against a host with pretended machines: what people read, and what went wrong."""
+"""Tests for the output and diagnostics of `unisono fence`, against the null backend."""
 
 import json
 import socket
@@ -11,7 +11,7 @@ import pytest
 
 from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.daemon import Daemon, running_daemon
-from tests.fencing.agent.host import HANG_SECONDS, KEY, SHA256, MulticastHost, prove, running
+from tests.fencing.agent.host import HANG_SECONDS, KEY, SHA256, MulticastHost, authenticate, running
 from tests.support.cases import in_one_test
 from unisono._fencing.agent import multicast, transports
 from unisono._fencing.agent.options import Options
@@ -41,9 +41,11 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
 def clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Freeze the agent's clock from each request that the host accepts until it has called back."""
     is_pending = False
-    real_calls = multicast.calls
+    real_accept_callbacks = multicast.accept_callbacks
 
-    def calls(options: Options, key: bytes, note: "multicast.Note") -> Iterator[object]:
+    def accept_callbacks(
+        options: Options, key: bytes, note: "multicast.EventHook"
+    ) -> Iterator[object]:
         nonlocal is_pending
         is_pending = key == KEY and options.hash >= SHA256
 
@@ -52,13 +54,13 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> None:
             is_pending = is_pending and event not in ("refused", "dropped")
             note(event, detail)
 
-        with closing(real_calls(options, key, on_event)) as callbacks:
+        with closing(real_accept_callbacks(options, key, on_event)) as callbacks:
             for callback in callbacks:
                 is_pending = False
                 yield callback
 
     AgentClock(monkeypatch).is_frozen = lambda: is_pending
-    monkeypatch.setattr(multicast, "calls", calls)
+    monkeypatch.setattr(multicast, "accept_callbacks", accept_callbacks)
     # Once a host has called back, the rest of the exchange runs in real time.
     finish = transports._finish
     monkeypatch.setattr(
@@ -70,39 +72,39 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def run(daemon: Daemon, capsys: pytest.CaptureFixture[str], clock: None) -> Run:
-    """Call the command for that host; exit status, standard output and standard error."""
+    """Return a function that runs the command and returns (exit status, stdout, stderr)."""
 
-    def run(*words: str) -> tuple[int, str, str]:
+    def run(*arguments: str) -> tuple[int, str, str]:
         port = str(daemon.ports["sha256", "sha256"])
-        status = fence(["-k", str(daemon.key), "-I", "lo", "-p", port, *words])
-        said = capsys.readouterr()
-        return status, said.out, said.err
+        status = fence(["-k", str(daemon.key), "-I", "lo", "-p", port, *arguments])
+        captured_output = capsys.readouterr()
+        return status, captured_output.out, captured_output.err
 
     return run
 
 
-def test_machine_when_switched_then_says_what_it_was_and_is(run: Run) -> None:
+def test_power_commands_report_old_and_new_state(run: Run) -> None:
     place = "(host 127.0.0.1)"
     assert run("status", "--timeout", "60", "vm1") == (0, f"vm1 is on {place}\n", "")
-    assert run("off", "vm1") == (0, f"vm1 {place} was on, and is off now\n", "")
+    assert run("off", "vm1") == (0, f"vm1 {place} was on and is now off\n", "")
     assert run("status", "vm1") == (3, f"vm1 is off {place}\n", "")
-    assert run("off", "vm1") == (0, f"vm1 {place} was off already\n", "")
-    assert "stays off: `unisono fence on` starts it" in run("reboot", "vm1")[1]
-    assert run("on", "vm1") == (0, f"vm1 {place} was off, and is on now\n", "")
-    assert run("reboot", "vm1") == (0, f"vm1 {place} was switched off and on\n", "")
+    assert run("off", "vm1") == (0, f"vm1 {place} was already off\n", "")
+    assert "stays off: use `unisono fence on` to start it" in run("reboot", "vm1")[1]
+    assert run("on", "vm1") == (0, f"vm1 {place} was off and is now on\n", "")
+    assert run("reboot", "vm1") == (0, f"vm1 {place} was rebooted\n", "")
 
 
-def test_machine_when_named_by_its_uuid_then_is_the_same(run: Run) -> None:
+def test_vm_can_be_addressed_by_uuid(run: Run) -> None:
     machines = json.loads(run("list", "--json")[1])
-    assert [each["name"] for each in machines] == ["vm1", "vm2", "vm3"]
+    assert [vm["name"] for vm in machines] == ["vm1", "vm2", "vm3"]
     assert run("status", machines[1]["uuid"])[1].startswith("vm2 is on")
 
 
 @in_one_test("action", ["status", "off", "on", "reboot"])
-def test_machine_when_no_host_has_it_then_failure_says_where_to_look(run: Run, action: str) -> None:
+def test_unknown_vm_error_suggests_check(run: Run, action: str) -> None:
     status, output, errors = run(action, "vm9")
     assert (status, output) == (1, "")
-    assert errors == ("unisono fence: no host lists 'vm9': `unisono fence check` says why\n")
+    assert errors == ("unisono fence: no host lists 'vm9': run `unisono fence check` to diagnose\n")
 
 
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
@@ -112,20 +114,22 @@ UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 def ask(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], clock: None
 ) -> Iterator[Callable[..., tuple[int, str, str]]]:
-    """Call the command; the answers come from one host after the other."""
+    """Yield a function that runs the command, with each response sent from a different address."""
     (tmp_path / "key").write_bytes(KEY)
     (tmp_path / "key").chmod(0o600)
 
-    def ask(words: Sequence[str], *answers: bytes) -> tuple[int, str, str]:
+    def ask(arguments: Sequence[str], *responses: bytes) -> tuple[int, str, str]:
         def serve() -> None:
-            for number, answer in enumerate(answers, 1):
-                host.hear()
+            for number, response in enumerate(responses, 1):
+                host.receive_request()
                 with host.call_back(f"127.0.0.{number}") as connection:
-                    assert prove(connection)
-                    connection.sendall(answer)
+                    assert authenticate(connection)
+                    connection.sendall(response)
 
         with running(serve):
-            status = fence(["-k", str(tmp_path / "key"), "-I", "lo", "-p", str(host.port), *words])
+            status = fence(
+                ["-k", str(tmp_path / "key"), "-I", "lo", "-p", str(host.port), *arguments]
+            )
         return status, *capsys.readouterr()
 
     host = MulticastHost()
@@ -134,30 +138,30 @@ def ask(
 
 
 def listed(*machines: tuple[str, str]) -> bytes:
-    """A host's list of machines that run."""
+    """Encode a list response in which all VMs are running."""
     records = (encode_host(name, uuid, 1) for name, uuid in machines)
     return bytes((HOST_LIST,)) + b"".join(records) + HOSTS_END + bytes(1)
 
 
-def test_hosts_when_they_answer_as_one_then_another_one_may_answer_each_time(
+def test_cluster_responses_may_come_from_different_hosts(
     ask: Callable[..., tuple[int, str, str]],
 ) -> None:
     machines, on, off = listed(("vm", UUID)), bytes((SUCCESS,)), bytes((STATUS_OFF,))
     assert ask(["status", UUID.upper()], machines, on) == (0, "vm is on (host 127.0.0.1)\n", "")
     status, output, _ = ask(["off", "vm"], machines, on, on, off)
-    assert (status, output) == (0, "vm (host 127.0.0.3) was on, and is off now\n")
+    assert (status, output) == (0, "vm (host 127.0.0.3) was on and is now off\n")
 
 
-def test_name_when_two_machines_have_it_then_neither_is_switched(
+def test_ambiguous_vm_name_is_rejected(
     ask: Callable[..., tuple[int, str, str]],
 ) -> None:
     other = UUID.replace("6", "7")
     status, output, errors = ask(["off", "vm"], listed(("vm", UUID), ("vm", other)))
     assert (status, output) == (1, "")
-    assert f"means several machines: vm ({UUID}, host 127.0.0.1), vm ({other}" in errors
+    assert f"matches several VMs: vm ({UUID}, host 127.0.0.1), vm ({other}" in errors
 
 
-def test_order_when_asked_for_json_then_has_states_and_host(run: Run) -> None:
+def test_json_output_has_states_and_host(run: Run) -> None:
     assert json.loads(run("off", "vm3", "--json")[1]) == {
         "machine": "vm3", "host": "127.0.0.1", "before": "on", "state": "off", "is_done": True,
         "reason": "",
@@ -165,48 +169,48 @@ def test_order_when_asked_for_json_then_has_states_and_host(run: Run) -> None:
 
 
 @in_one_test(
-    ("words", "name", "text"),
+    ("arguments", "name", "text"),
     [
-        (("check",), "machines", "that may be switched from here: vm1, vm2, vm3"),
-        (("check", "vm2"), "machine", "vm2 may be switched, and is on"),
-        (("check", "-T", "127.0.0.1"), "machines", "that may be switched from here: vm1, vm2, vm3"),
+        (("check",), "machines", "can be fenced from here: vm1, vm2, vm3"),
+        (("check", "vm2"), "machine", "vm2 can be fenced and is on"),
+        (("check", "-T", "127.0.0.1"), "machines", "can be fenced from here: vm1, vm2, vm3"),
     ],
 )
-def test_check_when_all_is_well_then_each_leg_is(
-    run: Run, words: tuple[str, ...], name: str, text: str
+def test_check_passes_on_working_setup(
+    run: Run, arguments: tuple[str, ...], name: str, text: str
 ) -> None:
-    status, output, errors = run("--json", *words)
-    legs = json.loads(output)
+    status, output, errors = run("--json", *arguments)
+    stages = json.loads(output)
     assert (status, errors) == (0, "")
-    assert all(leg["is_ok"] for leg in legs)
-    assert (legs[-1]["name"], legs[-1]["text"]) == (name, text)
+    assert all(stage["is_ok"] for stage in stages)
+    assert (stages[-1]["name"], stages[-1]["text"]) == (name, text)
 
 
 @in_one_test(
-    ("words", "name", "remedy"),
+    ("arguments", "name", "remedy"),
     [
         (("-k", "/nowhere"), "key", "scp HOST:"),
         (("-c", "sha1"), "signature", "--hash"),
         (("-C", "sha1"), "proof", "Set --auth sha256"),
-        (("--hosts", "192.0.2.1"), "call-back", "Add 127.0.0.1 there"),
+        (("--hosts", "192.0.2.1"), "call-back", "Add 127.0.0.1 to --hosts"),
         (("vm9",), "machine", "pcmk_host_map"),
         (("-I", "none"), "request", "--interface"),
         (("-T", "127.0.0.1", "-p", "1"), "host", "ss -ln"),
         (("-T", "127.0.0.1", "-C", "sha1"), "proof", "fence_virt.conf"),
     ],
 )
-def test_check_when_a_leg_fails_then_it_is_the_last_and_says_what_to_do(
-    run: Run, words: tuple[str, ...], name: str, remedy: str
+def test_check_stops_at_failing_stage_and_suggests_remedy(
+    run: Run, arguments: tuple[str, ...], name: str, remedy: str
 ) -> None:
-    status, output, _ = run(*ONE_ATTEMPT, "check", *words)
-    *well, (_, *failed) = [line.split() for line in output.splitlines() if line[0] != " "]
+    status, output, _ = run(*ONE_ATTEMPT, "check", *arguments)
+    *passed, (_, *failed) = [line.split() for line in output.splitlines() if line[0] != " "]
     assert status == 1
-    assert all(words[0] == "ok" for words in well)
+    assert all(arguments[0] == "ok" for arguments in passed)
     assert failed[0] == name
     assert remedy in output
 
 
-def test_check_when_nobody_answers_then_names_both_ends(run: Run, tmp_path: Path) -> None:
+def test_check_suggests_comparing_keys_if_no_host_responds(run: Run, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.write_bytes(b"another key")
     key.chmod(0o600)
@@ -216,17 +220,17 @@ def test_check_when_nobody_answers_then_names_both_ends(run: Run, tmp_path: Path
     assert "sha256sum" in output
 
 
-def test_arguments_when_a_machine_is_missing_then_usage_says_so(run: Run) -> None:
-    for words in (("off",), ("list", "vm1"), ("stop", "vm1")):
+def test_invalid_arguments_exit_with_usage_error(run: Run) -> None:
+    for arguments in (("off",), ("list", "vm1"), ("stop", "vm1")):
         with pytest.raises(SystemExit) as ended:
-            run(*words)
+            run(*arguments)
         assert ended.value.code == 2
     assert "check" in parser().format_help()
 
 
 @pytest.mark.root
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_attempts_to_connect_when_refused_then_are_seen(family: socket.AddressFamily) -> None:
+def test_refused_connection_attempts_are_observed(family: socket.AddressFamily) -> None:
     here = "127.0.0.1" if family == socket.AF_INET else "::1"
     with ConnectionAttempts(family, 50_000, 50_010) as attempts:
         for port in (49_999, 50_000, 50_005, 50_010, 50_011):

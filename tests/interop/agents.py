@@ -1,7 +1,6 @@
-"""Both agents, ours and Debian's, in front of the same host.
+"""Runs our agent and Debian's against the same host.
 
-Interface:   `Agents`: `ask` one, or `compare` both.
-Invariants:  ours is called by the links that `unisono link-tools` makes.
+Ours is called through the links that `unisono link-tools` creates.
 """
 
 import os
@@ -17,26 +16,26 @@ TOOLS: Final = ("fence_virtd", "fence_xvm", "fence_virt", "ip", "nsenter", "setp
 SECONDS_MAX: Final = 60
 
 
-def lacking() -> list[str]:
-    """What this machine would need."""
+def missing_tools() -> list[str]:
+    """Return the required tools that are not installed."""
     return [tool for tool in TOOLS if not shutil.which(tool)]
 
 
 class Agents:
-    """The agents of the machines behind a host; `directory` takes the links."""
+    """Runs agents on the VM side of a host. The links are created in `directory`."""
 
     def __init__(self, host: FencingHost, directory: Path) -> None:
         self._host = host
         self.links = directory / "links"
         self.links.mkdir()
         self.is_outside = False
-        """Whether agents run where the tests do: behind a channel that ends there."""
+        """Whether agents run in the test's own network namespace, where a VM channel ends."""
         program = Path(sys.executable).with_name("unisono")
         subprocess.run([program, "link-tools", self.links], check=True, capture_output=True)
 
-    def ask(self, name: str, *words: str, text: str = "") -> tuple[int, str, str]:
-        """Call an agent, ours unless `name` is a path; exit status, standard output and error."""
-        argv = [str(self.links / name), *words]
+    def ask(self, name: str, *arguments: str, text: str = "") -> tuple[int, str, str]:
+        """Run an agent (ours unless `name` is a path) and return (status, stdout, stderr)."""
+        argv = [str(self.links / name), *arguments]
         done = subprocess.run(
             argv if self.is_outside else self._host.network.host(2).command(*argv),
             check=False,
@@ -48,12 +47,12 @@ class Agents:
         )
         return done.returncode, done.stdout, done.stderr
 
-    def compare(self, name: str, action: str, *words: str) -> int:
-        """The status of both, which say the same, but Debian's writes errors to standard output."""
-        words = ("-k", str(self._host.key), "-o", action, *words)
-        theirs = self.ask(f"/usr/sbin/{name}", *words)
-        ours = self.ask(name, *words)
+    def compare(self, name: str, action: str, *arguments: str) -> int:
+        """Assert that both agents agree, apart from the error stream; return the status."""
+        arguments = ("-k", str(self._host.key), "-o", action, *arguments)
+        theirs = self.ask(f"/usr/sbin/{name}", *arguments)
+        ours = self.ask(name, *arguments)
         is_error = theirs[0] not in (0, 2)
         expected = (theirs[0], "", theirs[1]) if is_error else (theirs[0], theirs[1], "")
-        assert ours == expected, (name, *words)
+        assert ours == expected, (name, *arguments)
         return theirs[0]

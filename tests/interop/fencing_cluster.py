@@ -1,7 +1,6 @@
-"""Hosts with a ring, unisono-fenced in cluster mode, and QEMU machines; one more host asks them.
+"""Hosts that run a ring, unisono-fenced in cluster mode and QEMU VMs, plus an agent host.
 
-Interface:   `FencingCluster("uuu")`: kinds as in the laboratory; `ask` is Debian's fence_xvm.
-Invariants:  whether a machine runs is seen from its process, not from any daemon.
+Whether a VM is running is determined from its process, never from a daemon.
 """
 
 import json
@@ -32,27 +31,26 @@ fence_virtd { listener = "multicast"; backend = "cpg"; }
 listeners { multicast { key_file = "/run/virtd_key"; interface = "eth0"; } }
 backends { cpg { uri = "test:///default"; } }
 """
-"""Debian's daemon, with the machine `test` that libvirt pretends in that process."""
+"""Configuration of Debian's daemon, with the VM `test` of libvirt's test driver."""
 SECONDS_MAX: Final = 60
 ON, NO_ANSWER, OFF = 0, 1, 2
-"""Exit statuses of the agent."""
 TRIES_MAX: Final = 10
 STARTS_MAX: Final = 6
 START_SECONDS_MAX: Final = 4
 
 
 class FencingCluster:
-    """`kinds` names the daemon of each host's ring; the host after the last one has the agent."""
+    """A cluster with one ring daemon per letter of `kinds`, as in `Lab`, and an agent host."""
 
     def __init__(
         self, laboratory: Callable[..., Lab], kinds: str, virtd: int | None = None
     ) -> None:
-        """On host `virtd` runs fence_virtd, whose machines ours reach through its group."""
+        """Prepare the hosts. Host `virtd`, if given, runs fence_virtd instead of our daemon."""
         self.lab = laboratory(kinds, strangers=1)
         self.network = self.lab.network
         self.agent = len(kinds) + 1
         self.machines: dict[tuple[str, int], subprocess.Popen[bytes]] = {}
-        """By name and host."""
+        """QEMU processes by (VM name, host)."""
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
         self.virtd = virtd
         self.hosts = tuple(n for n in self.lab.nodes if n != virtd)
@@ -73,7 +71,7 @@ class FencingCluster:
         for n in self.hosts:
             self.start_daemon(n)
         for n in self.hosts:
-            self.wait_for(n, "requests are answered")
+            self.wait_for(n, "ready to answer requests")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -81,10 +79,10 @@ class FencingCluster:
             process.kill()
             process.wait()
 
-    # -- hosts -------------------------------------------------------------------------------------
+    # -- Hosts -------------------------------------------------------------------------------------
 
     def start_daemon(self, n: int) -> None:
-        """Start the host daemon."""
+        """Start unisono-fenced on host `n`."""
         argv = [FENCED, "-F", "-f", "/run/fence_virt.conf", "--instance", "/run/fenced"]
         with self.log(n).open("ab") as log:
             self.daemons[n] = subprocess.Popen(
@@ -92,7 +90,7 @@ class FencingCluster:
             )
 
     def start_virtd(self) -> None:
-        """Start fence_virtd, again as long as it does not answer: it can hang from its start on."""
+        """Start fence_virtd, restarting it if it hangs at start-up, as it sometimes does."""
         assert self.virtd is not None
         host = self.network.host(self.virtd)
         host.path("/run/virtd.conf").write_text(VIRTD)
@@ -111,11 +109,11 @@ class FencingCluster:
         raise AssertionError(f"no answer from fence_virtd:\n{self.log(1).read_text()}")
 
     def log(self, n: int) -> Path:
-        """What it has printed."""
+        """Return the path of the host daemon's log."""
         return self.network.host(n).path("/run/fenced.log")
 
     def wait_for(self, n: int, line: str) -> None:
-        """Until the host daemon has said this."""
+        """Wait until the host daemon's log matches `line`."""
         end = time.monotonic() + SECONDS_MAX
         while not re.search(line, text := self.log(n).read_text()):
             assert time.monotonic() < end, f"host {n} does not say {line!r}:\n{text}"
@@ -123,43 +121,43 @@ class FencingCluster:
             time.sleep(0.05)
 
     def kill(self, n: int) -> None:
-        """Power failure: all that runs there ends at once."""
+        """Simulate a power failure by killing the host's daemons and VMs."""
         there = [machine for (_, host), machine in self.machines.items() if host == n]
         for process in (self.lab.daemons.pop(n), self.daemons.pop(n), *there):
             process.kill()
             process.wait()
 
     def fenced_at(self, n: int, when: float) -> None:
-        """The cluster manager of the hosts says on each of them that host `n` was fenced then."""
+        """Make every host's `confirm_command` report that host `n` was fenced at `when`."""
         script = f'[ "$1" = host{n} ] && echo {when}\nexit 0\n'
         for host in self.lab.nodes:
             self.network.host(host).path("/run/last_fenced").write_text(script)
 
-    def confirm(self, n: int, host: str, *words: str) -> "subprocess.CompletedProcess[str]":
-        """An administrator at host `n` says that another one is off."""
-        argv = (UNISONO, "fence", "confirm", host, "--instance", "/run/fenced", *words)
+    def confirm(self, n: int, host: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+        """Run `unisono fence confirm` for `host` on host `n`."""
+        argv = (UNISONO, "fence", "confirm", host, "--instance", "/run/fenced", *arguments)
         return self.lab.run(n, *argv)
 
-    # -- machines ----------------------------------------------------------------------------------
+    # -- VMs ---------------------------------------------------------------------------------------
 
-    def start_machine(self, name: str, n: int, *words: str) -> None:
-        """A machine without disk that waits for its first instruction."""
+    def start_machine(self, name: str, n: int, *arguments: str) -> None:
+        """Start a paused, diskless VM on host `n`."""
         monitor = f"unix:/run/machines/{name}.sock,server=on,wait=off"
         argv = ["qemu-system-x86_64", "-name", name, "-uuid", str(uuid5(NAMESPACE_DNS, name))]
         argv += ["-m", "16", "-S", "-nodefaults", "-no-user-config", "-display", "none"]
-        argv += ["-qmp", monitor, *words]
+        argv += ["-qmp", monitor, *arguments]
         self.machines[name, n] = subprocess.Popen(self.network.host(n).command(*argv))
         while not self.network.host(n).path(f"/run/machines/{name}.sock").exists():
             time.sleep(0.01)
 
     def move_machine(self, name: str, source: int, target: int) -> None:
-        """Begin a live migration."""
+        """Start a live migration."""
         address = f"tcp:{self.network.addresses(target)[0]}:4444"
         self.start_machine(name, target, "-incoming", address)
         self.execute(name, source, "migrate", uri=address)
 
     def execute(self, name: str, n: int, command: str, **arguments: Any) -> Any:
-        """One command of a machine's monitor."""
+        """Execute a QMP command on a VM's monitor and return the result."""
         path = self.network.host(n).path(f"/run/machines/{name}.sock")
         with socket.socket(socket.AF_UNIX) as stream:
             stream.settimeout(SECONDS_MAX)
@@ -177,35 +175,35 @@ class FencingCluster:
         return answer["return"]
 
     def runs(self, name: str) -> bool:
-        """Whether any process of it is left."""
+        """Return True if the VM has a live process on any host."""
         return any(
-            each.poll() is None
-            for (each_name, _), each in self.machines.items()
+            process.poll() is None
+            for (each_name, _), process in self.machines.items()
             if each_name == name
         )
 
-    # -- the agent ---------------------------------------------------------------------------------
+    # -- Agent -------------------------------------------------------------------------------------
 
     def ask(self, action: str, name: str, seconds: int = 40, key: str = "/run/key") -> int:
-        """Debian's agent asks all hosts; its exit status; 0 is also for done."""
-        words = ("fence_xvm", "-k", key, "-t", str(seconds), "-o", action, "-n", name)
-        return self.lab.run(self.agent, *words, timeout=2 * SECONDS_MAX).returncode
+        """Send a request with Debian's fence_xvm and return its exit status."""
+        arguments = ("fence_xvm", "-k", key, "-t", str(seconds), "-o", action, "-n", name)
+        return self.lab.run(self.agent, *arguments, timeout=2 * SECONDS_MAX).returncode
 
-    def ask_in_vain(self, action: str, name: str, why: str) -> None:
-        """Ask until a host has said in its log why it does not answer; nobody may answer."""
+    def expect_no_response(self, action: str, name: str, reason: str) -> None:
+        """Repeat a request, which must not be answered, until a host logs the expected reason."""
         for _ in range(TRIES_MAX):
             assert self.ask(action, name, 3) == NO_ANSWER
             logs = "".join(self.log(n).read_text() for n in self.hosts if n in self.daemons)
-            if why in logs:
+            if reason in logs:
                 return
-        raise AssertionError(f"no host says {why!r}:\n{logs}")
+        raise AssertionError(f"no host says {reason!r}:\n{logs}")
 
     def ask_one(self, action: str, name: str, host: int) -> int:
-        """Our agent asks all hosts, and hears only one of them."""
-        words = (AGENT, "-k", "/run/key", "-t", "40", "-o", action, "-n", name, "--hosts")
+        """Send a request with our agent, accepting only the response of `host`."""
+        arguments = (AGENT, "-k", "/run/key", "-t", "40", "-o", action, "-n", name, "--hosts")
         address = self.network.addresses(host)[0]
-        return self.lab.run(self.agent, *words, address, timeout=2 * SECONDS_MAX).returncode
+        return self.lab.run(self.agent, *arguments, address, timeout=2 * SECONDS_MAX).returncode
 
     def fence(self, action: str, name: str) -> "subprocess.CompletedProcess[str]":
-        """The same by hand, with the command for people."""
+        """Run `unisono fence` on the agent host."""
         return self.lab.run(self.agent, UNISONO, "fence", action, name, "-k", "/run/key")

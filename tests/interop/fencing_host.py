@@ -1,7 +1,6 @@
-"""A host and its machines' network for fencing: either end's real programs, in two namespaces.
+"""A host daemon and its agents, as real programs in two network namespaces.
 
-Interface:   `FencingHost`: the daemon runs on host 1, `agent` runs commands on host 2.
-Invariants:  everything ends with the process that has started it.
+The daemon runs on host 1 and the agents on host 2. All processes exit with the test process.
 """
 
 import os
@@ -21,16 +20,14 @@ SECONDS_MAX: Final = 60
 KEY: Final = b"unisono-throwaway-test-key-0032!"
 OURS: Final = (sys.executable, "-m", "unisono._fencing.daemon")
 THEIRS: Final = ("stdbuf", "-oL", "fence_virtd")
-"""Its lines would stay in a buffer."""
-_READY: Final = re.compile(
-    r"Serving \d+ machines|recv_sk: success|Success; fd =|Registered \S+ on \d"
-)
+"""fence_virtd with line-buffered output, so that its log can be followed."""
+_READY: Final = re.compile(r"Serving \d+ VMs|recv_sk: success|Success; fd =|Registered \S+ on \d")
 
 
 class FencingHost:
-    """One host daemon, ours or Debian's, with the configuration in the format of both.
+    """Runs our host daemon or Debian's with a given configuration.
 
-    `{key}` in the configuration stands for the path of a key that agents find in `key`.
+    `{key}` in the configuration is replaced by the path of a generated key file, which is `key`.
     """
 
     def __init__(
@@ -53,7 +50,7 @@ class FencingHost:
         self.process: subprocess.Popen[bytes] | None = None
 
     def configure(self, configuration: str) -> None:
-        """Write another configuration."""
+        """Replace the configuration file."""
         self.file.write_text(configuration.replace("{key}", str(self.key)))
         self.file.chmod(0o600)
 
@@ -71,7 +68,7 @@ class FencingHost:
             self.network.close()
 
     def start(self) -> None:
-        """Start the daemon and wait until it takes requests."""
+        """Start the daemon and wait until it accepts requests."""
         argv = [*self._program, "-F", "-f", str(self.file), "-p", str(self.directory / "pid")]
         if self._program is OURS:
             argv += ["--instance", str(self.directory / "instance")]
@@ -85,7 +82,7 @@ class FencingHost:
         self.wait_for(_READY, before)
 
     def stop(self) -> int:
-        """End the daemon; its exit status."""
+        """Stop the daemon and return its exit status."""
         process, self.process = self.process, None
         if process is None:
             return 0
@@ -97,7 +94,7 @@ class FencingHost:
             return process.wait(SECONDS_MAX)
 
     def wait_for(self, pattern: "re.Pattern[str] | str", start: int = 0) -> str:
-        """Wait until the log has such a line behind byte `start`; what it is."""
+        """Wait until the log matches `pattern` after byte offset `start`, and return the match."""
         end = time.monotonic() + SECONDS_MAX
         while True:
             text = self.log.read_bytes()[start:].decode(errors="replace")
@@ -111,16 +108,16 @@ class FencingHost:
     def agent(
         self, *argv: str, text: str = "", seconds_max: float = SECONDS_MAX
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command on the machines' side; `{key}` as in the configuration."""
-        words = [word.replace("{key}", str(self.key)) for word in argv]
+        """Run a command on the agents' host, replacing `{key}` in its arguments."""
+        arguments = [word.replace("{key}", str(self.key)) for word in argv]
         return subprocess.run(
-            self.network.host(2).command(*words),
+            self.network.host(2).command(*arguments),
             input=text, capture_output=True, text=True, timeout=seconds_max, check=False,
         )  # fmt: skip
 
 
-def await_end(descriptor: int) -> bool:
-    """Whether the process of a pidfd ends soon; closes it."""
+def wait_for_exit(descriptor: int) -> bool:
+    """Wait for a pidfd's process to exit and close the pidfd; return False on timeout."""
     try:
         return bool(select.select([descriptor], [], [], SECONDS_MAX)[0])
     finally:

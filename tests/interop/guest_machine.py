@@ -1,8 +1,9 @@
-"""A guest in QEMU's place: the first process of a PID namespace, behind a QMP socket.
+"""A stand-in for QEMU: the init process of a PID namespace, with a QMP socket.
 
-Usage:       guest_machine.py SOCKET NAME [MODE]; in mode `deaf` it does not quit when told to.
-Invariants:  as with QEMU, all that runs in the guest ends with this process, and before it has
-             ended: the kernel waits for the last one.
+Usage: guest_machine.py SOCKET NAME [MODE]. In mode `deaf` it ignores `quit`.
+
+As with QEMU, everything in the guest is dead by the time that this process has exited, because the
+kernel first kills the rest of the namespace.
 """
 
 import json
@@ -14,8 +15,8 @@ from typing import Any
 
 
 def serve(path: Path, name: str, mode: str) -> None:
-    """Answer one connection after the other until told to quit."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel removes orphans that have ended
+    """Serve QMP connections one at a time until `quit` is received."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # let the kernel reap orphans
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(path))
@@ -34,7 +35,7 @@ def serve(path: Path, name: str, mode: str) -> None:
 
 
 def answer(command: str, name: str) -> Any:
-    """What QEMU returns."""
+    """Return the result of a QMP command."""
     return {"query-name": {"name": name}, "query-status": {"status": "running"}}.get(command, {})
 
 

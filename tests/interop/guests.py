@@ -1,10 +1,8 @@
-"""A Pacemaker cluster in guests, and the host that switches them off when the cluster asks.
+"""A Pacemaker cluster running in guests, and the host daemon that fences them.
 
-Interface:   `Guests(directory, count)`: guest `n` is the node `node<n>` and the machine `web<n>`.
-             `run` is a command in a guest, `processes` all that is left of one, seen from outside;
-             `writers` says which nodes have written to the shared disk, in their order.
-Invariants:  a guest is a PID namespace behind a QMP socket (`guest_machine.py`): the host daemon
-             knows no difference to QEMU. Everything ends with the process that has started it.
+Guest `n` is cluster node `node<n>` and VM `web<n>`. Each guest is a PID namespace behind a QMP
+socket (`guest_machine.py`), which the host daemon cannot tell from QEMU. All processes exit with
+the test process.
 """
 
 import os
@@ -61,7 +59,7 @@ echo $! >/run/ring.pid
 setsid pacemakerd -f >/var/log/pacemakerd.log 2>&1 </dev/null &
 exec bash -c 'exec -a qemu-web{n} "$@"' - {python} -I {machine} {sockets}/web{n} web{n} {mode}
 """
-"""The last command is the machine: all others of the guest are its children."""
+"""A guest's boot script. Its last command becomes the VM process, the parent of all others."""
 WRITER: Final = """#!/bin/sh
 case $1 in
 meta-data) echo '<?xml version="1.0"?><resource-agent name="Writer"><version>1.0</version>
@@ -80,7 +78,7 @@ esac
 
 
 class Guests:
-    """Host 1 has the daemon; guest `n` uses the network of host `n + 1`."""
+    """The guests and their host. Host 1 runs the daemon; guest `n` uses host `n + 1`'s network."""
 
     def __init__(self, directory: Path, count: int) -> None:
         self.directory = directory
@@ -97,7 +95,7 @@ class Guests:
         self.host = FencingHost(directory, configuration, OURS, self.network)
         self._guests: dict[int, subprocess.Popen[bytes]] = {}
         self._spaces: dict[int, int] = {}
-        """The PID namespace of each guest's last start."""
+        """Inode of the PID namespace from each guest's last boot."""
         nodes = "".join(NODE.format(n, self.network.addresses(n + 1)[0]) for n in self.numbers)
         key = os.urandom(256)
         for n in self.numbers:
@@ -123,10 +121,10 @@ class Guests:
             guest.wait(60)
         self.network.close()
 
-    # -- guests ------------------------------------------------------------------------------------
+    # -- Guests ------------------------------------------------------------------------------------
 
     def start(self, n: int, mode: str = "") -> None:
-        """Switch a guest on, as an administrator would; it has to be off."""
+        """Boot a guest that is currently off."""
         if n in self._guests:
             self._guests[n].wait(60)
         script = BOOT.format(
@@ -142,54 +140,58 @@ class Guests:
         self._spaces[n] = os.stat(f"/proc/{self._first_process(n)}/ns/pid").st_ino
 
     def _first_process(self, n: int) -> int:
-        """The machine itself, as the host sees it."""
-        pid = self._guests[n].pid  # became nsenter, setpriv and unshare, one after the other
+        """Return the pid of the guest's init process, as seen from the host."""
+        pid = self._guests[n].pid  # has exec'd nsenter, setpriv and unshare in turn
         return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
 
     def processes(self, n: int) -> list[str]:
-        """All that is left of a guest's last start."""
+        """Return the command lines of all processes that remain from the guest's last boot."""
         found = []
         for place in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):  # it has ended meanwhile
+            with suppress(OSError):  # the process has exited
                 if os.stat(place / "ns/pid").st_ino == self._spaces[n]:
                     found.append((place / "cmdline").read_text().replace("\0", " "))
         return found
 
-    def run(self, n: int, *words: str, seconds: float = 90) -> "subprocess.CompletedProcess[str]":
-        """A command in a guest."""
+    def run(
+        self, n: int, *arguments: str, seconds: float = 90
+    ) -> "subprocess.CompletedProcess[str]":
+        """Run a command in a guest."""
         enter = ("nsenter", "-t", str(self._first_process(n)), "-n", "-m", "-u", "-p", "--")
-        return subprocess.run([*enter, *words], capture_output=True, text=True, timeout=seconds)
+        return subprocess.run([*enter, *arguments], capture_output=True, text=True, timeout=seconds)
 
-    def do(self, n: int, *words: str) -> str:
-        """The same, which has to succeed; what it prints."""
-        done = self.run(n, *words)
-        assert done.returncode == 0, f"{' '.join(words)}\n{done.stdout}{done.stderr}"
+    def do(self, n: int, *arguments: str) -> str:
+        """Run a command in a guest, assert that it succeeds and return its output."""
+        done = self.run(n, *arguments)
+        assert done.returncode == 0, f"{' '.join(arguments)}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    # -- the cluster -------------------------------------------------------------------------------
+    # -- Cluster -----------------------------------------------------------------------------------
 
-    def wait_for(self, is_so: Callable[[], bool], what: str, seconds: float = 90) -> None:
-        """Until something is so."""
+    def wait_for(self, condition: Callable[[], bool], what: str, seconds: float = 90) -> None:
+        """Poll until the condition holds, failing with diagnostics on timeout."""
         end = time.monotonic() + seconds
-        while not is_so():
-            assert time.monotonic() < end, f"not within {seconds} s: {what}\n{self._look()}"
+        while not condition():
+            assert time.monotonic() < end, f"not within {seconds} s: {what}\n{self._diagnostics()}"
             time.sleep(0.2)
 
     def is_complete(self, n: int) -> bool:
-        """Whether all nodes are online, in the eyes of one."""
-        nodes = " ".join(f"node{each}" for each in self.numbers)
+        """Return True if node `n` sees all nodes online."""
+        nodes = " ".join(f"node{host_id}" for host_id in self.numbers)
         return f"Online: [ {nodes} ]" in self.run(n, "crm_mon", "-1").stdout
 
     def writers(self) -> list[str]:
-        """Which nodes have written to the disk, one after the other."""
+        """Return the nodes that have written to the shared disk, in order."""
         lines = self.disk.read_text().split() if self.disk.exists() else []
         return [name for name, _ in groupby(lines)]
 
-    def _look(self) -> str:
-        """For a failure: what the cluster and the host say."""
-        told = [self.host.log.read_text()] if self.host.log.exists() else []
+    def _diagnostics(self) -> str:
+        """Collect the logs and cluster status for a failure message."""
+        sections = [self.host.log.read_text()] if self.host.log.exists() else []
         for n, guest in self._guests.items():
-            told.append((self.directory / f"guest{n}").read_text())
+            sections.append((self.directory / f"guest{n}").read_text())
             if guest.poll() is None:
-                told.append(self.run(n, "sh", "-c", "crm_mon -1; tail -5 /var/log/*.log").stdout)
-        return "\n".join(told)
+                sections.append(
+                    self.run(n, "sh", "-c", "crm_mon -1; tail -5 /var/log/*.log").stdout
+                )
+        return "\n".join(sections)

@@ -1,8 +1,7 @@
-"""What a hypervisor does for a guest without network: joins its port or channel to a socket.
+"""Relays a guest's serial port or channel to a Unix socket, as a hypervisor does.
 
-Interface:   `Hypervisor(path)` listens where fence_virtd connects; `terminal` and `port` are the
-             guest's ends.
-See also:    the Unix socket of libvirt's character devices, with mode='bind'.
+The socket corresponds to a libvirt character device with mode='bind'. The host daemon connects to
+it, and `terminal` and `port` are the guest's ends.
 """
 
 import os
@@ -15,7 +14,7 @@ from typing import Self
 
 
 class Hypervisor:
-    """Copies bytes between the host's connection and the guest's port, or its channel."""
+    """Copies bytes between the host daemon's connection and the guest's port or channel."""
 
     def __init__(self, path: Path) -> None:
         self._host = socket.socket(socket.AF_UNIX)
@@ -47,7 +46,9 @@ class Hypervisor:
         guest: socket.socket | None = None
         while True:
             sources = [self._stop, self._host, self._channel, self._master, host, guest]
-            ready, _, _ = select.select([each for each in sources if each is not None], [], [])
+            ready, _, _ = select.select(
+                [endpoint for endpoint in sources if endpoint is not None], [], []
+            )
             if self._stop in ready:
                 break
             if self._host in ready:
@@ -73,12 +74,12 @@ class Hypervisor:
                 else:
                     guest.close()
                     guest = None
-        for each in (host, guest):
-            if each is not None:
-                each.close()
+        for endpoint in (host, guest):
+            if endpoint is not None:
+                endpoint.close()
 
     def _to_guest(self, guest: socket.socket | None, data: bytes) -> None:
-        """What comes for a channel that nobody holds open is lost, as in QEMU."""
+        """Forward data to the guest. As in QEMU, data for a closed channel is discarded."""
         if guest is not None:
             with suppress(ConnectionError):
                 guest.sendall(data)
@@ -87,7 +88,7 @@ class Hypervisor:
 
 
 def receive(connection: socket.socket) -> bytes:
-    """What has arrived; nothing when the connection has ended, in whatever way."""
+    """Return received data, or b"" if the connection was closed or reset."""
     try:
         return connection.recv(4096)
     except ConnectionError:
@@ -95,7 +96,7 @@ def receive(connection: socket.socket) -> bytes:
 
 
 def node(directory: Path, sockets: Path) -> str:
-    """URI of a test driver with two machines; port and channel of vm-a lead to `sockets`."""
+    """Return the URI of a libvirt test driver with two VMs; vm-a's devices are in `sockets`."""
     devices = f"""
         <serial type='unix'><source mode='bind' path='{sockets}/serial'/></serial>
         <channel type='unix'><source mode='bind' path='{sockets}/vmchannel'/>

@@ -1,9 +1,7 @@
-"""Debian's libvirtd with QEMU on a laboratory's host, without systemd or a trace on this machine.
+"""Runs Debian's libvirtd with QEMU on a lab host, isolated and without systemd.
 
-Interface:   `Libvirtd`; guests are defined by name and have neither disk nor network.
-See also:    libvirtd(8), virsh(1), unshare(1).
-Invariants:  everything, guests too, ends when this process closes a pipe, or ends itself: they
-             share a PID namespace.
+The guests have no disk or network. They share a PID namespace with libvirtd, so everything exits
+when the test process closes a pipe or dies. See libvirtd(8), virsh(1) and unshare(1).
 """
 
 import subprocess
@@ -28,7 +26,7 @@ USERS: Final = {
     "passwd": "libvirt-qemu:x:64055:64055::/:/usr/sbin/nologin\n",
     "group": "libvirt-qemu:x:64055:\nkvm:x:64056:\n",
 }
-"""libvirtd looks for them even where its configuration names others."""
+"""Accounts that libvirtd requires even if its configuration names others."""
 SET_UP: Final = """
 set -e
 for file in passwd group; do mount --bind {0}/$file /etc/$file; done
@@ -44,7 +42,7 @@ cat  # the shell waits, and for the orphans of libvirtd as well
 
 
 class Libvirtd:
-    """The daemon, for as long as the block lasts."""
+    """A context manager that runs libvirtd."""
 
     def __init__(self, host: Namespace, directory: Path) -> None:
         self._host = host
@@ -78,7 +76,7 @@ class Libvirtd:
         self._daemon.wait(60)
 
     def start_guest(self, name: str) -> None:
-        """Start a machine without disk, and let it rest: its BIOS would use a whole core."""
+        """Start a diskless VM and pause it, since its BIOS would otherwise use a whole core."""
         file = self._directory / f"{name}.xml"
         file.write_text(
             f"<domain type='qemu'><name>{name}</name><memory unit='MiB'>16</memory>"
@@ -86,28 +84,28 @@ class Libvirtd:
             "<emulator>/usr/bin/qemu-system-x86_64</emulator>"
             "<controller type='usb' model='none'/><memballoon model='none'/></devices></domain>"
         )
-        for words in (("define", str(file)), ("start", name), ("suspend", name)):
-            done = self._ask(*words)
+        for arguments in (("define", str(file)), ("start", name), ("suspend", name)):
+            done = self._ask(*arguments)
             assert done.returncode == 0, done.stderr
 
     def save_guest(self, name: str) -> None:
-        """Suspend it to disk, as libvirt-guests does when a host is shut down."""
+        """Suspend a VM to disk, as libvirt-guests does at host shutdown."""
         done = self._ask("managedsave", name)
         assert done.returncode == 0, done.stderr
 
     def move_guest(self, name: str, address: str) -> None:
-        """Live migration to libvirtd at this address; the definition stays."""
+        """Live-migrate a VM to the libvirtd at `address`, keeping its local definition."""
         done = self._ask("migrate", "--live", "--unsafe", name, f"qemu+tcp://{address}/system")
         assert done.returncode == 0, done.stderr
 
     @contextmanager
     def moving_guest(self, name: str, address: str) -> Iterator[None]:
-        """The same over a slow link, so that it is on its way as long as the block lasts."""
+        """Keep a migration in progress during the block by throttling the link."""
         link = ("tc", "qdisc", "add", "dev", "eth0", "root", "tbf")
         link += ("rate", "24kbit", "burst", "2000", "latency", "2s")
         subprocess.run(self._host.command(*link), check=True)
-        words = ("migrate", "--live", "--unsafe", name, f"qemu+tcp://{address}/system")
-        argv = self._host.command("virsh", "-c", URI, *words)
+        arguments = ("migrate", "--live", "--unsafe", name, f"qemu+tcp://{address}/system")
+        argv = self._host.command("virsh", "-c", URI, *arguments)
         moving = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
             yield
@@ -116,20 +114,20 @@ class Libvirtd:
             moving.wait(60)
 
     def is_paused(self, name: str) -> bool:
-        """Whether the machine is there, and does not run at present."""
+        """Return True if the VM exists and is paused."""
         return self._ask("domstate", name).stdout.startswith("paused")
 
-    def _ask(self, *words: str) -> "subprocess.CompletedProcess[str]":
-        argv = self._host.command("virsh", "-c", URI, *words)
+    def _ask(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
+        argv = self._host.command("virsh", "-c", URI, *arguments)
         return subprocess.run(argv, check=False, capture_output=True, text=True, timeout=120)
 
 
 def processes_of(guest: str) -> list[int]:
-    """QEMU's processes for a guest, in whichever namespace."""
+    """Return the pids of a guest's QEMU processes in all namespaces."""
     found = []
     for directory in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            words = (directory / "cmdline").read_bytes().split(b"\0")
-            if f"guest={guest},debug-threads=on".encode() in words:
+            arguments = (directory / "cmdline").read_bytes().split(b"\0")
+            if f"guest={guest},debug-threads=on".encode() in arguments:
                 found.append(int(directory.name))
     return found

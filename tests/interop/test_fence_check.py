@@ -1,4 +1,4 @@
-"""`unisono fence check` in front of Debian's fence_virtd: it finds the leg that was cut."""
+"""Tests that `unisono fence check` finds the broken stage, against Debian's fence_virtd."""
 
 import json
 import subprocess
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.interop.agents import lacking
+from tests.interop.agents import missing_tools
 from tests.interop.fencing_host import THEIRS, FencingHost
 
 CONFIGURATION = """fence_virtd { listener = "multicast"; backend = "libvirt"; }
@@ -22,71 +22,77 @@ UNISONO = str(Path(sys.executable).with_name("unisono"))
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[FencingHost]:
-    if lacking():
-        pytest.skip(f"make daemons, as root; not installed: {lacking()}")
+    if missing_tools():
+        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
     with FencingHost(tmp_path, CONFIGURATION, THEIRS) as host:
         yield host
 
 
-def check(host: FencingHost, *words: str) -> list[dict[str, Any]]:
-    """The legs."""
-    done = host.agent(UNISONO, "fence", "check", "-k", "{key}", "--json", "-t", "1", *words)
-    legs: list[dict[str, Any]] = json.loads(done.stdout)
-    assert done.returncode == (0 if legs[-1]["is_ok"] else 1)
-    assert all(leg["is_ok"] for leg in legs[:-1])
-    return legs
+def check(host: FencingHost, *arguments: str) -> list[dict[str, Any]]:
+    """Run the check and return its stages."""
+    done = host.agent(UNISONO, "fence", "check", "-k", "{key}", "--json", "-t", "1", *arguments)
+    stages: list[dict[str, Any]] = json.loads(done.stdout)
+    assert done.returncode == (0 if stages[-1]["is_ok"] else 1)
+    assert all(stage["is_ok"] for stage in stages[:-1])
+    return stages
 
 
 def filter_input(host: FencingHost, number: int, rule: str) -> None:
-    """A firewall on one end."""
+    """Add an nftables input rule on host `number`."""
     text = f"table inet lab {{\nchain input {{\ntype filter hook input priority 0\n{rule}\n}}\n}}\n"
     nft = host.network.host(number).command("nft", "-f", "-")
     subprocess.run(nft, input=text, text=True, check=True)
 
 
-def test_check_when_nothing_is_wrong_then_every_leg_is_well(host: FencingHost) -> None:
-    legs = check(host, "test")
-    assert [leg["name"] for leg in legs] == ["key", "request", "call-back", "proof", "machine"]
-    assert legs[-1]["text"] == "test may be switched, and is on"
+def test_check_passes_against_fence_virtd(host: FencingHost) -> None:
+    stages = check(host, "test")
+    assert [stage["name"] for stage in stages] == [
+        "key",
+        "request",
+        "call-back",
+        "proof",
+        "machine",
+    ]
+    assert stages[-1]["text"] == "test can be fenced and is on"
 
 
-def test_check_when_this_machine_lets_no_call_in_then_names_its_firewall(host: FencingHost) -> None:
+def test_check_detects_local_firewall(host: FencingHost) -> None:
     filter_input(host, 2, "tcp dport 49152-65535 drop")
-    leg = check(host)[-1]
+    stage = check(host)[-1]
     assert host.process is not None
-    host.process.kill()  # it would go on trying for a while
-    assert (leg["name"], leg["text"]) == (
+    host.process.kill()  # it would keep trying to connect
+    assert (stage["name"], stage["text"]) == (
         "firewall",
-        "10.77.0.1 has called back, but was not let in",
+        "the callback from 10.77.0.1 was blocked",
     )
 
 
-def test_check_when_the_host_hears_nothing_then_says_how_to_see_it(host: FencingHost) -> None:
+def test_check_suggests_tcpdump_if_request_is_lost(host: FencingHost) -> None:
     filter_input(host, 1, "udp dport 1229 drop")
-    leg = check(host)[-1]
-    assert (leg["name"], leg["text"]) == ("call-back", "no host has called back")
-    assert "tcpdump" in leg["remedies"][0]
+    stage = check(host)[-1]
+    assert (stage["name"], stage["text"]) == ("call-back", "no host has called back")
+    assert "tcpdump" in stage["remedies"][0]
 
 
 @pytest.mark.parametrize(
-    ("words", "name"),
+    ("arguments", "name"),
     [(("-c", "sha1"), "signature"), (("-C", "sha512"), "proof"), (("nosuch",), "machine")],
 )
-def test_check_when_both_ends_differ_then_names_the_setting(
-    host: FencingHost, words: tuple[str, ...], name: str
+def test_check_identifies_mismatched_setting(
+    host: FencingHost, arguments: tuple[str, ...], name: str
 ) -> None:
-    assert check(host, *words)[-1]["name"] == name
+    assert check(host, *arguments)[-1]["name"] == name
 
 
-def test_check_when_groups_forbid_the_machine_then_names_the_rights(host: FencingHost) -> None:
+def test_check_detects_missing_permission(host: FencingHost) -> None:
     host.stop()
     host.configure(CONFIGURATION + NOT_FROM_HERE)
     host.start()
     assert check(host, "test")[-1]["name"] == "rights"
 
 
-def test_people_when_they_switch_a_machine_of_fence_virtd_then_it_is_off(host: FencingHost) -> None:
+def test_fence_off_works_against_fence_virtd(host: FencingHost) -> None:
     done = host.agent(UNISONO, "fence", "off", "test", "-k", "{key}")
-    assert (done.stdout, done.stderr) == ("test (host 10.77.0.1) was on, and is off now\n", "")
+    assert (done.stdout, done.stderr) == ("test (host 10.77.0.1) was on and is now off\n", "")
     done = host.agent(UNISONO, "fence", "off", "nosuch", "-k", "{key}")
     assert done.returncode == 1

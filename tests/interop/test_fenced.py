@@ -1,4 +1,4 @@
-"""unisono-fenced with real machines, and where fence_virtd's file and ours are to be the same."""
+"""Tests of unisono-fenced with real VMs, and of its parser against fence_virtd's."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.interop.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, await_end
+from tests.interop.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, wait_for_exit
 from tests.interop.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.netns import Network
 from unisono._base.config.diagnostics import ConfigErrors
@@ -32,17 +32,15 @@ ASK = ("fence_xvm", "-k", "{key}", "-t", "30", "-o")
 def network() -> Iterator[Network]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
-    with closing(Network(2)) as made:
-        yield made
+    with closing(Network(2)) as created:
+        yield created
 
 
 def configuration(kind: str, place: str, interface: str = "eth0") -> str:
     return CONFIGURATION.format(kind=kind, place=place, interface=interface)
 
 
-def test_qemu_guest_when_it_has_no_libvirt_then_its_process_ends_and_no_other(
-    network: Network, tmp_path: Path
-) -> None:
+def test_qmp_backend_stops_only_the_target_vm(network: Network, tmp_path: Path) -> None:
     sockets = tmp_path / "machines"
     sockets.mkdir()
     guests = {}
@@ -62,7 +60,7 @@ def test_qemu_guest_when_it_has_no_libvirt_then_its_process_ends_and_no_other(
             assert guests["web1"].poll() is None
             watch = pidfd_open(guests["web1"].pid)
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            assert await_end(watch)
+            assert wait_for_exit(watch)
             assert host.agent(*ASK, "status", "-n", "web1").returncode == 2
             assert host.agent(*ASK, "status", "-n", "web2").returncode == 0
             assert guests["web2"].poll() is None
@@ -72,7 +70,7 @@ def test_qemu_guest_when_it_has_no_libvirt_then_its_process_ends_and_no_other(
             guest.wait()
 
 
-def test_libvirtd_when_it_ends_and_comes_back_then_requests_fail_at_once_and_work_again(
+def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
     network: Network, tmp_path: Path
 ) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
@@ -85,7 +83,7 @@ def test_libvirtd_when_it_ends_and_comes_back_then_requests_fail_at_once_and_wor
         count = len(list(descriptors.iterdir()))
     try:
         host.wait_for("connection lost")
-        # The agent would wait for longer than the test waits for it.
+        # The agent's timeout exceeds the test's, so only a prompt failure passes.
         ask = ("fence_xvm", "-k", "{key}", "-t", str(2 * SECONDS_MAX), "-o")
         assert host.agent(*ask, "monitor").returncode == 1
         with Libvirtd(network.host(1), tmp_path) as hypervisor:
@@ -93,15 +91,13 @@ def test_libvirtd_when_it_ends_and_comes_back_then_requests_fail_at_once_and_wor
             host.wait_for("connected(.|\n)*connected")
             assert host.agent(*ASK, "monitor").returncode == 0
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            while len(list(descriptors.iterdir())) > count:  # the lost connection is closed
+            while len(list(descriptors.iterdir())) > count:  # the old connection closes
                 time.sleep(0.05)
     finally:
         host.stop()
 
 
-def test_libvirt_guest_when_it_hangs_and_somebody_waits_for_it_then_off_in_time(
-    network: Network, tmp_path: Path
-) -> None:
+def test_hung_libvirt_vm_is_stopped_despite_pending_query(network: Network, tmp_path: Path) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     text = configuration("libvirt", f'uri = "{URI}";')
     with (
@@ -113,16 +109,14 @@ def test_libvirt_guest_when_it_hangs_and_somebody_waits_for_it_then_off_in_time(
         os.kill(guest, signal.SIGSTOP)
         argv = network.host(1).command("virsh", "-c", URI, "dommemstat", "hung")
         with subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
-            time.sleep(0.5)  # until libvirt has asked the guest, and waits
-            # libvirt itself waits 10 s before it kills.
+            time.sleep(0.5)  # let libvirt block on the guest
+            # libvirt waits 10 s before it sends SIGKILL.
             done = host.agent("fence_xvm", "-k", "{key}", "-t", "50", "-o", "off", "-n", "hung")
         assert done.returncode == 0, host.log.read_text()
         assert not processes_of("hung")
 
 
-def test_libvirt_guest_when_it_was_suspended_to_disk_then_off_only_when_it_cannot_go_on(
-    network: Network, tmp_path: Path
-) -> None:
+def test_saved_vm_is_on_until_its_state_is_discarded(network: Network, tmp_path: Path) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     text = configuration("libvirt", f'uri = "{URI}";')
     with (
@@ -139,9 +133,7 @@ def test_libvirt_guest_when_it_was_suspended_to_disk_then_off_only_when_it_canno
         assert len(processes_of("saved")) == 1
 
 
-def test_libvirt_guest_when_it_has_moved_then_its_former_host_does_not_call_it_off(
-    network: Network, tmp_path: Path
-) -> None:
+def test_migration_source_does_not_report_vm_off(network: Network, tmp_path: Path) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     text = configuration("libvirt", f'uri = "{URI}";')
     there = tmp_path / "there"
@@ -155,13 +147,11 @@ def test_libvirt_guest_when_it_has_moved_then_its_former_host_does_not_call_it_o
         source.move_guest("mover", network.addresses(2)[0])
         ask = ("fence_xvm", "-k", "{key}", "-t", "2", "-n", "mover", "-o")
         assert [host.agent(*ask, action).returncode for action in ("status", "off")] == [1, 1]
-        host.wait_for("No answer to off of mover: it has moved to another host")
+        host.wait_for("Not responding to off of mover: the VM has migrated to another host")
         assert len(processes_of("mover")) == 1
 
 
-def test_libvirt_guest_when_it_is_on_its_way_then_its_next_host_does_not_call_it_off(
-    network: Network, tmp_path: Path
-) -> None:
+def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path: Path) -> None:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     text = configuration("libvirt", f'uri = "{URI}";')
     there = tmp_path / "there"
@@ -176,18 +166,16 @@ def test_libvirt_guest_when_it_is_on_its_way_then_its_next_host_does_not_call_it
             while not target.is_paused("mover"):
                 time.sleep(0.1)
             assert host.agent(*ASK, "off", "-n", "mover").returncode == 1
-        assert "off of mover: unknown: it has moved to another host" in host.log.read_text()
+        assert "off of mover via multicast: unknown: the VM has migrated" in host.log.read_text()
         assert len(processes_of("mover")) == 1
 
 
-def test_interface_when_it_comes_after_the_daemon_then_listened_on(
-    network: Network, tmp_path: Path
-) -> None:
+def test_listener_picks_up_new_interface(network: Network, tmp_path: Path) -> None:
     text = configuration("null", 'machines = "web1";', "br9")
     with FencingHost(tmp_path, text, OURS, network) as host:
-        host.wait_for("waits until interface br9 is up")
+        host.wait_for("waiting for interface br9")
         network.host(1).ip("link set eth0 down\nlink set eth0 name br9\nlink set br9 up")
-        host.wait_for("listens on br9")
+        host.wait_for("listening on br9")
         assert host.agent(*ASK, "status", "-n", "web1").returncode == 0
 
 
@@ -200,9 +188,7 @@ def test_interface_when_it_comes_after_the_daemon_then_listened_on(
         'a = "x" { } b = "z" { c="1";}', 'a { b { c { d = "1"; } } }', '"a" = "x";', 'a = "x";;',
     ],
 )  # fmt: skip
-def test_file_when_both_daemons_read_it_then_both_take_it_or_refuse_the_same_line(
-    text: str, tmp_path: Path
-) -> None:
+def test_parser_agrees_with_fence_virtd(text: str, tmp_path: Path) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make daemons, as root; not installed: fence_virtd")
     file = tmp_path / "conf"

@@ -1,4 +1,4 @@
-"""Both agents and both host daemons, ours and Debian's: the same answers over each transport."""
+"""Checks that our agent and daemon behave like Debian's on every transport."""
 
 import re
 import shutil
@@ -11,14 +11,13 @@ from typing import TypeAlias
 import pytest
 
 from tests.interop import libvirt_host
-from tests.interop.agents import Agents, lacking
+from tests.interop.agents import Agents, missing_tools
 from tests.interop.fencing_host import OURS, THEIRS, FencingHost
 from tests.interop.hypervisor import Hypervisor, node
 from tests.interop.netns import Network
 
 Start: TypeAlias = Callable[..., Agents]
 HOSTS = {"fence_virtd": THEIRS, "unisono-fenced": OURS}
-"""The daemons."""
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 REQUESTS = (
     ("status", "test", 0),
@@ -39,7 +38,7 @@ REQUESTS = (
     ("off", "unknown", 1),
     ("status", "n" * 63, 2),
 )
-"""Action, machine and exit status, one after the other."""
+"""A sequence of (action, VM, expected exit status)."""
 GUEST_REQUESTS = (
     ("status", "vm-a", 0),
     ("list", "", 0),
@@ -54,7 +53,7 @@ OTHERS_GROUP = 'groups { group { name = "a"; ip = "192.0.2.1"; uuid = "test"; } 
 
 
 def configuration(kind: str, listener: str, uri: str = "test:///default", groups: str = "") -> str:
-    """fence_virt.conf with one listener; what only ours knows makes it answer like the other."""
+    """Return a one-listener configuration that makes our daemon behave like fence_virtd."""
     like_theirs = 'unknown = "off"; insecure = "yes";'
     return (
         f'fence_virtd {{ listener = "{kind}"; backend = "libvirt"; {like_theirs} }}\n'
@@ -64,14 +63,14 @@ def configuration(kind: str, listener: str, uri: str = "test:///default", groups
 
 
 def starting(directory: Path, program: Sequence[str]) -> Iterator[Start]:
-    """Starts daemons with the configurations that tests need, one after the other."""
-    if lacking():
-        pytest.skip(f"make daemons, as root; not installed: {lacking()}")
+    """Yield a function that starts a host daemon, stopping the previous one first."""
+    if missing_tools():
+        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
     with ExitStack() as stack:
 
-        def start(*words: str) -> Agents:
+        def start(*arguments: str) -> Agents:
             stack.close()
-            host = stack.enter_context(FencingHost(directory, configuration(*words), program))
+            host = stack.enter_context(FencingHost(directory, configuration(*arguments), program))
             shutil.rmtree(directory / "links", ignore_errors=True)
             return Agents(host, directory)
 
@@ -80,7 +79,7 @@ def starting(directory: Path, program: Sequence[str]) -> Iterator[Start]:
 
 @pytest.fixture(params=HOSTS.values(), ids=HOSTS)
 def program(request: pytest.FixtureRequest) -> Sequence[str]:
-    """One host daemon after the other."""
+    """Return the command of each host daemon in turn."""
     if request.param is OURS:
         pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     return request.param  # type: ignore[no-any-return]  # one of HOSTS
@@ -93,7 +92,7 @@ def start(tmp_path: Path, program: Sequence[str]) -> Iterator[Start]:
 
 @pytest.fixture(scope="module")
 def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
-    """For all tests that leave the machines as they are."""
+    """Yield agents with a shared daemon, for tests that change no VM state."""
     for start in starting(tmp_path_factory.mktemp("fence"), THEIRS):
         yield start("multicast", 'interface = "eth0";')
 
@@ -101,28 +100,24 @@ def agents(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agents]:
 def ask_all(
     agents: Agents, name: str, requests: tuple[tuple[str, str, int], ...], *options: str
 ) -> None:
-    """Make each request with both agents."""
+    """Send each request with both agents and check the exit status."""
     for action, machine, status in requests:
         target = ("-n", machine) if machine else ()
         assert agents.compare(name, action, *target, *options) == status
 
 
 @pytest.mark.parametrize("family", ["ipv4", "ipv6"])
-def test_multicast_when_both_agents_ask_then_answers_are_the_same(
-    start: Start, family: str
-) -> None:
+def test_agents_agree_over_multicast(start: Start, family: str) -> None:
     agents = start("multicast", f'interface = "eth0"; family = "{family}";')
     ask_all(agents, "fence_xvm", REQUESTS, "-i", family)
 
 
-def test_tcp_when_both_agents_ask_then_answers_are_the_same(start: Start) -> None:
+def test_agents_agree_over_tcp(start: Start) -> None:
     ask_all(start("tcp", 'address = "10.77.0.1";'), "fence_virt", REQUESTS, "-T", "10.77.0.1")
 
 
 @pytest.mark.parametrize("mode", ["serial", "vmchannel"])
-def test_guest_port_when_both_agents_ask_then_answers_are_the_same(
-    start: Start, mode: str, tmp_path: Path
-) -> None:
+def test_agents_agree_over_serial_port_and_channel(start: Start, mode: str, tmp_path: Path) -> None:
     sockets = tmp_path / "sockets"
     sockets.mkdir()
     uri = node(tmp_path, sockets)
@@ -137,10 +132,11 @@ def test_guest_port_when_both_agents_ask_then_answers_are_the_same(
         ask_all(agents, "fence_virt", GUEST_REQUESTS, *options)
 
 
-def test_qemu_guest_when_switched_off_then_its_process_is_gone(
-    tmp_path: Path, program: Sequence[str]
-) -> None:
-    if missing := [*lacking(), *(tool for tool in libvirt_host.TOOLS if not shutil.which(tool))]:
+def test_off_terminates_qemu_process(tmp_path: Path, program: Sequence[str]) -> None:
+    if missing := [
+        *missing_tools(),
+        *(tool for tool in libvirt_host.TOOLS if not shutil.which(tool)),
+    ]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
     text = configuration("multicast", 'interface = "eth0";', libvirt_host.URI)
     with (
@@ -151,37 +147,33 @@ def test_qemu_guest_when_switched_off_then_its_process_is_gone(
         (process,) = libvirt_host.processes_of("guest")
         with FencingHost(tmp_path, text, program, network) as host:
             agents = Agents(host, tmp_path)
-            words = ("fence_xvm", "-k", str(host.key), "-n", "guest", "-o")
-            assert agents.ask(*words, "status") == (0, "Status: ON\n", "")
-            assert agents.ask(*words, "off") == (0, "", "")
+            arguments = ("fence_xvm", "-k", str(host.key), "-n", "guest", "-o")
+            assert agents.ask(*arguments, "status") == (0, "Status: ON\n", "")
+            assert agents.ask(*arguments, "off") == (0, "", "")
             assert libvirt_host.processes_of("guest") == []
-            assert agents.ask(*words, "status") == (2, "Status: OFF\n", "")
-            assert agents.ask(*words, "on") == (0, "", "")
+            assert agents.ask(*arguments, "status") == (2, "Status: OFF\n", "")
+            assert agents.ask(*arguments, "on") == (0, "", "")
             assert libvirt_host.processes_of("guest") != [process]
 
 
 @pytest.mark.parametrize("auth", ["none", "sha1", "sha256", "sha512"])
-def test_hashes_when_both_ends_have_the_same_then_agents_and_daemon_agree(
-    start: Start, auth: str
-) -> None:
+def test_agents_agree_for_all_hash_combinations(start: Start, auth: str) -> None:
     for signature in ("none", "sha1", "sha256", "sha512"):
         agents = start("multicast", f'interface = "eth0"; hash = "{signature}"; auth = "{auth}";')
         options = ("-n", "test", "-c", signature, "-C", auth)
         assert agents.compare("fence_xvm", "status", *options) == 0
 
 
-def test_refusals_when_both_agents_meet_them_then_status_is_the_same(
-    start: Start, tmp_path: Path
-) -> None:
+def test_agents_agree_on_rejected_requests(start: Start, tmp_path: Path) -> None:
     agents = start("multicast", 'interface = "eth0";', "test:///default", OTHERS_GROUP)
     assert agents.compare("fence_xvm", "off", "-n", "test") == 3
     key, other = tmp_path / "key", tmp_path / "other"
     other.write_bytes(b"another key")
     other.chmod(0o600)
     for options in (("-k", str(other)), ("-c", "sha1"), ("-C", "sha1")):
-        words = ("-k", str(key), "-o", "status", "-n", "test", "-t", "2", "-r", "10", *options)
-        theirs = agents.ask("/usr/sbin/fence_xvm", *words)
-        ours = agents.ask("fence_xvm", *words)
+        arguments = ("-k", str(key), "-o", "status", "-n", "test", "-t", "2", "-r", "10", *options)
+        theirs = agents.ask("/usr/sbin/fence_xvm", *arguments)
+        ours = agents.ask("fence_xvm", *arguments)
         assert ours[0] == theirs[0] == 1
         assert ours[2].splitlines()[:2] == theirs[1].splitlines()[-2:], options
 
@@ -205,7 +197,7 @@ def test_refusals_when_both_agents_meet_them_then_status_is_the_same(
         "action=metadata",
     ],
 )
-def test_input_when_both_agents_read_it_then_status_is_the_same(agents: Agents, lines: str) -> None:
+def test_agents_agree_on_stdin_options(agents: Agents, lines: str) -> None:
     if "key_file" not in lines:
         lines = f"key_file={agents.links.parent / 'key'}\n{lines}"
     theirs = agents.ask("/usr/sbin/fence_xvm", text=lines)
@@ -216,17 +208,15 @@ def test_input_when_both_agents_read_it_then_status_is_the_same(agents: Agents, 
 
 
 def parameters(text: str) -> list[tuple[object, ...]]:
-    """What programs read of the metadata: all but prose."""
+    """Return the metadata's parameters without their descriptions."""
     return [
-        (dict(each.attrib), [dict(part.attrib) for part in each])
-        for each in ET.fromstring(text).iter("parameter")
+        (dict(parameter.attrib), [dict(part.attrib) for part in parameter])
+        for parameter in ET.fromstring(text).iter("parameter")
     ]
 
 
 @pytest.mark.parametrize("name", ["fence_xvm", "fence_virt"])
-def test_metadata_when_compared_then_ours_begins_with_all_of_theirs(
-    agents: Agents, name: str
-) -> None:
+def test_metadata_extends_that_of_fence_virt(agents: Agents, name: str) -> None:
     theirs = agents.ask(f"/usr/sbin/{name}", "-o", "metadata")[1]
     ours = agents.ask(name, "-o", "metadata")[1]
     assert parameters(ours)[: len(parameters(theirs))] == parameters(theirs)

@@ -1,4 +1,4 @@
-"""Hosts that answer as one, on both daemons: never "off" for a machine whose process is left."""
+"""Cluster mode on unisonod and Corosync: a VM with a live process is never reported off."""
 
 import shutil
 import signal
@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.fencing_cluster import OFF, ON, FencingCluster
 from tests.interop.lab import Lab
-from unisono._fencing.daemon.virtd_peer import LOOK_SECONDS
+from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
 
@@ -22,7 +22,7 @@ def tools() -> None:
 
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
-def test_machine_when_its_host_dies_then_off_only_after_the_host_was_fenced(
+def test_vm_on_dead_host_is_off_only_after_fencing(
     laboratory: Callable[..., Lab], kinds: str
 ) -> None:
     with FencingCluster(laboratory, kinds) as cluster:
@@ -33,7 +33,9 @@ def test_machine_when_its_host_dies_then_off_only_after_the_host_was_fenced(
         assert not cluster.runs("web2")
         cluster.fenced_at(3, time.time() - 2)
         cluster.kill(3)
-        cluster.ask_in_vain("off", "web1", "about web1: it may run on host3, which is lost")
+        cluster.expect_no_response(
+            "off", "web1", "for web1: the VM may be running on host3, which is lost"
+        )
         assert cluster.confirm(1, "host2", "--yes").returncode == 1
         refused = cluster.confirm(1, "host3")
         assert (refused.returncode, "web1" in refused.stderr) == (1, True)
@@ -43,35 +45,37 @@ def test_machine_when_its_host_dies_then_off_only_after_the_host_was_fenced(
         assert cluster.ask("status", "nobody") == 1
 
 
-def test_machine_when_switched_by_hand_then_whichever_host_answers(
+def test_fence_cli_works_whichever_host_responds(
     laboratory: Callable[..., Lab],
 ) -> None:
     with FencingCluster(laboratory, "uuu") as cluster:
         cluster.start_machine("web1", 3)
-        assert cluster.ask("status", "web1") == ON  # from now on all hosts list it
+        assert cluster.ask("status", "web1") == ON  # now all hosts list it
         for _ in range(2):
             asked = cluster.fence("status", "web1")
             assert asked.stdout.startswith("web1 is on"), asked.stderr
-        assert cluster.ask_one("status", "web1", 2) == ON  # the other hosts give way
+        assert cluster.ask_one("status", "web1", 2) == ON  # the other hosts release it
         asked = cluster.fence("off", "web1")
-        assert "was on, and is off now" in asked.stdout, asked.stderr
+        assert "was on and is now off" in asked.stdout, asked.stderr
         assert not cluster.runs("web1")
 
 
-def test_machine_when_its_host_dies_during_or_after_a_request_then_off_only_once_it_is_certain(
+def test_host_failure_during_request_delays_response_until_fencing(
     laboratory: Callable[..., Lab],
 ) -> None:
     with FencingCluster(laboratory, "uuu") as cluster, ThreadPoolExecutor(1) as agent:
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 3)
         assert cluster.ask("off", "web2") == 0
-        cluster.machines["web1", 3].send_signal(signal.SIGSTOP)  # it does not quit
+        cluster.machines["web1", 3].send_signal(signal.SIGSTOP)  # so that it ignores quit
         asked = agent.submit(cluster.ask, "off", "web1")
         time.sleep(1)
         assert not asked.done()
         cluster.kill(3)
-        # It may have been started again.
-        cluster.ask_in_vain("status", "web2", "about web2: it may run on host3, which is lost")
+        # web2 might have been restarted before the host was lost.
+        cluster.expect_no_response(
+            "status", "web2", "for web2: the VM may be running on host3, which is lost"
+        )
         assert not asked.done() or asked.result() != 0
         cluster.fenced_at(3, time.time())
         assert cluster.ask("off", "web1") == 0
@@ -79,23 +83,27 @@ def test_machine_when_its_host_dies_during_or_after_a_request_then_off_only_once
 
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
-def test_machine_when_its_host_is_cut_off_then_no_answer_from_either_side(
+def test_neither_partition_responds_for_isolated_vm(
     laboratory: Callable[..., Lab], kinds: str
 ) -> None:
     with FencingCluster(laboratory, kinds) as cluster:
         cluster.start_machine("web1", 3)
         assert cluster.ask("status", "web1") == ON
         cluster.network.partition(3)
-        cluster.ask_in_vain("off", "web1", "about web1: it may run on host3, which is lost")
+        cluster.expect_no_response(
+            "off", "web1", "for web1: the VM may be running on host3, which is lost"
+        )
         cluster.network.partition(3, cluster.agent)
-        cluster.ask_in_vain("off", "web1", "is answered: this part of the cluster has no quorum")
+        cluster.expect_no_response(
+            "off", "web1", "not answering requests: this partition has no quorum"
+        )
         assert cluster.runs("web1")
         cluster.network.heal()
         assert cluster.ask("off", "web1") == 0
         assert not cluster.runs("web1")
 
 
-def test_machine_when_it_moves_then_off_means_that_it_is_left_nowhere(
+def test_off_stops_migrating_vm_on_both_hosts(
     laboratory: Callable[..., Lab],
 ) -> None:
     with FencingCluster(laboratory, "uuu") as cluster:
@@ -109,7 +117,7 @@ def test_machine_when_it_moves_then_off_means_that_it_is_left_nowhere(
             assert not cluster.runs(name)
 
 
-def test_hosts_when_one_of_them_has_fence_virtd_then_each_side_reaches_the_others_machines(
+def test_mixed_cluster_with_fence_virtd_fences_both_ways(
     laboratory: Callable[..., Lab],
 ) -> None:
     if not shutil.which("fence_virtd"):
@@ -117,7 +125,7 @@ def test_hosts_when_one_of_them_has_fence_virtd_then_each_side_reaches_the_other
     with FencingCluster(laboratory, "ccc", virtd=3) as cluster:
         cluster.start_machine("web1", 1)
         cluster.start_machine("web2", 2)
-        time.sleep(LOOK_SECONDS)  # for fence_virtd a machine is off that it has not heard of
+        time.sleep(POLL_INTERVAL_SECONDS)  # fence_virtd reports unannounced VMs as off
         cluster.start_virtd()
         assert cluster.ask("off", "test") == 0
         assert cluster.ask("status", "test") == OFF
@@ -127,7 +135,7 @@ def test_hosts_when_one_of_them_has_fence_virtd_then_each_side_reaches_the_other
         assert not cluster.runs("web2")
 
 
-def test_machine_when_fence_virtd_only_has_its_definition_then_not_off_while_its_host_is_lost(
+def test_definition_on_fence_virtd_does_not_prove_vm_off(
     laboratory: Callable[..., Lab],
 ) -> None:
     if not shutil.which("fence_virtd"):
@@ -139,5 +147,7 @@ def test_machine_when_fence_virtd_only_has_its_definition_then_not_off_while_its
         assert cluster.ask("status", "test") == ON
         cluster.network.partition(1)
         for action in ("status", "off"):
-            cluster.ask_in_vain(action, "test", "no answer yet about test: it may run on")
+            cluster.expect_no_response(
+                action, "test", "response for test: the VM may be running on"
+            )
         assert cluster.runs("test")

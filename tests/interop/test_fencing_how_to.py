@@ -1,4 +1,4 @@
-"""The how-tos about fencing, command by command: a host with QEMU, and a machine in its network."""
+"""Runs the commands of the fencing how-to guides on a QEMU host and a node in its network."""
 
 import re
 import shutil
@@ -18,7 +18,7 @@ REPLACEMENT = PAGE.with_name("replace-fence-virtd.md")
 BIN = Path(sys.executable).parent
 HOST, MACHINE = 1, 2
 PLACES = {"1. On the host": HOST, "2. On each machine": MACHINE, "By hand": MACHINE}
-"""Sections whose commands are run, and where."""
+"""The sections whose commands are run, and the host on which each runs."""
 STEPS = {
     "1. Check the configuration": HOST,
     "2. Change over": HOST,
@@ -28,11 +28,11 @@ KEY = "/etc/cluster/fence_xvm.key"
 OWN_FILES = """set -e
 cp -a /etc /run/etc; rm -rf /run/etc/cluster /run/etc/fence_virt.conf; mount --bind /run/etc /etc
 """
-"""So that the commands can write where the page says."""
+"""Gives a host a private /etc, so that the guide's paths can be used unchanged."""
 
 
 def commands(page: str, places: dict[str, int] = PLACES) -> Iterator[tuple[int, str, str]]:
-    """(where, command, what the page shows below it) of the sections that are run."""
+    """Yield (host, command, documented output) for each command in the given sections."""
     for section in page.split("\n## ")[1:]:
         place = places.get(section.partition("\n")[0])
         for block in re.findall(r"```console\n(.*?)```", section, re.DOTALL) if place else ():
@@ -41,13 +41,13 @@ def commands(page: str, places: dict[str, int] = PLACES) -> Iterator[tuple[int, 
                 yield place, line, output
 
 
-def is_as_shown(shown: str, output: str) -> bool:
-    """Whether the output is that of the page, where `...` is anything."""
+def matches_documented(shown: str, output: str) -> bool:
+    """Return True if the output matches the documented text, in which `...` is a wildcard."""
     return re.fullmatch(re.escape(shown).replace(r"\.\.\.", ".*"), output) is not None
 
 
 def run(place: Namespace, command: str) -> str:
-    """What a command prints there."""
+    """Run a shell command in a namespace and return its output."""
     argv = place.command("env", f"PATH={BIN}:/usr/sbin:/usr/bin:/bin", "sh", "-c", command)
     done = subprocess.run(argv, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
@@ -56,14 +56,14 @@ def run(place: Namespace, command: str) -> str:
 
 @contextmanager
 def daemon(host: Namespace) -> Iterator[None]:
-    """What systemd would start."""
+    """Run unisono-fenced during the block, in place of systemd."""
     run(host, "mkdir -p /run/state && mount -t tmpfs lab /var/lib && mkdir /var/lib/unisono-fenced")
     argv = host.command(str(BIN / "unisono-fenced"), "-F")
     process = subprocess.Popen(argv, stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
     try:
         for line in process.stderr:
-            if "Serving 2 machines" in line:
+            if "Serving 2 VMs" in line:
                 break
         yield
     finally:
@@ -71,7 +71,7 @@ def daemon(host: Namespace) -> Iterator[None]:
         process.communicate(timeout=20)
 
 
-def test_page_when_its_commands_are_run_then_they_say_what_it_shows(tmp_path: Path) -> None:
+def test_setup_guide_commands_produce_documented_output(tmp_path: Path) -> None:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
     pytest.importorskip("libvirt", reason="pip install '.[libvirt]'")
@@ -88,25 +88,25 @@ def test_page_when_its_commands_are_run_then_they_say_what_it_shows(tmp_path: Pa
 
 
 def follow(host: Namespace, machine: Namespace) -> None:
-    """Run the page's commands."""
+    """Run the guide's commands and compare their output."""
     places = {HOST: host, MACHINE: machine}
     ran = 0
     with ExitStack() as stack:
         for place, command, shown in commands(PAGE.read_text()):
             if command.startswith("systemctl"):
-                assert command.endswith("/systemd/unisono-fenced.service")  # else it is not found
+                assert command.endswith("/systemd/unisono-fenced.service")  # needs the full path
                 stack.enter_context(daemon(host))
             elif command.startswith("scp"):
                 machine.path(KEY).write_bytes(host.path(KEY).read_bytes())
                 machine.path(KEY).chmod(0o400)
             else:
                 output = run(places[place], command)
-                assert is_as_shown(shown, output), f"{command}\n{output}"
+                assert matches_documented(shown, output), f"{command}\n{output}"
             ran += 1
     assert ran == 9
 
 
-def test_replacement_when_the_commands_are_run_then_the_machines_notice_nothing(
+def test_replacing_fence_virtd_is_transparent_to_agents(
     tmp_path: Path,
 ) -> None:
     if missing := [tool for tool in (*TOOLS, "fence_virtd") if not shutil.which(tool)]:
@@ -132,7 +132,7 @@ def test_replacement_when_the_commands_are_run_then_the_machines_notice_nothing(
                     stack.enter_context(daemon(host))
                 else:
                     answers.append(run({HOST: host, MACHINE: machine}[place], command))
-                    assert is_as_shown(re.sub("  +", " ... ", shown), answers[-1]), command
+                    assert matches_documented(re.sub("  +", " ... ", shown), answers[-1]), command
     _, theirs, ours = answers
-    # fence_virtd calls a paused machine off, as the page says.
+    # As the guide notes, fence_virtd lists a paused VM as off.
     assert ours == theirs.replace(" off\n", " on\n")

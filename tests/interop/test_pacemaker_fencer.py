@@ -1,4 +1,4 @@
-"""Debian's Pacemaker asks our agent: its fencer, alone, with a host that has two machines."""
+"""Tests our agent under Debian's standalone Pacemaker fencer, on a host with two VMs."""
 
 import shutil
 import subprocess
@@ -28,12 +28,12 @@ chown -R hacluster:haclient /run/crm /var/log/pacemaker /var/lib/pacemaker
 {UNISONO} link-tools /run/sbin fence_xvm
 mount -t overlay overlay -o lowerdir=/run/sbin:/usr/sbin /usr/sbin
 """
-"""Our agent in the place of Debian's, and directories of this host's own."""
+"""Installs our agent in place of Debian's and gives the host private Pacemaker directories."""
 
 
-def run(node: Namespace, *words: str) -> "subprocess.CompletedProcess[str]":
-    """A command on the cluster's node."""
-    argv = node.command(*words)
+def run(node: Namespace, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    """Run a command on the cluster node."""
+    argv = node.command(*arguments)
     return subprocess.run(argv, capture_output=True, text=True, timeout=60)
 
 
@@ -50,7 +50,7 @@ def host(tmp_path: Path) -> Iterator[FencingHost]:
         yield host
 
 
-def test_fencer_when_a_node_is_lost_then_its_machine_is_off_before_it_says_so(
+def test_pacemaker_fencer_controls_vms_through_our_agent(
     host: FencingHost,
 ) -> None:
     node = host.network.host(2)
@@ -62,15 +62,15 @@ def test_fencer_when_a_node_is_lost_then_its_machine_is_off_before_it_says_so(
             assert time.monotonic() < end, (host.directory / "fencer").read_text()
             time.sleep(0.1)
         options = (f"key_file={host.key}", "pcmk_host_map=node1:web1;node2:web2", "timeout=2")
-        words = [word for option in options for word in ("--option", option)]
-        done = run(node, "stonith_admin", "--register", "kvm", "--agent", "fence_xvm", *words)
+        arguments = [word for option in options for word in ("--option", option)]
+        done = run(node, "stonith_admin", "--register", "kvm", "--agent", "fence_xvm", *arguments)
         assert done.returncode == 0, done.stderr
         assert run(node, "stonith_admin", "--fence", "node2").returncode == 0
         assert states(host) == {"web1": "on", "web2": "off"}
         assert run(node, "stonith_admin", "--unfence", "node2").returncode == 0
         assert run(node, "stonith_admin", "--reboot", "node1").returncode == 0
         assert states(host) == {"web1": "on", "web2": "on"}
-        host.stop()  # nobody can switch it now
+        host.stop()  # fencing must now fail
         assert run(node, "stonith_admin", "--fence", "node2", "-t", "5").returncode != 0
     finally:
         fencer.kill()
@@ -78,13 +78,13 @@ def test_fencer_when_a_node_is_lost_then_its_machine_is_off_before_it_says_so(
 
 
 def states(host: FencingHost) -> dict[str, str]:
-    """What the host says of its machines."""
+    """Return the power state of each VM, as listed by the host."""
     done = host.agent("fence_xvm", "-k", "{key}", "-o", "list")
     assert done.returncode == 0, done.stdout
     return {line.split()[0]: line.split()[2] for line in done.stdout.splitlines()}
 
 
-def test_pcs_when_it_makes_a_device_of_our_agent_then_knows_its_options(host: FencingHost) -> None:
+def test_pcs_validates_our_agent_options(host: FencingHost) -> None:
     node = host.network.host(2)
     create = ("pcs", "-f", "/run/cib.xml", "stonith", "create", "kvm", "fence_xvm")
     assert "invalid stonith option 'call_back'" in run(node, *create, "call_back=1").stderr

@@ -1,4 +1,4 @@
-"""Debian's Pacemaker in guests: a resource moves once the last process of its guest is gone."""
+"""Debian's Pacemaker in guests: a resource fails over only after its guest is dead."""
 
 import shutil
 import time
@@ -11,30 +11,30 @@ from tests.interop.guests import Guests
 
 TOOLS = ("pacemakerd", "stonith_admin", "pcs", "unshare", "nsenter")
 QUIT_SECONDS_MAX = 5
-"""What the host gives a machine to end by itself, before it kills it."""
+"""Time that the host allows a VM to exit before killing it."""
 
 
 @pytest.fixture
 def guests(tmp_path: Path) -> Iterator[Guests]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
-    with Guests(tmp_path, 3) as made:
-        made.wait_for(lambda: made.is_complete(1), "all nodes are online")
-        yield made
+    with Guests(tmp_path, 3) as created:
+        created.wait_for(lambda: created.is_complete(1), "all nodes are online")
+        yield created
 
 
-def test_resource_when_its_guest_is_lost_then_moves_after_the_guests_last_process(
+def test_resource_fails_over_only_after_guest_is_dead(
     guests: Guests,
 ) -> None:
     hosts = ";".join(f"node{n}:web{n}" for n in guests.numbers)
-    words = (f"pcmk_host_map={hosts}", f"key_file={guests.host.key}")
-    guests.do(1, "pcs", "stonith", "create", "fence-kvm", "fence_xvm", *words)
+    arguments = (f"pcmk_host_map={hosts}", f"key_file={guests.host.key}")
+    guests.do(1, "pcs", "stonith", "create", "fence-kvm", "fence_xvm", *arguments)
     guests.do(1, "pcs", "property", "set", "stonith-enabled=true", "stonith-action=off")
     guests.do(1, "pcs", "resource", "create", "writer", "ocf:test:Writer")
     guests.wait_for(lambda: len(guests.writers()) == 1, "the resource runs")
 
     first = int(guests.writers()[0][-1])
-    guests.do(first, "sh", "-c", "kill -STOP $(cat /run/ring.pid)")  # it still writes
+    guests.do(first, "sh", "-c", "kill -STOP $(cat /run/ring.pid)")  # the resource keeps writing
     guests.wait_for(lambda: len(guests.writers()) == 2, "the resource has moved")
     assert guests.processes(first) == []
     second = int(guests.writers()[1][-1])

@@ -1,91 +1,91 @@
-"""Mutants of fencing: what would let somebody say "off" of a machine that runs."""
+"""Mutants of the fencing logic, most of which would report a running VM as off."""
 
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._fencing.core import decision, life_signs
+from unisono._fencing.core import decision, heartbeats
 from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import Host
+from unisono._fencing.core.decision import HostState
 from unisono._fencing.core.records import Records
 
 FENCING: Final = (
     Mutant(
         "lost-is-off",
-        "A lost host counts as off before anybody has fenced it.",
-        Host,
+        "A lost host counts as off without a fencing confirmation.",
+        HostState,
         "is_clear",
-        "self.left_empty or self.fenced > self.gone",
+        "self.left_empty or self.fenced > self.lost_at",
         "True",
     ),
     Mutant(
         "any-fencing-counts",
-        "A fencing counts though the host has come back and was lost again since.",
-        Host,
+        "A fencing still counts after the host has rejoined and been lost again.",
+        HostState,
         "is_clear",
-        "self.fenced > self.gone",
+        "self.fenced > self.lost_at",
         "self.fenced > 0",
     ),
     Mutant(
         "silence-is-no",
-        "A host whose daemon does not answer counts as one without the machine.",
-        Host,
+        "An unresponsive host is assumed not to run the VM.",
+        HostState,
         "is_clear",
-        "(Word.OFF, Word.ABSENT)",
-        "(Word.OFF, Word.ABSENT, Word.NONE)",
+        "(PowerState.OFF, PowerState.ABSENT)",
+        "(PowerState.OFF, PowerState.ABSENT, PowerState.NONE)",
     ),
     Mutant(
         "only-the-last-owner",
-        "Only a host that is known to have had the machine can run it.",
+        "Only hosts last seen running the VM are considered.",
         decision,
-        "_find_doubt",
-        "(host.had_it or not situation.ended)",
-        "host.had_it",
+        "_wait_for_unknown_host",
+        "host.was_running or not situation.was_stopped",
+        "host.was_running",
     ),
     Mutant(
         "asked-once",
-        "A machine is off when no host has it running at the first question.",
+        "A VM is reported off after a single query round.",
         decision,
         "decide",
-        "if not (situation.was_nowhere or situation.ended):",
+        "if not (situation.was_stopped_everywhere or situation.was_stopped):",
         "if False:",
     ),
     Mutant(
         "old-fencing-confirms",
-        "The cluster manager's last fencing of a host counts, whenever it was.",
-        life_signs,
-        "is_later",
-        "fenced_seconds * SECOND > sign",
+        "A fencing counts even if it predates the last heartbeat.",
+        heartbeats,
+        "is_after_heartbeat",
+        "fenced_seconds * SECOND > heartbeat",
         "True",
     ),
     Mutant(
         "orders-never-expire",
-        "A host carries out an order that has waited for the network to heal.",
+        "A host executes a power command that a partition has delayed.",
         Cluster,
         "apply",
-        "heard is not None and now - heard <= ORDER_NS_MAX",
+        "received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX",
         "True",
     ),
     Mutant(
         "back-without-daemon",
-        "A fenced host counts as off though it is in the ring again.",
+        "A fenced host still counts as off after it has rejoined the ring.",
         Cluster,
         "find_losses",
-        "(is_news or is_back)",
-        "is_news",
+        "(is_change or has_rejoined)",
+        "is_change",
     ),
     Mutant(
         "two-hosts-answer",
-        "Every host that has received a request answers it.",
+        "Every host that receives a request responds to it.",
         Records,
-        "answers",
-        "self._answers(key) == node",
+        "is_coordinator",
+        "self._coordinator_of(key) == node",
         "True",
     ),
 )
 RULES: Final = (
     Mutant(
         "quorum-is-not-needed",
-        "A part of the cluster without quorum decides like any other.",
+        "A partition without quorum makes decisions.",
         decision,
         "decide",
         "not situation.is_quorate",
@@ -93,12 +93,13 @@ RULES: Final = (
     ),
     Mutant(
         "ended-once-is-enough",
-        "A host that switches the machine off ends all doubt about others that had it.",
+        "After one host has stopped the VM, other hosts that ran it are ignored.",
         decision,
-        "_find_doubt",
-        "(host.had_it or not situation.ended)",
-        "not situation.ended",
+        "_wait_for_unknown_host",
+        "host.was_running or not situation.was_stopped",
+        "not situation.was_stopped",
     ),
 )
-"""No run shows these: without quorum nothing can be agreed either, and in no run does a machine run
-twice. `tests/fencing/core/test_decision.py` tries every combination and finds them, as all others."""
+"""Mutants that the simulated runs cannot detect, because nothing commits without quorum and no run
+starts a VM twice. The exhaustive test in `tests/fencing/core/test_decision.py` kills them.
+"""

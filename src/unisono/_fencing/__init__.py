@@ -1,1 +1,1 @@
-"""Fencing of virtual machines, compatible with fence_virt."""
+"""Virtual machine fencing, compatible with fence_virt."""

@@ -1,4 +1,4 @@
-"""The agent, called as a function, and a host on the loopback interface."""
+"""Fixtures that run the agent in-process against a fake host on the loopback interface."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -35,17 +35,17 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> AgentClock:
 
 @pytest.fixture
 def run(capsys: pytest.CaptureFixture[str], key_file: str, clock: AgentClock) -> Run:
-    """Call an agent by its name; exit status, standard output and standard error."""
+    """Return a function that runs the agent and returns (exit status, stdout, stderr)."""
 
-    def run(*words: str) -> tuple[int, str, str]:
-        changed = [key_file if word in ("key32", "keybad") else word for word in words]
+    def run(*arguments: str) -> tuple[int, str, str]:
+        changed = [key_file if word in ("key32", "keybad") else word for word in arguments]
         status = main(changed[0], changed[1:])
-        said = capsys.readouterr()
-        return status, said.out, said.err
+        captured_output = capsys.readouterr()
+        return status, captured_output.out, captured_output.err
 
     return run
 
 
-def xvm(host: MulticastHost, *words: str) -> tuple[str, ...]:
-    """fence_xvm, so that nothing leaves the machine."""
-    return "fence_xvm", "-k", "key32", "-I", "lo", "-p", str(host.port), *words
+def xvm(host: MulticastHost, *arguments: str) -> tuple[str, ...]:
+    """Return a fence_xvm command line that sends only on the loopback interface."""
+    return "fence_xvm", "-k", "key32", "-I", "lo", "-p", str(host.port), *arguments

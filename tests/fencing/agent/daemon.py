@@ -1,4 +1,4 @@
-"""unisono-fenced with machines that it pretends, on the loopback interface: no root needed."""
+"""Runs unisono-fenced with the null backend on the loopback interface, without root."""
 
 import signal
 import socket
@@ -19,11 +19,11 @@ PAIRS = tuple(product(HASH_NAMES, HASH_NAMES))
 
 
 class Daemon(NamedTuple):
-    """What a test needs of it."""
+    """The key file and ports of a running daemon."""
 
     key: Path
     ports: dict[tuple[str, str], int]
-    """By hash and auth; the same ports for TCP and for multicast."""
+    """The TCP and multicast port for each (hash, auth) pair."""
 
 
 def reserve_port(stack: ExitStack) -> int:
@@ -45,7 +45,7 @@ def reserve_port(stack: ExitStack) -> int:
 
 
 def configuration(daemon: Daemon) -> str:
-    """Two listeners for each pair."""
+    """Return a configuration with a TCP and a multicast listener for each pair."""
     names, sections = [], []
     for number, ((signature, auth), port) in enumerate(daemon.ports.items()):
         options = f'key_file = "{daemon.key}"; port = "{port}"; hash = "{signature}"; '

@@ -1,4 +1,4 @@
-"""A host for tests of the agent: answers each request over whichever transport it comes."""
+"""Fake hosts for the agent tests, one for each transport."""
 
 import os
 import select
@@ -18,8 +18,8 @@ HANG_SECONDS = 60
 _hosts_running: set[object] = set()
 
 
-def prove(connection: Any, key: bytes = KEY, auth: int = SHA256) -> bool:
-    """The host's side of the handshake; whether the agent has the key."""
+def authenticate(connection: Any, key: bytes = KEY, auth: int = SHA256) -> bool:
+    """Run the host's side of the handshake and return True if the agent has the key."""
     if auth == 0:
         return True
     challenge = os.urandom(fv.BLOCK_BYTES)
@@ -32,7 +32,7 @@ def prove(connection: Any, key: bytes = KEY, auth: int = SHA256) -> bool:
 
 
 def receive(connection: Any, count: int) -> bytes:
-    """Exactly so many bytes, fewer at the end of the connection."""
+    """Read `count` bytes, or fewer if the connection closes."""
     data = b""
     while len(data) < count and (more := connection.recv(count - len(data))):
         data += more
@@ -41,7 +41,7 @@ def receive(connection: Any, count: int) -> bytes:
 
 @contextmanager
 def running(work: Callable[[], None]) -> Iterator[None]:
-    """`work` in a thread that has ended when this is left."""
+    """Run `work` in a thread during the block, then join it and re-raise its exception."""
     failures: list[BaseException] = []
 
     def body() -> None:
@@ -69,7 +69,7 @@ def is_host_running() -> bool:
 
 
 class MulticastHost:
-    """Hears requests on the loopback interface; `requests` are those it has heard."""
+    """Receives multicast requests on the loopback interface and records them in `requests`."""
 
     def __init__(self) -> None:
         self.requests: list[fv.Request] = []
@@ -84,48 +84,48 @@ class MulticastHost:
     def close(self) -> None:
         self._socket.close()
 
-    def hear(self) -> fv.Request:
-        """The next request."""
+    def receive_request(self) -> fv.Request:
+        """Wait for the next request and return it."""
         data, source = self._socket.recvfrom(1000)
         self.datagrams.append((data, source))
         self.requests.append(fv.decode_request(data))
         return self.requests[-1]
 
     def call_back(self, source: str = "127.0.0.1") -> socket.socket:
-        """Connect to whoever sent the last request."""
+        """Connect from `source` to the callback address of the last request."""
         request = self.requests[-1]
         target = socket.inet_ntoa(request.address), request.port
         return socket.create_connection(target, HANG_SECONDS, (source, 0))
 
     def serve(self, answer: bytes, key: bytes = KEY, auth: int = SHA256) -> None:
-        """Answer one request."""
-        self.hear()
+        """Receive one request, call back and send the given response."""
+        self.receive_request()
         with self.call_back() as connection:
-            if prove(connection, key, auth):
+            if authenticate(connection, key, auth):
                 connection.sendall(answer)
 
 
 def serve_tcp(listener: socket.socket, answer: bytes, key: bytes = KEY) -> fv.Request:
-    """Answer one request of an agent that connects."""
+    """Accept one connection, send the given response and return the request."""
     listener.settimeout(HANG_SECONDS)
     connection, _ = listener.accept()
     with connection:
         connection.settimeout(HANG_SECONDS)
         data = receive(connection, fv.REQUEST_BYTES)
-        if fv.is_signed(data, key, SHA256) and prove(connection, key):
+        if fv.is_signed(data, key, SHA256) and authenticate(connection, key):
             connection.sendall(answer)
     return fv.decode_request(data)
 
 
 def serve_channel(connection: Any, answer: bytes) -> fv.Request:
-    """Answer one request on a VM channel or serial port."""
+    """Respond to one request on a VM channel or serial port, and return the request."""
     request = fv.decode_serial_request(receive(connection, fv.SERIAL_REQUEST_BYTES))
     connection.sendall(answer)
     return request
 
 
 class Terminal:
-    """The host's end of a serial line."""
+    """The host's end of a pseudo-terminal that stands in for a serial line."""
 
     def __init__(self) -> None:
         self._master, slave = os.openpty()

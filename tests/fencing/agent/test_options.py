@@ -1,4 +1,4 @@
-"""Options as fence_virt's agents take them, and what each name of the agent offers."""
+"""Tests for the agent's option parsing, metadata and help."""
 
 import xml.etree.ElementTree as ET
 
@@ -20,19 +20,19 @@ from unisono._fencing.agent.options import (
 from unisono._fencing.wire import protocol as fv
 
 
-def given_words(*words: str) -> Options:
+def parse_arguments(*arguments: str) -> Options:
     options = Options()
-    assert read_arguments(options, ALL_KEYS, words) == ""
+    assert read_arguments(options, ALL_KEYS, arguments) == ""
     return options
 
 
-def given_lines(text: str) -> tuple[Options, list[str]]:
+def parse_stdin(text: str) -> tuple[Options, list[str]]:
     options = Options()
     return options, read_input(options, XVM_KEYS, text.encode())
 
 
 @in_one_test(
-    ("words", "key", "value"),
+    ("arguments", "key", "value"),
     [
         (("-o", "OFF"), "action", fv.OFF),
         (("-ooff",), "action", fv.OFF),
@@ -53,20 +53,18 @@ def given_lines(text: str) -> tuple[Options, list[str]]:
         ((), "action", fv.REBOOT),
     ],
 )
-def test_words_when_possible_then_are_taken(
-    words: tuple[str, ...], key: str, value: object
-) -> None:
-    assert getattr(given_words(*words), key) == value
+def test_valid_arguments_are_parsed(arguments: tuple[str, ...], key: str, value: object) -> None:
+    assert getattr(parse_arguments(*arguments), key) == value
 
 
 @in_one_test(
-    ("words", "text"),
+    ("arguments", "text"),
     [
-        (("-x",), "'-x' is not an option"),
-        (("off",), "'off' is not an option"),
-        (("-",), "'-' is not an option"),
-        (("-S", "5"), "'5' is not an option"),
-        (("-o",), "option -o needs a value"),
+        (("-x",), "unrecognized option '-x'"),
+        (("off",), "unrecognized option 'off'"),
+        (("-",), "unrecognized option '-'"),
+        (("-S", "5"), "unrecognized option '5'"),
+        (("-o",), "option -o requires a value"),
         (("-o", "stop"), "Unsupported action: 'stop' (allowed: null, off, "),
         (("-p", "0"), "Invalid ipport: '0' (allowed: 1 to 65535)"),
         (("-p", "1229x"), "Invalid ipport"),
@@ -74,22 +72,22 @@ def test_words_when_possible_then_are_taken(
         (("-w", "-1"), "Invalid delay"),
         (("-w", "0" * 5000), "Invalid delay"),
         (("-a", "10.0.0.1"), "(allowed: 224.0.0.0/4 and ff00::/8)"),
-        (("-a", "all"), "'all' is no numeric address"),
+        (("-a", "all"), "'all' is not a numeric IP address"),
         (("-n", ""), "Invalid domain name"),
         (("-n", "n" * 64), "longer than 63 bytes"),
         (("-n", "a", "-H", "b"), "Domain/UUID may not be specified more than once"),
-        (("--hosts", "10.0.0.1,"), "'' is no numeric address"),
+        (("--hosts", "10.0.0.1,"), "'' is not a numeric IP address"),
         (("-S1",), "Invalid vsock: '1'"),
     ],
 )
-def test_words_when_impossible_then_are_refused(words: tuple[str, ...], text: str) -> None:
+def test_invalid_arguments_are_rejected(arguments: tuple[str, ...], text: str) -> None:
     with pytest.raises(OptionError) as error:
-        given_words(*words)
+        parse_arguments(*arguments)
     assert text in str(error.value)
 
 
-def test_lines_when_of_a_cluster_then_are_read_as_fence_virt_reads_them() -> None:
-    options, ignored = given_lines(
+def test_stdin_is_parsed_like_fence_virt() -> None:
+    options, ignored = parse_stdin(
         "# plug=no\n\n \tPLUG=vm\nnodename=a\r\nself=b\nagent=fence_xvm\n"
         "option=status # as of old\n"
         "timeout=5 seconds\nserial_device=/dev/ttyS0\nipport=1230"
@@ -97,7 +95,7 @@ def test_lines_when_of_a_cluster_then_are_read_as_fence_virt_reads_them() -> Non
     assert (options.plug, options.action, options.timeout) == ("vm", fv.STATUS, 5)
     assert options.ipport == 1230
     assert ignored == [
-        "Ignoring what follows the blank behind 'timeout=5'",
+        "Ignoring text after 'timeout=5'",
         "Parse error: Ignoring unknown option 'serial_device'",
     ]
 
@@ -105,13 +103,13 @@ def test_lines_when_of_a_cluster_then_are_read_as_fence_virt_reads_them() -> Non
 @in_one_test(
     "text", ["plug=my vm", "port=a\ndomain=b", "action\nplug=vm", "debug=x", "debug=²", "plug=a\0b"]
 )
-def test_lines_when_they_could_mean_another_request_then_are_refused(text: str) -> None:
+def test_ambiguous_or_invalid_stdin_is_rejected(text: str) -> None:
     with pytest.raises(OptionError):
-        given_lines(text)
+        parse_stdin(text)
 
 
 @given(st.binary())
-def test_lines_when_random_then_are_taken_or_refused(data: bytes) -> None:
+def test_random_stdin_raises_only_option_error(data: bytes) -> None:
     try:
         read_input(Options(), ALL_KEYS, data)
     except OptionError as error:
@@ -121,24 +119,22 @@ def test_lines_when_random_then_are_taken_or_refused(data: bytes) -> None:
 @in_one_test(
     ("name", "keys"), [("fence_xvm", XVM_KEYS), ("fence_virt", VIRT_KEYS), ("any", ALL_KEYS)]
 )
-def test_metadata_when_printed_then_lists_what_the_name_takes(
-    name: str, keys: tuple[str, ...], run: Run
-) -> None:
+def test_metadata_lists_options_of_program_name(name: str, keys: tuple[str, ...], run: Run) -> None:
     status, text, errors = run(name, "-o", "metadata")
     assert (status, errors) == (0, "")
     agent = ET.fromstring(text)
     assert agent.get("name") == name
-    assert [each.get("name") for each in agent.iter("parameter")] == list(keys)
-    assert all(each.findtext("shortdesc") for each in agent.iter("parameter"))
+    assert [parameter.get("name") for parameter in agent.iter("parameter")] == list(keys)
+    assert all(parameter.findtext("shortdesc") for parameter in agent.iter("parameter"))
 
 
-def test_name_when_it_is_of_one_transport_then_takes_no_options_of_others(run: Run) -> None:
-    assert "'-T' is not an option" in run("fence_xvm", "-T", "127.0.0.1")[2]
-    assert "'-a' is not an option" in run("fence_virt", "-a", "225.0.0.12")[2]
+def test_program_name_restricts_transport_options(run: Run) -> None:
+    assert "unrecognized option '-T'" in run("fence_xvm", "-T", "127.0.0.1")[2]
+    assert "unrecognized option '-a'" in run("fence_virt", "-a", "225.0.0.12")[2]
 
 
 @in_one_test(
-    ("words", "status", "errors"),
+    ("arguments", "status", "errors"),
     [
         (("-n", "vm"), 0, ""),
         ((), 1, "No domain specified!\n"),
@@ -149,16 +145,16 @@ def test_name_when_it_is_of_one_transport_then_takes_no_options_of_others(run: R
         ),
     ],
 )
-def test_validate_all_when_asked_then_says_whether_the_options_are_complete(
-    run: Run, words: tuple[str, ...], status: int, errors: str
+def test_validate_all_checks_options(
+    run: Run, arguments: tuple[str, ...], status: int, errors: str
 ) -> None:
-    answer = run("fence_xvm", "-k", "key32", "-o", "validate-all", *words)
+    answer = run("fence_xvm", "-k", "key32", "-o", "validate-all", *arguments)
     assert answer[:2] == (status, "")
     assert answer[2].startswith(errors)
 
 
 @in_one_test("word", ["-h", "-?", "--help", "-V", "--version"])
-def test_help_when_asked_for_then_is_no_error(run: Run, word: str) -> None:
+def test_help_and_version_exit_successfully(run: Run, word: str) -> None:
     status, text, errors = run("fence_virt", "-d", word, "-n", "vm")
     assert (status, errors) == (0, "")
     assert "fence_virt" in text

@@ -1,4 +1,4 @@
-"""Who may answer a request: the host that it went to, with the key, for this request only."""
+"""Tests that the agent accepts only an authenticated response to its own request."""
 
 import socket
 import subprocess
@@ -17,7 +17,7 @@ from tests.fencing.agent.host import (
     HANG_SECONDS,
     KEY,
     MulticastHost,
-    prove,
+    authenticate,
     receive,
     running,
     serve_tcp,
@@ -31,12 +31,11 @@ from unisono._fencing.wire import protocol as fv
 from unisono._linux.netlink import addresses_of
 
 DONE = bytes((fv.SUCCESS,))
-HINT = "`unisono fence check` finds out why\n"
+CLOSED = "the host closed the connection before sending a complete response"
+HINT = "Run `unisono fence check` to diagnose the problem\n"
 
 
-def test_ports_when_requests_follow_each_other_then_none_is_used_again(
-    run: Run, host: MulticastHost
-) -> None:
+def test_consecutive_requests_use_different_callback_ports(run: Run, host: MulticastHost) -> None:
     for _ in range(5):
         with running(lambda: host.serve(DONE)):
             assert run(*xvm(host, "-o", "off", "-n", "vm"))[0] == 0
@@ -44,54 +43,48 @@ def test_ports_when_requests_follow_each_other_then_none_is_used_again(
     assert all(49_152 <= request.port <= 65_535 for request in host.requests)
 
 
-def test_answer_when_it_comes_after_the_next_request_then_does_not_count_for_that(
-    run: Run, host: MulticastHost
-) -> None:
+def test_late_response_cannot_reach_next_request(run: Run, host: MulticastHost) -> None:
     ports = "--callback-port=61000-65535"  # above the kernel's ephemeral range
     run(*xvm(host, ports, "-o", "status", "-n", "a", "-t", "1"))
-    first = host.hear()
+    first = host.receive_request()
 
     def serve() -> None:
-        second = host.hear()
+        second = host.receive_request()
         assert (first.domain, second.domain) == ("a", "b")
-        with pytest.raises(ConnectionRefusedError):  # what would have been the answer for a
+        with pytest.raises(ConnectionRefusedError):  # the late callback for "a"
             socket.create_connection(("127.0.0.1", first.port))
         with host.call_back() as connection:
-            prove(connection)
+            authenticate(connection)
             connection.sendall(bytes((fv.STATUS_OFF,)))
 
     with running(serve):
         assert run(*xvm(host, ports, "-o", "status", "-n", "b")) == (2, "Status: OFF\n", "")
 
 
-def test_callers_when_silent_or_without_the_key_then_hold_up_nobody(
-    run: Run, host: MulticastHost
-) -> None:
+def test_silent_or_unauthenticated_peers_do_not_block_host(run: Run, host: MulticastHost) -> None:
     def serve() -> None:
-        host.hear()
-        with host.call_back(), host.call_back() as liar, host.call_back() as gone:
+        host.receive_request()
+        with host.call_back(), host.call_back() as impostor, host.call_back() as gone:
             gone.close()
-            receive(liar, fv.BLOCK_BYTES)
-            liar.sendall(bytes(fv.BLOCK_BYTES) + DONE)
-            assert liar.recv(1) == b""
+            receive(impostor, fv.BLOCK_BYTES)
+            impostor.sendall(bytes(fv.BLOCK_BYTES) + DONE)
+            assert impostor.recv(1) == b""
             with host.call_back() as connection:
-                assert prove(connection)
+                assert authenticate(connection)
                 connection.sendall(bytes((fv.DENIED,)))
 
     with running(serve):
         assert run(*xvm(host, "-o", "off", "-n", "vm")) == (3, "", "Permission denied\n")
 
 
-def test_callers_when_there_are_too_many_then_the_oldest_are_dropped(
-    run: Run, host: MulticastHost
-) -> None:
+def test_oldest_pending_connection_is_evicted_at_limit(run: Run, host: MulticastHost) -> None:
     def serve() -> None:
-        host.hear()
+        host.receive_request()
         with ExitStack() as stack:
             for _ in range(40):
                 stack.enter_context(host.call_back())
             with host.call_back() as connection:
-                assert prove(connection)
+                assert authenticate(connection)
                 connection.sendall(DONE)
 
     with running(serve):
@@ -103,7 +96,7 @@ def test_evicting_a_readable_connection_does_not_affect_others(
     host: MulticastHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One poll() reports a new connection and data on the connection that it evicts."""
-    monkeypatch.setattr(multicast, "CALLERS_MAX", 1)
+    monkeypatch.setattr(multicast, "PENDING_CONNECTIONS_MAX", 1)
     options = Options()
     for name, value in (("interface", "lo"), ("ipport", str(host.port)), ("action", "status")):
         options.set(name, value)
@@ -118,34 +111,34 @@ def test_evicting_a_readable_connection_does_not_affect_others(
             dropped.append(detail)
 
     def serve() -> None:
-        host.hear()
+        host.receive_request()
         with host.call_back() as first:
             assert accepted.wait(HANG_SECONDS)
             first.sendall(bytes(1))
             with host.call_back() as second:
                 both_pending.set()
-                assert prove(second)
+                assert authenticate(second)
                 second.sendall(DONE)
 
     with running(serve):
-        answer = transports.ask(options, transports.MULTICAST, KEY, on_event)
-    assert answer.result == fv.SUCCESS
-    assert dropped == ["127.0.0.1: too many callers"]
+        response = transports.send_request(options, transports.MULTICAST, KEY, on_event)
+    assert response.result == fv.SUCCESS
+    assert dropped == ["127.0.0.1: too many pending connections"]
 
 
 def test_host_challenge_may_arrive_after_host_is_authenticated(
     run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`calls` yields a connection in mid-handshake; its consumer has to answer the challenge."""
+    """`accept_callbacks` yields in mid-handshake, so its consumer must answer the challenge."""
     yielded = threading.Event()
     finish = transports._finish
 
-    def notify_and_finish(*arguments: Any) -> transports.Answer:
+    def notify_and_finish(*arguments: Any) -> transports.Response:
         yielded.set()
         return finish(*arguments)
 
     def serve() -> None:
-        host.hear()
+        host.receive_request()
         with host.call_back() as connection:
             connection.sendall(fv.answer_challenge(2, KEY, receive(connection, fv.BLOCK_BYTES)))
             assert yielded.wait(HANG_SECONDS)
@@ -159,144 +152,135 @@ def test_host_challenge_may_arrive_after_host_is_authenticated(
         assert run(*xvm(host, "-o", "off", "-n", "vm")) == (0, "", "")
 
 
-def test_caller_when_it_returns_our_challenge_then_gets_no_answer(
-    run: Run, host: MulticastHost
-) -> None:
-    said = []
+def test_reflected_challenge_is_not_answered(run: Run, host: MulticastHost) -> None:
+    captured_output = []
 
     def serve() -> None:
-        host.hear()
+        host.receive_request()
         with host.call_back() as connection:
             challenge = receive(connection, fv.BLOCK_BYTES)
             connection.sendall(fv.answer_challenge(2, KEY, challenge) + challenge)
-            said.append(connection.recv(fv.BLOCK_BYTES))
+            captured_output.append(connection.recv(fv.BLOCK_BYTES))
 
     with running(serve):
         status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "1"))
-    assert (status, said) == (1, [b""])
+    assert (status, captured_output) == (1, [b""])
     assert errors == f"Invalid response to challenge\nOperation failed\n{HINT}"
 
 
-def test_host_when_it_has_another_key_then_the_reason_is_given_at_the_end(
-    run: Run, host: MulticastHost
-) -> None:
+def test_wrong_key_is_reported_after_timeout(run: Run, host: MulticastHost) -> None:
     with running(lambda: host.serve(DONE, key=b"another")):
         status, output, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "1"))
     assert (status, output) == (1, "")
     assert errors == f"Invalid response to challenge\nOperation failed\n{HINT}"
 
 
-def test_host_when_none_answers_then_the_request_is_repeated_with_other_random_bytes(
-    run: Run, host: MulticastHost
-) -> None:
+def test_request_is_retransmitted_with_fresh_nonce(run: Run, host: MulticastHost) -> None:
     status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm", "-t", "7"))
     assert (status, errors) == (1, f"{TIMED_OUT}\nOperation failed\n{HINT}")
-    heard = [host.hear() for _ in range(4)]
-    assert len({request.random for request in heard}) == 4
-    assert len({(request.seqno, request.port) for request in heard}) == 1
+    received = [host.receive_request() for _ in range(4)]
+    assert len({request.random for request in received}) == 4
+    assert len({(request.seqno, request.port) for request in received}) == 1
 
 
-def test_network_when_away_after_the_first_request_then_an_answer_to_that_counts(
+def test_response_is_accepted_after_retransmission_fails(
     run: Run, host: MulticastHost, clock: AgentClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    known, is_away = [addresses_of(socket.AF_INET)], threading.Event()
+    known, network_down = [addresses_of(socket.AF_INET)], threading.Event()
 
-    def look(_family: int) -> list[tuple[bytes, int]]:
+    def fake_addresses(_family: int) -> list[tuple[bytes, int]]:
         if known:
             return known.pop()
-        is_away.set()
+        network_down.set()
         return []
 
     def serve() -> None:
-        host.hear()
-        assert is_away.wait(HANG_SECONDS)
+        host.receive_request()
+        assert network_down.wait(HANG_SECONDS)
         with host.call_back() as connection:
-            assert prove(connection)
+            assert authenticate(connection)
             connection.sendall(DONE)
 
-    monkeypatch.setattr(multicast, "addresses_of", look)
-    clock.is_frozen = is_away.is_set
+    monkeypatch.setattr(multicast, "addresses_of", fake_addresses)
+    clock.is_frozen = network_down.is_set
     with running(serve):
         assert run(*xvm(host, "-r", "1", "-o", "off", "-n", "vm"))[0] == 0
 
 
-def test_host_when_it_says_no_result_then_nothing_is_certain(run: Run, host: MulticastHost) -> None:
+def test_missing_result_exits_with_unknown_outcome(run: Run, host: MulticastHost) -> None:
     with running(lambda: host.serve(b"")):
         status, output, errors = run(*xvm(host, "-o", "off", "-n", "vm"))
     assert (status, output) == (255, "")
-    assert errors == f"the host closed the connection\nUnknown response (-1)\n{HINT}"
+    assert errors == f"{CLOSED}\nUnknown response (-1)\n{HINT}"
 
 
-def test_list_when_it_breaks_off_then_is_no_list(run: Run, host: MulticastHost) -> None:
+def test_truncated_list_is_rejected(run: Run, host: MulticastHost) -> None:
     record = fv.encode_host("vm", "", 1)
     with running(lambda: host.serve(bytes((fv.HOST_LIST,)) + record)):
         status, output, _ = run(*xvm(host, "-o", "list"))
     assert (status, output) == (255, "")
 
 
-def test_list_when_a_name_could_control_a_terminal_then_it_cannot(
-    run: Run, host: MulticastHost
-) -> None:
+def test_control_characters_in_vm_names_are_replaced(run: Run, host: MulticastHost) -> None:
     record = fv.encode_host("vm\n\x1b[2J", "1", 1)
     with running(lambda: host.serve(bytes((fv.HOST_LIST,)) + record + fv.HOSTS_END)):
         assert run(*xvm(host, "-o", "list"))[1] == f"{'vm??[2J':32} 1 on\n"
 
 
-def test_hosts_when_named_then_others_are_refused(run: Run, host: MulticastHost) -> None:
+def test_hosts_option_rejects_other_addresses(run: Run, host: MulticastHost) -> None:
     def serve() -> None:
-        host.hear()
+        host.receive_request()
         with host.call_back() as connection:
             assert connection.recv(1) == b""
 
     with running(serve):
-        words = ("-o", "off", "-n", "vm", "-t", "1", "--hosts", "192.0.2.1,192.0.2.2", "-d")
-        status, _, errors = run(*xvm(host, *words))
+        arguments = ("-o", "off", "-n", "vm", "-t", "1", "--hosts", "192.0.2.1,192.0.2.2", "-d")
+        status, _, errors = run(*xvm(host, *arguments))
     assert status == 1
     assert "refused: 127.0.0.1\n" in errors
 
 
-def test_callback_port_when_given_then_is_used_again_and_again(
-    run: Run, host: MulticastHost
-) -> None:
+def test_fixed_callback_port_is_reused(run: Run, host: MulticastHost) -> None:
     with ExitStack() as stack:
         port = reserve_port(stack)
-        words = xvm(host, "-o", "off", "-n", "vm", "--callback-port", str(port))
+        arguments = xvm(host, "-o", "off", "-n", "vm", "--callback-port", str(port))
         with socket.create_server(("", port)):
-            status, _, errors = run(*words, "-t", "1")
+            status, _, errors = run(*arguments, "-t", "1")
         assert status == 255
         assert f"port {port}: Address already in use" in errors
         for _ in range(3):
             with running(lambda: host.serve(DONE)):
-                assert run(*words)[0] == 0
+                assert run(*arguments)[0] == 0
     assert {request.port for request in host.requests} == {port}
 
 
-def test_key_when_missing_then_nothing_is_sent_unless_asked_for(
+def test_missing_key_requires_insecure_option(
     run: Run, host: MulticastHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     missing = str(tmp_path / "missing")
-    words = ("fence_xvm", "-I", "lo", "-p", str(host.port), "-o", "off", "-n", "vm")
-    status, _, errors = run(*words, "-k", missing)
+    arguments = ("fence_xvm", "-I", "lo", "-p", str(host.port), "-o", "off", "-n", "vm")
+    status, _, errors = run(*arguments, "-k", missing)
     assert status == 1
     assert "No such file" in errors
     monkeypatch.setattr("unisono._fencing.agent.options.KEY_FILE", missing)
-    assert run(*words)[0] == 1
-    assert run(*words, "-k", missing, "--insecure")[0] == 1  # named, so it has to be there
+    assert run(*arguments)[0] == 1
+    assert run(*arguments, "-k", missing, "--insecure")[0] == 1  # an explicit key file must exist
     with running(lambda: host.serve(DONE, auth=0)):
-        assert run(*words, "--insecure")[0] == 0
+        assert run(*arguments, "--insecure")[0] == 0
     assert [request.hash_type for request in host.requests] == [0]
 
 
-def test_key_when_others_can_read_it_then_says_so(
-    run: Run, host: MulticastHost, key_file: str
-) -> None:
+def test_world_readable_key_produces_warning(run: Run, host: MulticastHost, key_file: str) -> None:
     Path(key_file).chmod(0o644)
     with running(lambda: host.serve(DONE)):
         status, _, errors = run(*xvm(host, "-o", "off", "-n", "vm"))
-    assert (status, errors) == (0, f"{key_file} is open to others: run chmod 0600 {key_file}\n")
+    assert (status, errors) == (
+        0,
+        f"{key_file} is accessible to other users: run chmod 0600 {key_file}\n",
+    )
 
 
-def test_delay_when_given_then_only_fencing_waits(
+def test_delay_applies_only_to_power_actions(
     run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     delays: list[float] = []
@@ -308,36 +292,32 @@ def test_delay_when_given_then_only_fencing_waits(
     assert delays == [1]
 
 
-def test_host_when_its_name_has_several_addresses_then_each_is_tried(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_resolved_address_is_tried(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         addresses = ("127.0.0.1", 1), listener.getsockname()
-        rows = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", each) for each in addresses]
+        rows = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", address) for address in addresses]
         monkeypatch.setattr("_socket.getaddrinfo", lambda *_: rows)
 
         def serve() -> None:
             serve_tcp(listener, DONE)
 
         with running(serve):
-            answer = run("fence_virt", "-T", "host", "-k", "key32", "-o", "off", "-n", "vm")
-    assert answer == (0, "", "")
+            response = run("fence_virt", "-T", "host", "-k", "key32", "-o", "off", "-n", "vm")
+    assert response == (0, "", "")
 
 
-def test_vsock_when_asked_for_then_connects_to_the_host_of_that_number(
-    run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Few kernels can loop vsock back: this socket is a pair under another name."""
+def test_vsock_connects_to_given_context_id(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few kernels support vsock loopback, so a socket pair stands in for it."""
     ours, theirs = socket.socketpair()
     theirs.settimeout(HANG_SECONDS)
-    asked = []
+    vsock_calls = []
 
     class Vsock:
         def __init__(self, family: int, kind: int) -> None:
-            asked.append((family, kind))
+            vsock_calls.append((family, kind))
 
         def connect(self, target: tuple[int, int]) -> None:
-            asked.append(target)
+            vsock_calls.append(target)
 
         def __getattr__(self, name: str) -> object:
             return getattr(ours, name)
@@ -346,18 +326,18 @@ def test_vsock_when_asked_for_then_connects_to_the_host_of_that_number(
         with theirs:
             data = receive(theirs, fv.REQUEST_BYTES)
             assert fv.is_signed(data, KEY, 2)
-            assert prove(theirs)
+            assert authenticate(theirs)
             theirs.sendall(bytes((fv.STATUS_OFF,)))
 
     monkeypatch.setattr("_socket.socket", Vsock)
     with ours, running(serve):
-        answer = run("fence_virt", "-S3", "-k", "key32", "-o", "status", "-n", "vm")
-    assert answer == (2, "Status: OFF\n", "")
-    assert asked == [(40, socket.SOCK_STREAM), (3, 1229)]
+        response = run("fence_virt", "-S3", "-k", "key32", "-o", "status", "-n", "vm")
+    assert response == (2, "Status: OFF\n", "")
+    assert vsock_calls == [(40, socket.SOCK_STREAM), (3, 1229)]
 
 
 @in_one_test(
-    ("words", "status", "text"),
+    ("arguments", "status", "text"),
     [
         (("-T", "127.0.0.1"), 1, "Unable to connect to fence_virtd host 127.0.0.1:1 Connection"),
         (("-A", "127.0.0.1"), 255, "Unable to connect to fence_virtd host 127.0.0.1:1 Connection"),
@@ -365,30 +345,28 @@ def test_vsock_when_asked_for_then_connects_to_the_host_of_that_number(
         (("-D", "/dev/null"), 255, "Cannot use /dev/null as a serial port: Inappropriate"),
     ],
 )
-def test_host_when_it_cannot_be_reached_then_status_is_that_of_fence_virt(
-    run: Run, words: tuple[str, ...], status: int, text: str
+def test_unreachable_host_exits_like_fence_virt(
+    run: Run, arguments: tuple[str, ...], status: int, text: str
 ) -> None:
-    answer = run("fence_virt", *words, "-k", "key32", "-p", "1", "-o", "off", "-n", "vm")
-    assert answer[:2] == (status, "")
-    assert text in answer[2]
+    response = run("fence_virt", *arguments, "-k", "key32", "-p", "1", "-o", "off", "-n", "vm")
+    assert response[:2] == (status, "")
+    assert text in response[2]
 
 
-def test_program_when_it_asks_then_loads_nothing_that_takes_time(
-    host: MulticastHost, key_file: str
-) -> None:
+def test_agent_imports_only_required_modules(host: MulticastHost, key_file: str) -> None:
     program = Path(sys.executable).with_name("unisono-fence-virt").read_text()
-    words = xvm(host, "-o", "status", "-n", "vm", "-k", key_file)
+    arguments = xvm(host, "-o", "status", "-n", "vm", "-k", key_file)
     script = (
-        f"import sys, os; before = set(sys.modules); sys.argv = {list(words)!r}\n"
+        f"import sys, os; before = set(sys.modules); sys.argv = {list(arguments)!r}\n"
         "os._exit = lambda status: print(status, *sorted(set(sys.modules) - before))\n"
         f"{program}"
     )
     with running(lambda: host.serve(DONE)):
-        answer = subprocess.run(
+        response = subprocess.run(
             [sys.executable, "-I", "-c", script], capture_output=True, text=True
         )
-    assert answer.stderr == ""
-    state, status, *modules = answer.stdout.removeprefix("Status: ").split()
+    assert response.stderr == ""
+    state, status, *modules = response.stdout.removeprefix("Status: ").split()
     assert (state, status) == ("ON", "0")
     sha = "_sha2" if sys.version_info >= (3, 12) else "_sha256"
     assert [name for name in modules if not name.startswith("unisono")] == [
@@ -396,18 +374,16 @@ def test_program_when_it_asks_then_loads_nothing_that_takes_time(
     ]  # fmt: skip
 
 
-def test_input_when_a_cluster_writes_options_then_they_are_taken(
-    host: MulticastHost, key_file: str
-) -> None:
+def test_agent_reads_options_from_stdin(host: MulticastHost, key_file: str) -> None:
     program = Path(sys.executable).with_name("unisono-fence-virt")
     lines = f"# from a cluster\nagent=fence_xvm\nNodename=a\nkey_file={key_file}\nport=vm\n"
     lines += f"  action=off\ninterface=lo\nipport={host.port}\nunheard=of"
     with running(lambda: host.serve(DONE)):
-        answer = subprocess.run([program], input=lines, capture_output=True, text=True)
-    assert (answer.returncode, answer.stdout) == (0, "")
-    assert answer.stderr == "Parse error: Ignoring unknown option 'unheard'\n"
+        response = subprocess.run([program], input=lines, capture_output=True, text=True)
+    assert (response.returncode, response.stdout) == (0, "")
+    assert response.stderr == "Parse error: Ignoring unknown option 'unheard'\n"
     assert (host.requests[0].action, host.requests[0].domain) == (fv.OFF, "vm")
 
 
-def test_main_when_it_is_asked_for_nothing_else_then_needs_a_machine() -> None:
+def test_missing_vm_name_is_an_error() -> None:
     assert main("fence_xvm", ["-o", "null"]) == 1

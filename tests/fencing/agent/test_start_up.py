@@ -1,4 +1,4 @@
-"""How long a cluster waits for a start of the agent, beside Python's own start."""
+"""Measures the agent's run time against that of an empty Python program."""
 
 import os
 import statistics
@@ -18,14 +18,14 @@ RATIO_MAX = 1.5
 
 
 def seconds(argv: Sequence[str]) -> float:
-    """How long a program takes, from outside."""
+    """Run a program and return the elapsed time in seconds."""
     start = time.perf_counter()
     subprocess.run(argv, check=True, stdout=subprocess.DEVNULL)
     return time.perf_counter() - start
 
 
 @pytest.mark.slow
-def test_status_request_when_measured_then_takes_little_more_than_python_itself(
+def test_status_request_takes_little_longer_than_python_startup(
     tmp_path: Path, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
@@ -40,7 +40,7 @@ def test_status_request_when_measured_then_takes_little_more_than_python_itself(
         for _ in range(ROUNDS):
             for name, argv in programs.items():
                 times[name].append(seconds(argv))
-    medians = {name: statistics.median(each) for name, each in times.items()}
+    medians = {name: statistics.median(samples) for name, samples in times.items()}
     for name, median in medians.items():
         record_property(f"{name} ms", round(median * 1000, 1))
     ratio = medians["agent"] / medians["python"]

@@ -1,8 +1,8 @@
-"""One run: scenes in which hosts are lost while machines move and clients ask, then a calm.
+"""Randomised runs in which hosts fail while VMs migrate and clients send requests.
 
-Interface:   `run(seed)` raises what is wrong: `Wrong`, or `PropertyBroken` from the cluster below.
-Invariants:  in the end every host is whole, or fenced, or confirmed by an administrator; then every
-             request has to be answered.
+`run(seed)` raises `Violation`, or an invariant failure of the underlying cluster. At the end of a
+run every host is repaired, fenced or manually confirmed, after which every request must be
+answered.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tests.fencing.core.machines import VirtualMachine
-from tests.fencing.core.stage import Stage, Wrong
+from tests.fencing.core.simulation import Simulation, Violation
 from unisono._base.errors import UsageError
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
@@ -18,17 +18,17 @@ from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
 
 
-class Run(Stage):
-    """A stage with a course of events."""
+class Run(Simulation):
+    """A simulation that injects random faults."""
 
     async def main(self) -> None:
-        """Some scenes, each with its own hosts and times; then everything has to be answered."""
+        """Play a few random scenarios, recover, and check safety and liveness."""
         self.repair()
         await asyncio.sleep(2)
-        scenes = (
+        scenarios = (
             self._lose,
             self._return,
-            self._hand_over,
+            self._lose_migration_target,
             self._move,
             self._hang,
             self._delay,
@@ -36,19 +36,19 @@ class Run(Stage):
         )
         async with asyncio.TaskGroup() as tasks:
             for _ in range(self.random.randint(1, 3)):
-                await self.random.choice(scenes)(tasks)
+                await self.random.choice(scenarios)(tasks)
                 if self.random.random() < 0.7:
                     self.repair()
                     await self._pause(0.1, 5.0)
         await self._recover()
         await self._check_liveness()
-        for name, text in self.world.wrongs:
-            raise Wrong(name, text)
+        for name, text in self.world.violations:
+            raise Violation(name, text)
 
-    # -- scenes ------------------------------------------------------------------------------------
+    # -- Scenarios ---------------------------------------------------------------------------------
 
     async def _lose(self, tasks: asyncio.TaskGroup) -> None:
-        """A host is lost in some way, before, during or after requests about its machines."""
+        """Break a host before, during or after requests for its VMs."""
         machine, number = self._choose()
         self._ask(tasks, machine)
         await self._pause(0.005, 0.05, 0.5)
@@ -61,7 +61,7 @@ class Run(Stage):
             await self._pause(1.0, 8.0)
 
     async def _return(self, tasks: asyncio.TaskGroup) -> None:
-        """A host is fenced, comes back, and is lost again while it runs."""
+        """Fence a host, restart it, and lose it again while it runs a VM."""
         machine, number = self._choose()
         self.fence(number)
         await self._pause(5.0, 10.0)
@@ -71,21 +71,21 @@ class Run(Stage):
         await self._pause(2.0, 5.0)
         self._start(machine, number)
         await self._pause(0.1, 3.0)
-        self.random.choice((self.cut_off, self._kill_daemon, self._pause_daemon))(number)
+        self.random.choice((self.isolate, self._kill_daemon, self._pause_daemon))(number)
         await self._pause(0.1, 4.0)
         self._ask(tasks, machine)
         await self._pause(1.0, 5.0)
 
-    async def _hand_over(self, tasks: asyncio.TaskGroup) -> None:
-        """The target of a move is lost before or when it is done, and the source is fenced."""
+    async def _lose_migration_target(self, tasks: asyncio.TaskGroup) -> None:
+        """Lose the destination of a migration around the switchover, and fence the source."""
         machine, source = self._choose()
-        target = self.random.choice([each for each in self.hosts if each != source])
+        target = self.random.choice([host_id for host_id in self.hosts if host_id != source])
         seconds = self.random.uniform(0.1, 1.0)
         if self.random.random() < 0.3:
             self._kill_daemon(target)
         tasks.create_task(self.world.move(machine, target, seconds))
         await asyncio.sleep(seconds * self.random.uniform(0.0, 1.1))
-        self.random.choice((self.cut_off, self._kill_daemon, self._kill_daemon))(target)
+        self.random.choice((self.isolate, self._kill_daemon, self._kill_daemon))(target)
         await asyncio.sleep(max(0.0, seconds * self.random.uniform(0.0, 1.1)))
         self.fence(source)
         await self._pause(2.0, 6.0)
@@ -93,11 +93,11 @@ class Run(Stage):
         await self._pause(1.0, 5.0)
 
     async def _move(self, tasks: asyncio.TaskGroup) -> None:
-        """A machine moves while clients ask, and hypervisors are slow."""
+        """Migrate a VM during requests, with slow hypervisors."""
         machine, source = self._choose()
         for number in self.hosts:
             self.world.delays[number] = self.random.choice((0.01, 0.01, 0.5, 1.8, 5.0))
-        if self.random.random() < 0.5:  # the others have answered before the source looks
+        if self.random.random() < 0.5:  # the source replies last
             self.world.delays = {source: 1.8}
             self._ask(tasks, machine)
             await self._pause(0.05, 0.5)
@@ -110,9 +110,9 @@ class Run(Stage):
         self.world.delays.clear()
 
     async def _hang(self, tasks: asyncio.TaskGroup) -> None:
-        """The hypervisor of the machine's host does not answer."""
+        """Hang the hypervisor that runs the VM."""
         machine, number = self._choose()
-        self.tell("fault", f"the hypervisor of host{number} hangs")
+        self.log("fault", f"the hypervisor of host{number} hangs")
         self.world.delays[number] = 100.0
         await self._pause(0.1, 5.0)
         self._ask(tasks, machine)
@@ -120,18 +120,18 @@ class Run(Stage):
         self.world.delays.clear()
 
     async def _delay(self, tasks: asyncio.TaskGroup) -> None:
-        """A host is cut off in the middle of a request, and comes back when nobody waits for it."""
+        """Partition a coordinator in mid-request and heal it after the client has given up."""
         machine, number = self._choose()
-        other = self.random.choice([each for each in self.hosts if each != number])
+        other = self.random.choice([host_id for host_id in self.hosts if host_id != number])
         tasks.create_task(self.request(OFF, machine.name, [other]))
         await asyncio.sleep(self.random.uniform(0.0, 0.03))
-        self.cut_off(other)
+        self.isolate(other)
         await asyncio.sleep(self.random.uniform(30.0, 40.0))
         self.cluster.heal()
         await self._pause(1.0, 5.0)
 
     async def _any(self, tasks: asyncio.TaskGroup) -> None:
-        """Anything, in any order."""
+        """Mix random faults, repairs, migrations and requests."""
         for _ in range(self.random.randint(3, 8)):
             machine, number = self._choose()
             match self.random.randrange(6):
@@ -151,93 +151,96 @@ class Run(Stage):
             self._ask(tasks, machine)
             await self._pause(0.01, 0.5, 4.0)
 
-    # -- parts of scenes ---------------------------------------------------------------------------
+    # -- Building blocks ---------------------------------------------------------------------------
 
     async def _pause(self, *seconds: float) -> None:
         await asyncio.sleep(self.random.choice(seconds) * self.random.random())
 
     def _choose(self) -> tuple[VirtualMachine, int]:
-        """A machine, and the host where it runs."""
+        """Return a random VM and its host, or a random host if the VM is off."""
         machine = self.random.choice(self.world.machines)
         return machine, machine.host or self.random.choice([*self.hosts])
 
     def _ask(self, tasks: asyncio.TaskGroup, machine: VirtualMachine) -> None:
-        """A client asks all hosts, or one."""
+        """Send a random request to one host or to all."""
         hosts = self.random.sample([*self.hosts], self.random.choice((1, len(self.hosts))))
         action = self.random.choice(ACTIONS)
         if action == ON:
-            # Two managers that start one machine at once need a lock that is not ours.
+            # Serialising concurrent starts of a VM is the cluster manager's job.
             if machine.has_manager:
                 return
             machine.has_manager = True
         tasks.create_task(self.request(action, machine.name, hosts))
 
     def _break(self, number: int) -> None:
-        """The host is lost, or seems to be."""
-        ways: tuple[Callable[[int], None], ...] = (
+        """Inject a random fault that makes the host appear lost."""
+        callbacks: tuple[Callable[[int], None], ...] = (
             self.power_off,
             self.fence,
-            self.cut_off,
+            self.isolate,
             self._kill_daemon,
             self._pause_daemon,
             self._crash_cluster_daemon,
         )
-        self.random.choice(ways)(number)
+        self.random.choice(callbacks)(number)
 
     def _kill_daemon(self, number: int) -> None:
-        self.tell("fault", f"the daemon of host{number} is killed")
+        self.log("fault", f"the daemon of host{number} is killed")
         self.hosts[number].kill()
 
     def _crash_cluster_daemon(self, number: int) -> None:
-        self.tell("fault", f"the cluster's daemon of host{number} is killed")
+        self.log("fault", f"the cluster daemon on host{number} is killed")
         self.cluster.crash(number)
 
     def _pause_daemon(self, number: int) -> None:
-        self.tell("fault", f"the cluster's daemon of host{number} hangs")
+        self.log("fault", f"the cluster daemon on host{number} hangs")
         self.cluster.pause(number)
 
     def _start(self, machine: VirtualMachine, number: int) -> None:
-        """The cluster manager starts a machine that is off, on a host that is in its ring."""
+        """Start a stopped VM as a cluster manager would, on a host that is in its ring."""
         is_member = any(
-            number in host.group.cluster.ring_nodes and not host.group.lack
+            number in host.group.cluster.ring_nodes and not host.group.unavailable_reason
             for host in self.hosts.values()
             if host.group is not None
         )
-        can_start = is_member and number in self.world.powered  # the ring may not know yet
+        can_start = is_member and number in self.world.powered  # the ring may lag behind
         if machine.host is None and can_start and not machine.has_manager:
             machine.has_manager = True
-            self.tell("move", f"{machine.name} is started on {number}")
+            self.log("move", f"{machine.name} is started on {number}")
             self.world.start(machine, number)
 
-    # -- the end -----------------------------------------------------------------------------------
+    # -- Recovery ----------------------------------------------------------------------------------
 
     async def _recover(self) -> None:
-        """Every host is whole again, or fenced, or an administrator says that it is off."""
-        off = [each for each in self.hosts if each not in self.world.powered]
-        self.tell("repair", "all that is on")
+        """Repair, fence or manually confirm every host."""
+        off = [host_id for host_id in self.hosts if host_id not in self.world.powered]
+        self.log("repair", "all that is on")
         if len(off) * 2 >= len(self.hosts) or self.random.random() < 0.5:
             off = []
-        self.repair_but(off)
+        self.repair_except(off)
         await asyncio.sleep(5)
-        if any(host.backend is not None and host.backend.lack for host in self.hosts.values()):
-            self.repair()  # no host is left that knows anything: then all have to come
+        if any(
+            host.backend is not None and host.backend.unavailable_reason
+            for host in self.hosts.values()
+        ):
+            self.repair()  # no host has the records, so all must join
             await asyncio.sleep(5)
         for number in self.hosts.keys() - self.world.powered:
             if self.random.random() < 0.5:
                 self.world.fencings[number] = self.cluster.now
-                self.tell("repair", f"host{number} is fenced at last")
+                self.log("repair", f"host{number} is fenced at last")
             else:
                 await self._confirm(number)
         await asyncio.sleep(3)
 
     async def _confirm(self, number: int) -> None:
-        """An administrator has seen that the host is off."""
+        """Confirm as an administrator that the host is off."""
         host = self.hosts[self.random.choice([*self.world.powered])]
         assert host.confirmer is not None
         try:
             await host.confirmer.confirm(f"host{number}")
         except UsageError as reason:
-            self.tell("administrator", str(reason))
+            self.log("administrator", str(reason))
             if "already" not in str(reason):
                 raise
 
@@ -246,34 +249,34 @@ class Run(Stage):
             for action in (STATUS, OFF, STATUS):
                 result = await self.request(action, machine.name, [*self.hosts])
                 if result is None or result.outcome is Outcome.FAILED:
-                    raise Wrong("an answer in the end", f"{machine.name}: none, or a failure")
+                    raise Violation("an answer in the end", f"{machine.name}: none, or a failure")
 
 
 def run(seed: int, hosts: int = 0) -> Run:
-    """Run a seed; what is wrong has the course in its notes."""
-    course = Run(seed, hosts)
+    """Run one seed, attaching the event log to any exception."""
+    simulation = Run(seed, hosts)
     try:
-        course.cluster.run(course.main())
+        simulation.cluster.run(simulation.main())
     except BaseException as error:
-        error.add_note("\n".join(course.lines))
+        error.add_note("\n".join(simulation.lines))
         raise
-    return course
+    return simulation
 
 
 class Verdict(NamedTuple):
-    """What came of a run; `name` is that of a property that does not hold, or empty."""
+    """The result of a run. `name` is the violated property, or empty if there is none."""
 
     name: str
     text: str
 
 
 def judge_run(seed: int) -> Verdict:
-    """Run a seed; errors of the product are its verdict."""
+    """Run one seed and convert any exception to a verdict."""
     try:
         run(seed)
-    except Exception as error:  # noqa: BLE001  # whatever escapes is what was to be found
+    except Exception as error:  # noqa: BLE001  # any exception is a finding
         reason: BaseException = error
         while isinstance(reason, BaseExceptionGroup):
             reason = reason.exceptions[0]
-        return Verdict(reason.name if isinstance(reason, Wrong) else "exception", repr(reason))
+        return Verdict(reason.name if isinstance(reason, Violation) else "exception", repr(reason))
     return Verdict("", "")

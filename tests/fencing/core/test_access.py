@@ -1,4 +1,4 @@
-"""Groups, paces and memories: what a request has to pass."""
+"""Tests for access groups, rate limits and replay protection."""
 
 import pytest
 
@@ -8,9 +8,9 @@ from unisono._fencing.core import replays
 from unisono._fencing.core.access import Access, Source
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono._fencing.core.configuration import load
-from unisono._fencing.core.rates import SourceRates
-from unisono._fencing.core.replays import CurrentRequests, ServedRequests
-from unisono._fencing.limits import FENCING_REPEATED_SECONDS
+from unisono._fencing.core.rates import RateLimiter
+from unisono._fencing.core.replays import ActiveRequests, ReplayCache
+from unisono._fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
 from unisono._fencing.wire.protocol import OFF, STATUS
 
 UUID = "11111111-1111-4111-8111-111111111111"
@@ -38,23 +38,21 @@ groups {{
         (Source(machine=DB.uuid, machine_name="db"), ["web", "db"]),
     ],
 )  # fmt: skip
-def test_machine_when_in_a_group_with_who_asks_then_allowed_by_name_and_uuid(
-    source: Source, names: list[str]
-) -> None:
+def test_group_grants_access_by_name_and_uuid(source: Source, names: list[str]) -> None:
     access = Access(load(GROUPS, "f").settings.groups)
-    assert [each.name for each in access.visible(source, (WEB, DB))] == names
+    assert [vm.name for vm in access.visible(source, (WEB, DB))] == names
     for machine in (WEB, DB):
         for target in (machine.name, machine.uuid, machine.uuid.upper()):
-            assert access.may_switch(source, target, machine) == (machine.name in names)
+            assert access.may_fence(source, target, machine) == (machine.name in names)
 
 
-def test_groups_when_absent_then_everybody_may_everything() -> None:
-    assert Access(None).may_switch(Source("1"), "x", None)
-    assert not Access(()).may_switch(Source("1"), "x", None)
+def test_all_requests_are_allowed_without_groups() -> None:
+    assert Access(None).may_fence(Source("1"), "x", None)
+    assert not Access(()).may_fence(Source("1"), "x", None)
 
 
 @in_one_test(
-    ("machines", "gaps", "target", "found"),
+    ("machines", "errors", "target", "found"),
     [
         ((WEB, DB), (), "web", WEB), ((WEB, DB), (), UUID.upper(), WEB),
         ((WEB, DB), (), "WEB", Outcome.UNKNOWN), ((WEB,), ("x is away",), "db", Outcome.FAILED),
@@ -64,32 +62,30 @@ def test_groups_when_absent_then_everybody_may_everything() -> None:
         ((WEB._replace(uuid=""),), (), "", Outcome.UNKNOWN),
     ],
 )  # fmt: skip
-def test_target_when_looked_for_then_name_before_uuid_and_never_two(
-    machines: tuple[Machine, ...], gaps: tuple[str, ...], target: str, found: Machine | Outcome
+def test_find_resolves_name_or_uuid_and_rejects_ambiguity(
+    machines: tuple[Machine, ...], errors: tuple[str, ...], target: str, found: Machine | Outcome
 ) -> None:
-    result = find(Inventory(machines, gaps), target)
+    result = find(Inventory(machines, errors), target)
     assert (result.outcome if isinstance(result, Result) else result) == found
 
 
-def test_source_when_it_sends_more_than_its_rate_then_waits_and_only_it() -> None:
-    rates = SourceRates(10, source_max=2)
+def test_rate_limit_applies_per_source() -> None:
+    rates = RateLimiter(10, source_max=2)
     assert [rates.admit("a", 0) for _ in range(41)] == [True] * 40 + [False]
     assert rates.admit("b", 0)
     assert rates.admit("a", SECOND // 10)
-    rates.punish("a", SECOND // 10)
+    rates.penalize("a", SECOND // 10)
     assert not rates.admit("a", SECOND)
-    assert rates.admit("c", SECOND) and len(rates._until) == 2
+    assert rates.admit("c", SECOND) and len(rates._full_at) == 2
 
 
-def test_served_orders_when_questions_come_then_still_known(
+def test_queries_do_not_evict_power_requests_from_replay_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from unisono._fencing.core import replays
-
-    monkeypatch.setattr(replays, "FENCING_QUESTIONS_REMEMBERED_MAX", 3)
-    monkeypatch.setattr(replays, "FENCING_SWITCHINGS_REMEMBERED_MAX", 2)
+    monkeypatch.setattr(replays, "FENCING_QUERY_REPLAY_CACHE_MAX", 3)
+    monkeypatch.setattr(replays, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
     stored: list[bytes] = []
-    served = ServedRequests([b"before".ljust(20)], stored.append)
+    served = ReplayCache([b"before".ljust(20)], stored.append)
     assert not served.add(OFF, b"before".ljust(20) + b"more")
     assert served.add(OFF, b"a" * 64)
     assert all(served.add(STATUS, bytes((n,)) * 64) for n in range(9))
@@ -98,33 +94,33 @@ def test_served_orders_when_questions_come_then_still_known(
     assert stored == [b"a" * 20, b"b" * 20, b"before".ljust(20)]
 
 
-def test_repeated_request_when_answered_then_dropped_for_a_while_only() -> None:
-    current, one = CurrentRequests(), (OFF, 5, "web")
-    assert current.begin(one, "a", 0) and not current.begin(one, "a", 0)
-    current.end(one, 0, is_answered=False)
-    assert current.begin(one, "a", 0)
-    current.end(one, 0, is_answered=True)
-    assert not current.begin(one, "a", FENCING_REPEATED_SECONDS * SECOND - 1)
-    assert current.begin(one, "a", FENCING_REPEATED_SECONDS * SECOND)
+def test_answered_request_is_suppressed_temporarily() -> None:
+    current, key = ActiveRequests(), (OFF, 5, "web")
+    assert current.begin(key, "a", 0) and not current.begin(key, "a", 0)
+    current.end(key, 0, is_answered=False)
+    assert current.begin(key, "a", 0)
+    current.end(key, 0, is_answered=True)
+    assert not current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND - 1)
+    assert current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND)
 
 
-async def test_repeated_request_when_from_other_addresses_then_each_is_tried_once(
+async def test_each_fallback_address_is_tried_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(replays, "FENCING_ADDRESSES_MAX", 3)
-    current, one = CurrentRequests(), (OFF, 5, "web")
+    current, key = ActiveRequests(), (OFF, 5, "web")
 
-    def way(number: int) -> replays.Way:
+    def callback(number: int) -> replays.Callback:
         async def call() -> bool:
             return number == 2
 
         return call
 
-    current.add_way(one, "b", way(0))  # nobody serves it
-    assert current.next_way(one) is None
-    assert current.begin(one, "a", 0)
+    current.add_callback(key, "b", callback(0))  # not active yet
+    assert current.next_callback(key) is None
+    assert current.begin(key, "a", 0)
     for source, number in (("a", 1), ("b", 2), ("b", 3), ("c", 4), ("d", 5)):
-        current.add_way(one, source, way(number))
-    second, third = current.next_way(one), current.next_way(one)
-    assert second and third and current.next_way(one) is None
+        current.add_callback(key, source, callback(number))
+    second, third = current.next_callback(key), current.next_callback(key)
+    assert second and third and current.next_callback(key) is None
     assert [await second(), await third()] == [True, False]

@@ -1,4 +1,4 @@
-"""fence_virt.conf: the grammar as fence_virtd's, and what comes of it."""
+"""Tests for parsing and validating fence_virt.conf."""
 
 from ipaddress import ip_network
 
@@ -49,7 +49,7 @@ def errors_of(text: str) -> list[str]:
     return caught.value.errors
 
 
-def test_file_of_debian_when_read_then_as_fence_virtd_has_it() -> None:
+def test_debian_default_configuration_loads() -> None:
     settings, warnings = load(DEBIAN, "fence_virt.conf")
     assert not warnings
     (listener,) = settings.listeners
@@ -66,29 +66,27 @@ def test_file_of_debian_when_read_then_as_fence_virtd_has_it() -> None:
     [
         ("", 1, "found the end of the file; expected a section or a value"),
         ("# only\n", 2, "found the end of the file; expected a section or a value"),
-        ("a = b;", 1, "found b; expected a text in double quotes as the value of a"),
-        ('a = "";', 1, "found an empty text; expected at least one character"),
-        ('\na = "x', 2, "found a text without its closing quote"),
-        ('a = "x"\n\nb = "y";', 3, 'found b; expected ";" behind the value of a'),
-        ("a b;", 1, 'found b; expected "=" or "{" behind a'),
+        ("a = b;", 1, "found b; expected a double-quoted string as the value of a"),
+        ('a = "";', 1, "found an empty string; expected at least one character"),
+        ('\na = "x', 2, "found an unterminated string"),
+        ('a = "x"\n\nb = "y";', 3, 'found b; expected ";" after the value of a'),
+        ("a b;", 1, 'found b; expected "=" or "{" after a'),
         ("a { };", 1, "found ;; expected a name"),
-        ('a {\n b = "1";', 2, 'found the end of the file; expected a name or "}" (a opens in'),
-        ('a = "x";\r\n', 1, "expected Unix line ends: convert the file with dos2unix"),
-        ("a {" * 17 + "}" * 17, 1, "at most 16 sections within each other"),
+        ('a {\n b = "1";', 2, 'found the end of the file; expected a name or "}" (a opens on'),
+        ('a = "x";\r\n', 1, "expected Unix line endings: convert the file with dos2unix"),
+        ("a {" * 17 + "}" * 17, 1, "at most 16 levels of nested sections"),
     ],
 )
-def test_text_when_not_of_the_grammar_then_told_with_line_and_what_was_expected(
-    text: str, line: int, wanted: str
-) -> None:
+def test_syntax_error_reports_line_and_expected_token(text: str, line: int, wanted: str) -> None:
     (error,) = errors_of(text)
     assert error.startswith(f"f:{line}: ")
     assert wanted in error
 
 
-def test_text_when_of_the_grammar_then_read_like_fence_virtd() -> None:
+def test_parser_matches_fence_virtd_syntax() -> None:
     root = parse('A.b@c[1]="x # no"; # yes\nq = "l" { B="1"; b = "2\n3"; } Q{}#end', "f")
-    assert [(each.name, each.text) for each in root.values] == [("a.b@c[1]", "x # no")]
-    assert [(each.name, each.label, each.place.line) for each in root.nodes] == [
+    assert [(value.name, value.text) for value in root.values] == [("a.b@c[1]", "x # no")]
+    assert [(child.name, child.label, child.location.line) for child in root.nodes] == [
         ("q", "l", 2), ("q", "", 3),
     ]  # fmt: skip
     assert [value.text for value in root.nodes[0].values] == ["1", "2\n3"]
@@ -96,7 +94,7 @@ def test_text_when_of_the_grammar_then_read_like_fence_virtd() -> None:
 
 
 @given(st.text('ab{}=;"#\n\r 1', max_size=40))
-def test_any_text_when_parsed_then_a_tree_or_one_error(text: str) -> None:
+def test_random_text_parses_or_raises_one_error(text: str) -> None:
     try:
         faults = [] if parse(text, "f").name == "" else ["a name"]
     except ConfigErrors as error:
@@ -104,16 +102,16 @@ def test_any_text_when_parsed_then_a_tree_or_one_error(text: str) -> None:
     assert len(faults) <= 1 and all(fault.startswith("f:") for fault in faults)
 
 
-def test_section_when_given_twice_then_only_the_last_counts_and_that_is_told() -> None:
+def test_last_duplicate_section_wins_with_warning() -> None:
     text = 'listeners { tcp { port = "1"; } } listeners { tcp { port="2"; port = "3"; } }'
     settings, warnings = load(f"{MINIMAL}\n{text}", "f")
     (listener,) = settings.listeners
     assert isinstance(listener, TcpSettings)
     assert (listener.port, listener.address) == (3, "127.0.0.1")
-    assert warnings == ["f:2: listeners: is ignored as a whole: another one follows in line 2"]
+    assert warnings == ["f:2: listeners: section is overridden by the one on line 2"]
 
 
-def test_several_listeners_when_named_then_all_there() -> None:
+def test_multiple_listeners_and_backends_are_loaded() -> None:
     settings, warnings = load(
         """
         fence_virtd { listener = "tcp, guests, serial"; backend = "libvirt, more"; }
@@ -131,14 +129,14 @@ def test_several_listeners_when_named_then_all_there() -> None:
         "f",
     )
     tcp, guests, serial = settings.listeners
-    assert ["without groups" in each for each in warnings] == [True]
+    assert ["no groups are defined" in line for line in warnings] == [True]
     assert isinstance(tcp, TcpSettings) and (tcp.address, tcp.hash_type_min) == ("::1", 3)
     assert isinstance(guests, MulticastSettings) and guests.name == "guests"
     assert guests.callback_networks == (ip_network("10.0.0.0/8"), ip_network("192.0.2.0/24"))
     assert guests.callback_ports == (range(1229, 1230), range(40000, 40010))
     assert guests.key == KeySettings("", ("/etc/cluster/fence_xvm.key", "/old"))
     assert isinstance(serial, SerialSettings) and serial.mode == "vmchannel"
-    assert [each.places for each in settings.backends] == [
+    assert [backend.locations for backend in settings.backends] == [
         ("qemu:///system", "lxc:///"), ("/run/qemu",),
     ]  # fmt: skip
 
@@ -151,7 +149,7 @@ def test_several_listeners_when_named_then_all_there() -> None:
          "f:1: fence_virtd.listener: found tpc; allowed: multicast, tcp, vsock, serial, or"),
         (MINIMAL + 'listeners { tcp { port = "0"; } }',
          "f:1: listeners.tcp.port: found 0; allowed: 1..65535"),
-        (MINIMAL + 'listeners { tcp { address = "225.0.0.12"; } }', "an address of this host"),
+        (MINIMAL + 'listeners { tcp { address = "225.0.0.12"; } }', "a unicast address"),
         (MINIMAL + 'listeners { tcp { hash = "none"; } }', "together with insecure"),
         (MINIMAL + 'keys { key { key_file = "x"; } }', "found no label"),
         (MINIMAL + 'keys { key = "a" { } }', "keys.key.key_file: not set"),
@@ -162,14 +160,14 @@ def test_several_listeners_when_named_then_all_there() -> None:
         (MINIMAL.replace("null", "qmp"), "backends.qmp.path: not set"),
         (MINIMAL + 'logging { debug = "maybe"; }', "logging.debug: found maybe; allowed: "),
         (MINIMAL.replace("tcp", "tcp,a") + 'listeners { tcp = "a" { key_file = "x"; } }',
-         "a listens at the same place as tcp; allowed: one, with second_key_file for another key"),
+         "a listens on the same address as tcp; use one listener, with second_key_file"),
     ],
 )  # fmt: skip
-def test_value_when_not_allowed_then_told_with_what_is(text: str, error: str) -> None:
-    assert any(error in each for each in errors_of(text))
+def test_invalid_value_reports_allowed_values(text: str, error: str) -> None:
+    assert any(error in line for line in errors_of(text))
 
 
-def test_unknown_names_when_read_then_only_warned_of() -> None:
+def test_unknown_names_produce_warnings() -> None:
     text = MINIMAL + '\nlisteners { tcp { prot = "1"; } spc { } }\nx = "1";\nbackend { null { } }'
     warnings = load(text, "f").warnings
     assert warnings == [
@@ -180,36 +178,38 @@ def test_unknown_names_when_read_then_only_warned_of() -> None:
     ]
 
 
-def test_group_when_an_address_is_none_then_warned_of() -> None:
+def test_invalid_group_address_produces_warning() -> None:
     daemon = 'fence_virtd {{ listener = "tcp"; backend = "null"; }}'
     text = f'{daemon} groups {{{{ group {{{{ ip = "{{}}"; }}}} }}}}'
     for good in ("192.0.2.1", "fd77::1", "7"):
         assert not load(text.format(good), "f").warnings
     (warning,) = load(text.format("300.1.1.1"), "f").warnings
-    assert warning == ("f:1: groups.group.ip: 300.1.1.1 is no address or context id: nobody has it")
+    assert warning.startswith("f:1: groups.group.ip: 300.1.1.1 is not an IP address")
 
 
-def test_serial_ports_when_there_are_no_groups_then_warned_of() -> None:
+def test_serial_listener_without_groups_produces_warning() -> None:
     text = 'fence_virtd { listener = "serial"; backend = "null"; }'
     (warning,) = load(text, "f").warnings
-    assert "without groups every machine with such a device can switch all others" in warning
+    assert "any VM with such a device can fence all others" in warning
     assert not load(f'{text} groups {{ group {{ uuid = "web"; }} }}', "f").warnings
 
 
-def test_logging_when_given_then_as_in_unisonods_file() -> None:
+def test_logging_section_uses_unisonod_keys() -> None:
     text = (
         MINIMAL + 'logging { to_syslog = "no"; logger_subsys { subsys = "FENCE"; debug = "on"; } }'
     )
     logging = load(text, "f").settings.logging
     assert not logging.to_syslog
-    assert [(each.subsystem, each.debug) for each in logging.subsystems] == [("FENCE", "on")]
+    assert [(subsystem.subsystem, subsystem.debug) for subsystem in logging.subsystems] == [
+        ("FENCE", "on")
+    ]
     assert load(MINIMAL.replace("}", 'debug = "9"; }'), "f").settings.logging.debug == "on"
 
 
-def test_keys_of_machines_when_there_then_no_key_of_all_unless_named() -> None:
+def test_per_vm_keys_disable_default_shared_key() -> None:
     own = 'keys { key = "web1" { key_file = "/web1"; second_key_file = "/web1.old"; } }'
     settings = load(MINIMAL + own, "f").settings
     assert settings.keys == (KeySettings("web1", ("/web1", "/web1.old")),)
-    assert settings.listeners[0].key is None  # type: ignore[attr-defined]  # it is TCP's
+    assert settings.listeners[0].key is None  # type: ignore[attr-defined]  # TcpSettings
     named = load(MINIMAL + own + 'listeners { tcp { key_file = "/all"; } }', "f").settings
-    assert named.listeners[0].key == KeySettings("", ("/all",))  # type: ignore[attr-defined]  # the same
+    assert named.listeners[0].key == KeySettings("", ("/all",))  # type: ignore[attr-defined]  # TcpSettings

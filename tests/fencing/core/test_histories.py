@@ -1,8 +1,9 @@
-"""Every short history of one host, as another one hears of it: no "off" while the machine runs.
+"""Enumerates all short histories of one host and checks that a running VM is never reported off.
 
-The truth is kept beside the real records and life signs, which hear only what a host can hear.
+The ground truth is kept next to a real `Cluster`, which receives only what an observing host would.
 """
 
+import pickle
 from collections.abc import Iterator
 from typing import Final
 
@@ -11,10 +12,17 @@ import pytest
 from unisono._base.ids import SECOND, Nanos
 from unisono._fencing.core.backend import Machine, Outcome
 from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import Step, Word
+from unisono._fencing.core.decision import PowerState, Step
+from unisono._fencing.core.heartbeats import is_after_heartbeat
 from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.life_signs import is_later
-from unisono._fencing.core.operations import Fenced, Here, Leaving, Operation, Say, encode_operation
+from unisono._fencing.core.operations import (
+    HostFenced,
+    HostInventory,
+    HostLeaving,
+    Operation,
+    StatusReply,
+    encode_operation,
+)
 from unisono._fencing.wire.protocol import STATUS
 
 OBSERVER, HOST = 1, 2
@@ -22,7 +30,7 @@ NAME: Final = "web"
 
 
 class History:
-    """The truth about the host, and what the observer has heard."""
+    """The true state of one host, and another host's view of it."""
 
     def __init__(self) -> None:
         self.time = 1
@@ -30,21 +38,22 @@ class History:
         self.runs = False
         self.is_on = self.is_connected = True
         self.daemon = 0
-        """Its incarnation; 0: none runs."""
+        """The daemon's incarnation, or 0 if it is not running."""
         self.is_left = False
-        """It has said goodbye and not come back: there nobody starts machines, which is a rule for
-        people and cluster managers."""
+        """Whether the daemon left cleanly with no VMs. Operators must not start VMs on such a host.
+        """
         self.fenced_at = 0
         self.observer = Cluster(1, Nanos(SECOND))
         self.observer.node = OBSERVER
+        del self.observer._query_ids  # unused here, and itertools objects cannot be pickled
         self._form()
-        self.say(OBSERVER, Here(1, self.ring, "observer", []))
+        self.deliver(OBSERVER, HostInventory(1, self.ring, "observer", []))
         self.start_daemon()
 
-    # -- what can happen ---------------------------------------------------------------------------
+    # -- Events ------------------------------------------------------------------------------------
 
     def events(self) -> Iterator[str]:
-        """What is possible now."""
+        """Yield the names of the events that can happen next."""
         if self.is_on:
             yield "power_off"
             yield "cut" if self.is_connected else "heal"
@@ -58,7 +67,7 @@ class History:
         else:
             yield "power_on"
         yield "fence"
-        yield "look_for_fencing"
+        yield "poll_fencing_history"
 
     def power_off(self) -> None:
         self.is_on = self.runs = False
@@ -82,7 +91,7 @@ class History:
         self._form()
         if self.daemon:
             self.is_left = False
-            self._tell_machines()
+            self._announce_inventory()
 
     def stop_daemon(self) -> None:
         self.daemon = 0
@@ -92,10 +101,10 @@ class History:
         self.daemon = self.time + 1
         self.is_left = self.is_left and not self.is_connected
         self._view()
-        self._tell_machines()
+        self._announce_inventory()
 
     def leave(self) -> None:
-        self.say(HOST, Leaving(self.daemon, not self.runs))
+        self.deliver(HOST, HostLeaving(self.daemon, not self.runs))
         self.is_left = not self.runs
         self.stop_daemon()
 
@@ -105,90 +114,98 @@ class History:
     def stop_machine(self) -> None:
         self.runs = False
 
-    def look_for_fencing(self) -> None:
-        """The observer asks the cluster manager, as `Confirmer` does."""
+    def poll_fencing_history(self) -> None:
+        """Poll the fencing history as `Confirmer` does."""
         for host in list(self.observer.find_lost()):
-            if self.fenced_at and is_later(self.fenced_at, self.observer.signs.get(host.node)):
-                self.say(OBSERVER, Fenced(host.node, host.incarnation, host.gone, "manager"))
+            if self.fenced_at and is_after_heartbeat(
+                self.fenced_at, self.observer.heartbeats.get(host.node)
+            ):
+                self.deliver(
+                    OBSERVER, HostFenced(host.node, host.incarnation, host.lost_at, "manager")
+                )
 
-    # -- what the observer hears -------------------------------------------------------------------
+    # -- Delivery to the observer ------------------------------------------------------------------
 
-    def say(self, node: int, operation: Operation) -> None:
+    def deliver(self, node: int, operation: Operation) -> None:
         now = self._now()
         self.observer.apply(encode_operation(operation), node, now, now)
 
     def _now(self) -> Nanos:
         return Nanos(self.time * SECOND)
 
-    def _tell_machines(self) -> None:
+    def _announce_inventory(self) -> None:
         if self.is_connected:
             machines = [Machine(NAME, "", is_on=True)] if self.runs else []
-            self.say(HOST, Here(self.daemon, self.ring, "host", machines))
+            self.deliver(HOST, HostInventory(self.daemon, self.ring, "host", machines))
 
     def _is_member(self) -> bool:
         return self.daemon > 0 and self.is_connected
 
-    def _view(self, fallen: tuple[int, ...] = ()) -> None:
+    def _view(self, failed: tuple[int, ...] = ()) -> None:
         members = (OBSERVER, HOST) if self._is_member() else (OBSERVER,)
-        self.observer.on_view(members, fallen, self._now())
-        self._tell_losses()
+        self.observer.on_view(members, failed, self._now())
+        self._announce_losses()
 
     def _form(self) -> None:
-        """A ring with all that are on and connected."""
+        """Form a ring of the nodes that are powered on and connected."""
         self.ring += 1
         nodes = (OBSERVER, HOST) if self.is_on and self.is_connected else (OBSERVER,)
         self.observer.on_ring(self.ring, nodes, self._now())
         self._view()
 
     def _lose(self) -> None:
-        """The host falls out of the ring, and its daemon with it."""
+        """Remove the host and its daemon from the ring."""
         was_member, self.is_connected = HOST in self.observer.members, False
         self._view((HOST,) if was_member else ())
         self._form()
 
-    def _tell_losses(self) -> None:
+    def _announce_losses(self) -> None:
         for loss in list(self.observer.find_losses()):
-            self.say(OBSERVER, loss)
+            self.deliver(OBSERVER, loss)
 
-    # -- what is answered --------------------------------------------------------------------------
+    # -- Responses ---------------------------------------------------------------------------------
 
-    def is_called_off(self) -> bool:
-        """Whether the observer would answer that the machine is off."""
+    def is_reported_off(self) -> bool:
+        """Return True if the observer would report the VM as off."""
         inquiry = Inquiry("request", STATUS, NAME, unknown_is_off=True)
         decision = None
-        for number in (1, 2):
-            inquiry.ask(number)
-            inquiry.hear(OBSERVER, 1, Say(OBSERVER, number, Word.ABSENT))
+        for query_id in (1, 2):
+            inquiry.start_query(query_id)
+            inquiry.on_reply(OBSERVER, 1, StatusReply(OBSERVER, query_id, PowerState.ABSENT))
             if self._is_member():
-                word = Word.ON if self.runs else Word.ABSENT
-                inquiry.hear(HOST, self.daemon, Say(OBSERVER, number, word, NAME))
+                power_state = PowerState.ON if self.runs else PowerState.ABSENT
+                inquiry.on_reply(
+                    HOST, self.daemon, StatusReply(OBSERVER, query_id, power_state, NAME)
+                )
             decision = inquiry.decide(self.observer.records, self.observer.members, is_quorate=True)
         assert decision is not None
-        return decision.step is Step.ANSWER and decision.outcome is Outcome.IS_OFF
-
-
-def replay(events: tuple[str, ...]) -> History:
-    history = History()
-    for event in events:
-        history.time += 1
-        getattr(history, event)()
-    return history
+        return decision.step is Step.RESPOND and decision.outcome is Outcome.IS_OFF
 
 
 @pytest.mark.parametrize(
-    "length", [5, pytest.param(6, marks=pytest.mark.long), pytest.param(7, marks=pytest.mark.slow)]
+    "length",
+    [
+        5,
+        pytest.param(6, marks=pytest.mark.long),
+        pytest.param(7, marks=pytest.mark.slow),
+    ],
 )
-def test_machine_when_any_short_history_is_over_then_called_off_only_if_it_is(length: int) -> None:
-    waiting: list[tuple[str, ...]] = [()]
+def test_running_vm_is_never_reported_off(length: int) -> None:
+    # Unpickling the parent's state is cheaper than replaying its events.
+    waiting: list[tuple[tuple[str, ...], bytes]] = [((), pickle.dumps(History()))]
     histories = certain = 0
     while waiting:
-        events = waiting.pop()
-        history = replay(events)
+        events, parent = waiting.pop()
+        history: History = pickle.loads(parent)  # noqa: S301  # pickled below
+        if events:
+            history.time += 1
+            getattr(history, events[-1])()
         histories += 1
-        is_called_off = history.is_called_off()
-        certain += is_called_off
-        assert not (is_called_off and history.runs), events
+        is_reported_off = history.is_reported_off()
+        certain += is_reported_off
+        assert not (is_reported_off and history.runs), events
         if len(events) < length:
-            waiting.extend((*events, event) for event in history.events())
+            saved = pickle.dumps(history)
+            waiting.extend(((*events, event), saved) for event in history.events())
     assert histories > 1_000
     assert certain > histories / 10

@@ -1,4 +1,4 @@
-"""What all host daemons know alike: operations, copies, and what does not count any more."""
+"""Tests for the replicated records: operation encoding, snapshots and stale operations."""
 
 import json
 from random import Random
@@ -9,19 +9,19 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._fencing.core import records as records_module
 from unisono._fencing.core.backend import Machine, Outcome
-from unisono._fencing.core.decision import Word
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.operations import (
-    Act,
-    Alive,
-    Ask,
-    Done,
-    Fenced,
-    Gone,
-    Here,
-    Leaving,
+    CommandResult,
+    Heartbeat,
+    HostFenced,
+    HostInventory,
+    HostLeaving,
+    HostLost,
     Operation,
-    Pass,
-    Say,
+    PowerCommand,
+    ReleaseRequest,
+    StatusQuery,
+    StatusReply,
     decode_operation,
     encode_operation,
 )
@@ -29,15 +29,17 @@ from unisono._fencing.core.records import Records
 
 WEB = Machine("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", is_on=True)
 OPERATIONS: tuple[Operation, ...] = (
-    Here(7, 4, "host1", [WEB, Machine("db", "", is_on=False)], is_complete=False),
-    Alive(), Leaving(7, is_empty=True), Gone(2, 8, 4), Fenced(2, 8, 30, "Pacemaker"),
-    Ask(9, "key", "web"), Say(1, 9, Word.ON, *WEB[:2]), Act(9, 1, 1, "web"),
-    Done(1, 9, Outcome.DONE, "", has_ended_it=True), Pass("key"),
+    HostInventory(7, 4, "host1", [WEB, Machine("db", "", is_on=False)], is_complete=False),
+    Heartbeat(), HostLeaving(7, is_empty=True), HostLost(2, 8, 4),
+    HostFenced(2, 8, 30, "Pacemaker"),
+    StatusQuery(9, "key", "web"), StatusReply(1, 9, PowerState.ON, *WEB[:2]),
+    PowerCommand(9, 1, 1, "web"),
+    CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
 )  # fmt: skip
 
 
 @in_one_test("operation", OPERATIONS)
-def test_operation_when_sent_then_the_same_arrives(operation: Operation) -> None:
+def test_operations_round_trip(operation: Operation) -> None:
     assert decode_operation(encode_operation(operation)) == operation
 
 
@@ -50,9 +52,14 @@ def test_operation_when_sent_then_the_same_arrives(operation: Operation) -> None
         b'["Here", 1, 2, "a", [["web", "", 1]], true]', b'["Here", 1, 2, "a", {}, true]',
     ],
 )  # fmt: skip
-def test_operation_when_it_is_none_then_a_wire_error(data: bytes) -> None:
+def test_malformed_operation_raises_wire_error(data: bytes) -> None:
     with pytest.raises(WireError):
         decode_operation(data)
+
+
+def test_wire_tags_are_stable() -> None:
+    tags = [json.loads(encode_operation(operation))[0] for operation in OPERATIONS]
+    assert " ".join(tags) == "Here Alive Leaving Gone Fenced Ask Say Act Done Pass"
 
 
 def copy(records: Records) -> Records:
@@ -66,36 +73,36 @@ def state(records: Records) -> list[bytes]:
 
 
 @in_one_test("seed", range(20))
-def test_records_when_copied_at_any_place_then_stay_equal(seed: int) -> None:
+def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
     random, records = Random(seed), Records()
     copies = [records]
-    for place in range(200):
+    for index in range(200):
         node, other = random.randint(1, 3), random.randint(1, 3)
-        incarnation, ring = random.randint(1, 2), place // 9
+        incarnation, ring = random.randint(1, 2), index // 9
         machine = Machine(random.choice("abc"), "", random.random() < 0.5)
-        gone = records.hosts[other].gone if other in records.hosts else 1
+        lost_at = records.hosts[other].lost_at if other in records.hosts else 1
         operations: list[Operation] = [
-            Here(incarnation, ring, f"host{node}", [machine], random.random() < 0.9),
-            Leaving(incarnation, random.random() < 0.5),
-            Gone(other, incarnation, ring),
-            Fenced(other, incarnation, gone, "x"),
-            Ask(place, random.choice("kl"), "a"),
-            Say(other, place, Word.ON, random.choice("abc")),
+            HostInventory(incarnation, ring, f"host{node}", [machine], random.random() < 0.9),
+            HostLeaving(incarnation, random.random() < 0.5),
+            HostLost(other, incarnation, ring),
+            HostFenced(other, incarnation, lost_at, "x"),
+            StatusQuery(index, random.choice("kl"), "a"),
+            StatusReply(other, index, PowerState.ON, random.choice("abc")),
         ]
         operation = random.choice(operations)
-        for each in copies:
-            each.apply(operation, node)
-        if place % 50 == 49:
+        for replica in copies:
+            replica.apply(operation, node)
+        if index % 50 == 49:
             copies.append(copy(records))
-    assert all(state(each) == state(records) for each in copies)
+    assert all(state(replica) == state(records) for replica in copies)
 
 
 def lost() -> Records:
-    """Host 2 had a machine, and is gone."""
+    """Return records in which host 2 was lost while running a VM."""
     records = Records()
-    records.apply(Here(10, 1, "host1", []), 1)
-    records.apply(Here(20, 1, "host2", [WEB]), 2)
-    records.apply(Gone(2, 20, 2), 1)
+    records.apply(HostInventory(10, 1, "host1", []), 1)
+    records.apply(HostInventory(20, 1, "host2", [WEB]), 2)
+    records.apply(HostLost(2, 20, 2), 1)
     return records
 
 
@@ -103,106 +110,109 @@ def is_clear(records: Records) -> bool:
     return records.hosts[2].is_clear
 
 
-def test_fencing_when_confirmed_then_counts_for_that_loss_only() -> None:
+def test_confirmation_applies_to_one_loss_only() -> None:
     records = lost()
-    confirmed = Fenced(2, 20, records.hosts[2].gone, "administrator")
+    confirmed = HostFenced(2, 20, records.hosts[2].lost_at, "administrator")
     records.apply(confirmed, 1)
     assert is_clear(records)
-    records.apply(Here(20, 3, "host2", [WEB]), 2)
-    records.apply(Gone(2, 20, 4), 1)
+    records.apply(HostInventory(20, 3, "host2", [WEB]), 2)
+    records.apply(HostLost(2, 20, 4), 1)
     assert not is_clear(records)
-    records.apply(confirmed, 1)  # it has waited for the network
+    records.apply(confirmed, 1)  # a delayed duplicate
     assert not is_clear(records)
 
 
-def test_fencing_when_another_daemon_runs_there_by_now_then_does_not_count() -> None:
+def test_confirmation_for_previous_incarnation_is_ignored() -> None:
     records = lost()
-    gone = records.hosts[2].gone
-    records.apply(Here(21, 3, "host2", []), 2)
-    records.apply(Gone(2, 20, 4), 1)
-    assert records.hosts[2].is_there
-    records.apply(Gone(2, 21, 4), 1)
-    records.apply(Fenced(2, 20, gone, "x"), 1)
+    lost_at = records.hosts[2].lost_at
+    records.apply(HostInventory(21, 3, "host2", []), 2)
+    records.apply(HostLost(2, 20, 4), 1)
+    assert records.hosts[2].is_present
+    records.apply(HostLost(2, 21, 4), 1)
+    records.apply(HostFenced(2, 20, lost_at, "x"), 1)
     assert not is_clear(records)
 
 
-def test_loss_when_told_late_then_who_has_come_back_is_there() -> None:
+def test_stale_loss_report_is_ignored_after_rejoin() -> None:
     records = lost()
-    records.apply(Here(20, 5, "host2", []), 2)
-    records.apply(Gone(2, 20, 4), 1)
-    assert records.hosts[2].is_there
-    records.apply(Gone(2, 20, 5), 1)  # its process ended in the same ring
-    assert not records.hosts[2].is_there
+    records.apply(HostInventory(20, 5, "host2", []), 2)
+    records.apply(HostLost(2, 20, 4), 1)
+    assert records.hosts[2].is_present
+    records.apply(HostLost(2, 20, 5), 1)  # the daemon exited in the same ring
+    assert not records.hosts[2].is_present
 
 
-def test_host_when_it_leaves_empty_then_clear_until_it_is_back_without_daemon() -> None:
+def test_empty_host_is_clear_until_it_rejoins_without_daemon() -> None:
     for is_empty in (True, False):
         records = Records()
-        records.apply(Here(20, 1, "host2", []), 2)
-        records.apply(Leaving(20, is_empty), 2)
+        records.apply(HostInventory(20, 1, "host2", []), 2)
+        records.apply(HostLeaving(20, is_empty), 2)
         assert is_clear(records) is is_empty
-        records.apply(Gone(2, 20, 1), 1)  # the others see the process end
+        records.apply(HostLost(2, 20, 1), 1)  # the others report the exit
         assert is_clear(records) is is_empty
-        records.apply(Gone(2, 20, 3), 1)
+        records.apply(HostLost(2, 20, 3), 1)
         assert not is_clear(records)
 
 
-def test_machine_when_it_moves_then_known_at_both_places_until_the_lists_say_otherwise() -> None:
+def test_migrating_vm_is_recorded_on_both_hosts() -> None:
     records = lost()
-    records.apply(Here(10, 2, "host1", [WEB]), 1)
-    assert [host.had_it for host in records.situate("web", {}, ())] == [True, True]
+    records.apply(HostInventory(10, 2, "host1", [WEB]), 1)
+    assert [host.was_running for host in records.host_states("web", {}, ())] == [True, True]
     assert records.list_machines() == (WEB,)
-    records.apply(Here(21, 3, "host2", [WEB._replace(is_on=False)]), 2)
-    assert [host.had_it for host in records.situate(WEB.uuid.upper(), {}, ())] == [True, False]
-    records.apply(Here(10, 2, "host1", []), 1)
-    assert records.is_known("web")  # though no host has it any more
+    records.apply(HostInventory(21, 3, "host2", [WEB._replace(is_on=False)]), 2)
+    assert [host.was_running for host in records.host_states(WEB.uuid.upper(), {}, ())] == [
+        True,
+        False,
+    ]
+    records.apply(HostInventory(10, 2, "host1", []), 1)
+    assert records.is_known("web")  # although no host lists it
     assert records.list_machines() == (WEB._replace(is_on=False),)
 
 
-def test_machine_when_made_anew_under_its_name_then_the_former_one_is_not_listed() -> None:
+def test_recreated_vm_hides_its_predecessor() -> None:
     records, new, newer = Records(), WEB._replace(uuid="new"), WEB._replace(uuid="newer")
     for machines in ([WEB], [new], []):
-        records.apply(Here(10, 1, "host1", machines), 1)
+        records.apply(HostInventory(10, 1, "host1", machines), 1)
     assert records.list_machines() == (new._replace(is_on=False),)
-    records.apply(Here(10, 1, "host1", [newer]), 1)
+    records.apply(HostInventory(10, 1, "host1", [newer]), 1)
     assert records.list_machines() == (newer,)
-    records.apply(Here(20, 1, "host2", [WEB]), 2)  # two hosts have different ones
+    records.apply(HostInventory(20, 1, "host2", [WEB]), 2)  # different VMs on two hosts
     assert set(records.list_machines()) == {newer, WEB}
 
 
-def test_machine_when_the_hypervisor_is_silent_then_still_known_there() -> None:
+def test_incomplete_inventory_keeps_known_vms() -> None:
     records = lost()
-    records.apply(Here(21, 3, "host2", [], is_complete=False), 2)
-    assert records.situate("web", {}, ())[1].had_it
+    records.apply(HostInventory(21, 3, "host2", [], is_complete=False), 2)
+    assert records.host_states("web", {}, ())[1].was_running
 
 
-def test_member_when_it_has_not_told_of_itself_then_may_run_anything() -> None:
-    hosts = lost().situate("web", {}, (1, 3))
-    assert (hosts[0].node, hosts[0].word, hosts[0].is_clear) == (3, Word.NONE, False)
+def test_unannounced_member_is_not_clear() -> None:
+    hosts = lost().host_states("web", {}, (1, 3))
+    assert (hosts[0].node, hosts[0].power_state, hosts[0].is_clear) == (3, PowerState.NONE, False)
 
 
-def test_request_when_several_hosts_have_it_then_one_answers_and_another_after_its_end() -> None:
+def test_request_has_one_coordinator_at_a_time() -> None:
     records = Records()
     for node in (1, 2):
-        records.apply(Here(10 * node, 1, f"host{node}", []), node)
+        records.apply(HostInventory(10 * node, 1, f"host{node}", []), node)
     for node in (2, 1):
-        records.apply(Ask(node, "key", "web"), node)
-    assert [records.answers("key", node) for node in (1, 2)] == [False, True]
-    records.apply(Pass("key"), 1)  # it is not this host's
-    assert records.answers("key", 2)
-    records.apply(Pass("key"), 2)
-    records.apply(Ask(4, "key", "web"), 2)
-    assert records.answers("key", 2)
-    records.apply(Gone(2, 20, 2), 1)
-    records.apply(Ask(5, "key", "web"), 1)
-    assert records.answers("key", 1)
+        records.apply(StatusQuery(node, "key", "web"), node)
+    assert [records.is_coordinator("key", node) for node in (1, 2)] == [False, True]
+    records.apply(ReleaseRequest("key"), 1)  # not the coordinator
+    assert records.is_coordinator("key", 2)
+    records.apply(ReleaseRequest("key"), 2)
+    records.apply(StatusQuery(4, "key", "web"), 2)
+    assert records.is_coordinator("key", 2)
+    records.apply(HostLost(2, 20, 2), 1)
+    records.apply(StatusQuery(5, "key", "web"), 1)
+    assert records.is_coordinator("key", 1)
 
 
-def test_parts_when_both_have_gone_on_then_a_host_is_clear_only_if_both_say_so() -> None:
+def test_merged_host_is_clear_only_if_both_partitions_agree() -> None:
     records, other = lost(), lost()
-    for each in (records, other):
-        each.apply(Fenced(2, 20, each.hosts[2].gone, "x"), 1)
-    other.apply(Here(30, 3, "host3", [Machine("db", "", is_on=True)]), 3)
+    for replica in (records, other):
+        replica.apply(HostFenced(2, 20, replica.hosts[2].lost_at, "x"), 1)
+    other.apply(HostInventory(30, 3, "host3", [Machine("db", "", is_on=True)]), 3)
     both = copy(records)
     both.merge(other.snapshot())
     assert is_clear(both)
@@ -213,23 +223,25 @@ def test_parts_when_both_have_gone_on_then_a_host_is_clear_only_if_both_say_so()
     assert not is_clear(both)
 
 
-def test_records_when_there_are_too_many_then_what_is_off_is_forgotten_first(
+def test_eviction_prefers_stopped_vms_and_clear_hosts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(records_module, "FENCING_MACHINES_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_HOSTS_MAX", 2)
-    monkeypatch.setattr(records_module, "FENCING_REQUESTS_REMEMBERED_MAX", 2)
+    monkeypatch.setattr(records_module, "FENCING_TRACKED_REQUESTS_MAX", 2)
     records = lost()
-    records.apply(Here(10, 1, "host1", [Machine("old", "", False), Machine("new", "", False)]), 1)
-    assert [each.name for each in records.machines.values()] == ["web", "new"]
-    records.apply(Fenced(2, 20, records.hosts[2].gone, "x"), 1)
-    records.apply(Here(30, 1, "host3", []), 3)
+    records.apply(
+        HostInventory(10, 1, "host1", [Machine("old", "", False), Machine("new", "", False)]), 1
+    )
+    assert [vm.name for vm in records.machines.values()] == ["web", "new"]
+    records.apply(HostFenced(2, 20, records.hosts[2].lost_at, "x"), 1)
+    records.apply(HostInventory(30, 1, "host3", []), 3)
     assert [*records.hosts] == [1, 3]
     for key in "abc":
-        records.apply(Ask(1, key, "web"), 1)
+        records.apply(StatusQuery(1, key, "web"), 1)
     assert [*records.requests] == ["b", "c"]
 
 
-def test_copy_when_of_another_version_then_refused() -> None:
+def test_snapshot_from_other_version_is_rejected() -> None:
     with pytest.raises(WireError):
         Records().restore([json.dumps(["other", 1]).encode()])

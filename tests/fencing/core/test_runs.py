@@ -1,4 +1,4 @@
-"""Hosts on a simulated cluster: whatever breaks, every answer is true, and none is missing."""
+"""Safety and liveness of cluster mode on a simulated cluster with random faults."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.fencing.core.runs import run
-from tests.fencing.core.stage import Stage
+from tests.fencing.core.simulation import Simulation
 from tests.support.seeds import five_thousand_seeds
 from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, REBOOT
@@ -15,12 +15,12 @@ SEEDS = [pytest.param(seed, marks=pytest.mark.long if seed > 1 else ()) for seed
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_hosts_when_they_are_lost_while_machines_move_then_every_answer_is_true(seed: int) -> None:
+def test_responses_are_correct_under_random_faults(seed: int) -> None:
     assert run(seed).answers
 
 
-class Reboots(Stage):
-    """Requests about one machine, where nothing breaks."""
+class Reboots(Simulation):
+    """A fault-free simulation that reboots a stopped VM."""
 
     async def main(self) -> None:
         self.repair()
@@ -36,13 +36,13 @@ class Reboots(Stage):
             assert (machine.host is not None) == starts
 
 
-def test_machine_when_off_and_a_reboot_is_to_start_it_then_it_runs() -> None:
-    course = Reboots(1)
-    course.cluster.run(course.main())
+def test_start_on_reboot_starts_stopped_vm_in_cluster() -> None:
+    simulation = Reboots(1)
+    simulation.cluster.run(simulation.main())
 
 
 @five_thousand_seeds
-def test_hosts_when_thousands_of_seeds_are_run_then_every_answer_is_true(
+def test_responses_are_correct_for_thousands_of_seeds(
     seeds: range, record_property: Callable[[str, object], None]
 ) -> None:
     record_property("seeds", len(seeds))

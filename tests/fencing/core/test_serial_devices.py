@@ -1,7 +1,6 @@
-"""Which sockets of a machine take requests, by its description."""
+"""Tests for finding fencing sockets in libvirt domain XML."""
 
-import pytest
-
+from tests.support.cases import in_one_test
 from unisono._fencing.core.serial_devices import find_devices
 
 DESCRIPTION = """<domain><devices>
@@ -17,20 +16,20 @@ DESCRIPTION = """<domain><devices>
 </devices></domain>"""
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("mode", "directory", "found"),
     [
         ("serial", "", ["/run/ports/a"]),
         ("serial", "/run/agents", []),
-        ("vmchannel", "", ["/run/ports/c", "/run/agents/e"]),  # the guest agent's is libvirt's
+        ("vmchannel", "", ["/run/ports/c", "/run/agents/e"]),  # not the guest agent
         ("vmchannel", "/run/ports/", ["/run/ports/c"]),
     ],
 )
-def test_devices_when_described_then_those_that_are_meant_for_requests(
+def test_devices_are_filtered_by_mode_and_directory(
     mode: str, directory: str, found: list[str]
 ) -> None:
     assert list(find_devices(DESCRIPTION, mode, directory)) == found
 
 
-def test_devices_when_the_description_is_none_then_none() -> None:
+def test_invalid_xml_has_no_devices() -> None:
     assert list(find_devices("<domain", "serial", "")) == []

@@ -1,17 +1,18 @@
-"""This host among fence_virtd's: their messages as captured, ours as they expect them."""
+"""Tests for interoperation with fence_virtd's cpg backend."""
 
 import json
 from pathlib import Path
 
 import pytest
 
+from tests.support.cases import in_one_test
 from unisono._fencing.core import virtd_hosts
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono._fencing.core.virtd_hosts import VirtdHosts
 from unisono._fencing.wire.cpg_messages import (
+    CpgRequest,
     Message,
-    Order,
-    Store,
+    VmAnnouncement,
     decode_message,
     encode_message,
 )
@@ -29,12 +30,12 @@ CAPTURED = Path(__file__).parents[2] / "vectors" / "fence-virt" / "cpg.jsonl"
 WEB = Machine("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", is_on=True)
 
 
-def make() -> VirtdHosts:
-    """Node 3 of three, with one machine."""
+def make_state() -> VirtdHosts:
+    """Return the state of node 3 in a group of three, with one local VM."""
     hosts = VirtdHosts(3)
     hosts.on_view((1, 2, 3))
     hosts.set_machines(Inventory((WEB,)))
-    assert sent(hosts) == [Store(*WEB[:2], 3, 1)]
+    assert sent(hosts) == [VmAnnouncement(*WEB[:2], 3, 1)]
     return hosts
 
 
@@ -42,11 +43,11 @@ def sent(hosts: VirtdHosts) -> list[Message]:
     return [decode_message(data) for data in hosts.drain()]
 
 
-def hear(hosts: VirtdHosts, message: Message, node: int) -> None:
+def deliver(hosts: VirtdHosts, message: Message, node: int) -> None:
     hosts.receive(encode_message(message), node)
 
 
-def test_captured_traffic_when_heard_by_a_third_host_then_it_knows_who_has_what() -> None:
+def test_owners_are_learned_from_captured_traffic() -> None:
     hosts = VirtdHosts(3)
     hosts.on_view((1, 2, 3))
     for line in CAPTURED.read_text().splitlines():
@@ -57,113 +58,111 @@ def test_captured_traffic_when_heard_by_a_third_host_then_it_knows_who_has_what(
     assert not hosts.jobs
 
 
-def test_machine_when_somebody_comes_or_asks_then_told_of_again() -> None:
-    hosts = make()
+def test_vms_are_announced_on_view_change_and_request() -> None:
+    hosts = make_state()
     hosts.on_view((1, 2, 3, 4))
-    hear(hosts, Order(1, "vm-a", STATUS, 0), 2)
-    assert sent(hosts)[:2] == [Store(*WEB[:2], 3, 1)] * 2
+    deliver(hosts, CpgRequest(1, "vm-a", STATUS, 0), 2)
+    assert sent(hosts)[:2] == [VmAnnouncement(*WEB[:2], 3, 1)] * 2
     hosts.set_machines(Inventory((WEB,)))
     hosts.set_machines(Inventory((WEB._replace(name="x" * 65),)))
     assert not sent(hosts)
 
 
-def test_owner_when_a_message_names_another_one_then_the_sender_counts() -> None:
-    hosts = make()
-    hear(hosts, Store("db", "", 1, 1), 2)
+def test_sender_overrides_claimed_owner() -> None:
+    hosts = make_state()
+    deliver(hosts, VmAnnouncement("db", "", 1, 1), 2)
     assert hosts.find_owner("db") == 2
-    hear(hosts, Store("db", "", 1, 5), 1)
-    assert hosts.find_owner("db") == 2  # it runs there
+    deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
+    assert hosts.find_owner("db") == 2  # the running copy wins
 
 
-def test_machine_when_it_may_run_on_a_host_that_says_nothing_then_no_other_is_asked() -> None:
-    hosts = make()
+def test_stopped_copy_is_not_trusted_while_a_host_is_lost() -> None:
+    hosts = make_state()
     for node, state in ((1, 5), (2, 1)):
-        hear(hosts, Store("db", "", node, state), node)
+        deliver(hosts, VmAnnouncement("db", "", node, state), node)
     hosts.on_view((1, 3))
-    hear(hosts, Store("db", "", 1, 5), 1)
-    assert hosts.find_owner("db") is None  # it ran on the host that is gone
-    assert hosts.find_owner("db", clear=(2, 3)) == 1  # which is one of ours, and was fenced
-    hear(hosts, Store("db", "", 1, 1), 1)
+    deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
+    assert hosts.find_owner("db") is None  # it ran on the lost host
+    assert hosts.find_owner("db", clear=(2, 3)) == 1  # the lost host is ours and was fenced
+    deliver(hosts, VmAnnouncement("db", "", 1, 1), 1)
     assert hosts.find_owner("db") == 1
     hosts.on_view((1, 2, 3))
-    hear(hosts, Store("db", "", 1, 5), 1)
+    deliver(hosts, VmAnnouncement("db", "", 1, 5), 1)
     assert hosts.find_owner("db") == 1
     assert hosts.find_owner("db", clear=None) is None
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("outcome", "result"),
     [(Outcome.DONE, SUCCESS), (Outcome.IS_OFF, STATUS_OFF), (Outcome.DENIED, DENIED),
         (Outcome.FAILED, FAIL), (Outcome.UNKNOWN, FAIL)],
 )  # fmt: skip
-def test_order_when_the_machine_is_here_then_carried_out_and_replied(
-    outcome: Outcome, result: int
-) -> None:
-    hosts = make()
-    hear(hosts, Order(7, "web", OFF, 5), 1)
+def test_request_for_local_vm_is_executed_and_answered(outcome: Outcome, result: int) -> None:
+    hosts = make_state()
+    deliver(hosts, CpgRequest(7, "web", OFF, 5), 1)
     job = hosts.jobs.popleft()
     sent(hosts)
     hosts.reply(job, Result(outcome))
-    assert sent(hosts) == [Order(7, "web", OFF, 5, result, 1)]
+    assert sent(hosts) == [CpgRequest(7, "web", OFF, 5, result, 1)]
 
 
-def test_order_when_the_machine_is_only_defined_here_then_left_to_where_it_may_run() -> None:
-    hosts = make()
+def test_stopped_copy_defers_to_hosts_that_may_run_the_vm() -> None:
+    hosts = make_state()
     hosts.set_machines(Inventory((WEB._replace(is_on=False),)))
-    hear(hosts, Order(1, "web", OFF, 0), 1)
-    assert [job.order.number for job in hosts.jobs] == [1]
-    hear(hosts, Store(*WEB[:2], 2, 5), 2)
-    hear(hosts, Order(2, "web", OFF, 0), 1)
-    hear(hosts, Order(3, "web", ON, 0), 1)  # both would start it
-    hear(hosts, Store(*WEB[:2], 2, 1), 2)
-    hear(hosts, Order(4, "web", OFF, 0), 1)
-    hosts.on_view((1, 3))  # nobody knows whether it runs there
-    hear(hosts, Order(5, "web", OFF, 0), 1)
+    deliver(hosts, CpgRequest(1, "web", OFF, 0), 1)
+    assert [job.request.sequence for job in hosts.jobs] == [1]
+    deliver(hosts, VmAnnouncement(*WEB[:2], 2, 5), 2)
+    deliver(hosts, CpgRequest(2, "web", OFF, 0), 1)
+    deliver(hosts, CpgRequest(3, "web", ON, 0), 1)  # both hosts would start it
+    deliver(hosts, VmAnnouncement(*WEB[:2], 2, 1), 2)
+    deliver(hosts, CpgRequest(4, "web", OFF, 0), 1)
+    hosts.on_view((1, 3))  # it may still run on node 2
+    deliver(hosts, CpgRequest(5, "web", OFF, 0), 1)
     hosts.set_machines(Inventory((WEB,)))
-    hear(hosts, Order(6, "web", OFF, 0), 1)
-    assert [job.order.number for job in hosts.jobs] == [1, 2, 6]
+    deliver(hosts, CpgRequest(6, "web", OFF, 0), 1)
+    assert [job.request.sequence for job in hosts.jobs] == [1, 2, 6]
 
 
-def test_order_when_nobody_has_the_machine_then_the_highest_node_says_that_it_failed() -> None:
-    hosts = make()
-    hear(hosts, Order(7, "nobody", OFF, 5), 1)
-    assert sent(hosts)[-1] == Order(7, "nobody", OFF, 5, FAIL, 1)
+def test_highest_node_fails_request_for_unknown_vm() -> None:
+    hosts = make_state()
+    deliver(hosts, CpgRequest(7, "nobody", OFF, 5), 1)
+    assert sent(hosts)[-1] == CpgRequest(7, "nobody", OFF, 5, FAIL, 1)
     hosts.on_view((1, 3, 4))
     sent(hosts)
-    hear(hosts, Order(8, "nobody", OFF, 5), 1)
-    assert not [each for each in sent(hosts) if isinstance(each, Order)]
+    deliver(hosts, CpgRequest(8, "nobody", OFF, 5), 1)
+    assert not [message for message in sent(hosts) if isinstance(message, CpgRequest)]
 
 
-def test_reply_when_from_another_host_than_was_asked_then_ignored() -> None:
-    hosts = make()
-    number = hosts.order(1, OFF, "db")
-    assert sent(hosts) == [Order(number, "db", OFF, 0)]
-    hear(hosts, Order(number, "db", OFF, 0, SUCCESS, 3), 2)
-    hear(hosts, Order(number, "db", OFF, 0, SUCCESS, 2), 1)
+def test_reply_from_wrong_host_is_ignored() -> None:
+    hosts = make_state()
+    sequence = hosts.forward(1, OFF, "db")
+    assert sent(hosts) == [CpgRequest(sequence, "db", OFF, 0)]
+    deliver(hosts, CpgRequest(sequence, "db", OFF, 0, SUCCESS, 3), 2)
+    deliver(hosts, CpgRequest(sequence, "db", OFF, 0, SUCCESS, 2), 1)
     assert not hosts.results
-    hear(hosts, Order(number, "db", OFF, 0, SUCCESS, 3), 1)
-    assert hosts.results[number].outcome is Outcome.DONE
-    hosts.forget(number)
+    deliver(hosts, CpgRequest(sequence, "db", OFF, 0, SUCCESS, 3), 1)
+    assert hosts.results[sequence].outcome is Outcome.DONE
+    hosts.forget(sequence)
     assert not hosts.results
 
 
-def test_order_when_its_host_is_gone_then_nobody_answers() -> None:
-    hosts = make()
-    number = hosts.order(1, OFF, "db")
+def test_forwarded_request_is_silent_if_owner_leaves() -> None:
+    hosts = make_state()
+    sequence = hosts.forward(1, OFF, "db")
     hosts.on_view((2, 3))
-    assert hosts.results[number].outcome is Outcome.SILENT
+    assert hosts.results[sequence].outcome is Outcome.SILENT
 
 
-def test_messages_when_too_many_or_broken_then_bounded_and_counted(
+def test_malformed_and_excess_messages_are_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(virtd_hosts, "FENCING_HOST_MACHINES_MAX", 2)
-    monkeypatch.setattr(virtd_hosts, "FENCING_QUESTIONS_MAX", 2)
-    hosts = make()
+    monkeypatch.setattr(virtd_hosts, "FENCING_PENDING_QUERIES_MAX", 2)
+    hosts = make_state()
     hosts.receive(b"short", 1)
     assert hosts.malformed == 1
-    for number in range(4):
-        hear(hosts, Store(f"vm{number}", f"uuid{number}", 1, 1), 1)
-        hear(hosts, Order(number, "web", OFF, 0), 1)
-    assert [hosts.find_owner(f"vm{number}") for number in range(4)] == [1, 1, None, None]
+    for sequence in range(4):
+        deliver(hosts, VmAnnouncement(f"vm{sequence}", f"uuid{sequence}", 1, 1), 1)
+        deliver(hosts, CpgRequest(sequence, "web", OFF, 0), 1)
+    assert [hosts.find_owner(f"vm{sequence}") for sequence in range(4)] == [1, 1, None, None]
     assert len(hosts.jobs) == 2

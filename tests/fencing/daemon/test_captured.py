@@ -1,4 +1,4 @@
-"""Exchanges captured with fence_virtd 4.12.1, said again to our listeners: they answer the same."""
+"""Replays exchanges captured from fence_virtd 4.12.1 and compares our responses with them."""
 
 import asyncio
 import json
@@ -9,28 +9,30 @@ from typing import Any
 
 import pytest
 
-from tests.fencing.daemon.serving import TEST, Serving
+from tests.fencing.daemon.harness import TEST, Harness
 from unisono._fencing.core.backend import Machine
 from unisono._fencing.daemon.serial_listener import SerialListener
 from unisono._fencing.wire.protocol import HOST_BYTES
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "fence-virt" / "exchanges.jsonl"
 EXCHANGES = {e["name"]: e for e in map(json.loads, VECTORS.read_text().splitlines())}
-TALKS = [name for name, e in EXCHANGES.items() if any(e.get("steps", ())) or e.get("datagrams")]
+REPLAYABLE = [
+    name for name, e in EXCHANGES.items() if any(e.get("steps", ())) or e.get("datagrams")
+]
 AGENTS = {"multicast-ipv6": "fd77::2"}
 WAS_OFF = {
     "mcast4-list-off", "mcast4-off-again", "mcast4-on", "mcast4-reboot-off", "mcast4-status-off",
     "qemu-on", "qemu-status-off", "serial-on", "serial-status-after-off", "tcp4-on", "vmchannel-on",
     "vmchannel-status-after-off",
 }  # fmt: skip
-"""Where the first machine was off before the exchange."""
+"""Exchanges in which the first VM was initially off."""
 UNKNOWN = {
     "mcast4-domain63", "mcast4-off-unknown", "mcast4-on-unknown", "mcast4-reboot-unknown",
     "mcast4-status-case", "mcast4-status-unknown", "multihost-off", "multihost-status",
 }  # fmt: skip
-"""Where the host did not know the machine."""
+"""Exchanges in which the host did not know the VM."""
 UNSET = (63, 127, 129)
-"""Bytes of a record that fence_virtd leaves as they were in its memory."""
+"""Offsets in a VM list entry that fence_virtd leaves uninitialised."""
 VM_A = "11111111-1111-4111-8111-111111111111"
 GROUP = f'{{ group {{ name = "g"; ip = "192.168.77.2"; uuid = "vm-a"; uuid = "{VM_A}"; }} }}'
 
@@ -50,7 +52,7 @@ QEMU = (
 
 
 def machines_of(name: str) -> tuple[Machine, ...]:
-    """The machines that the host had."""
+    """Return the VMs that the host had during an exchange."""
     if name.startswith("qemu-"):
         found = QEMU
     elif name.startswith("mcast4-group-"):
@@ -65,7 +67,7 @@ def machines_of(name: str) -> tuple[Machine, ...]:
 
 
 def configuration_of(exchange: dict[str, Any], unknown: str) -> str:
-    """What the host's file said, with the answer for unknown machines."""
+    """Return the host's configuration during an exchange, with the given `unknown` setting."""
     name, transport = exchange["name"], exchange["transport"]
     words = {"mcast4-all-sha1": "sha1", "mcast4-all-sha512": "sha512", "mcast4-none": "none"}
     hashes = "".join(f'{key} = "{words[name]}"; ' for key in ("hash", "auth") if name in words)
@@ -81,61 +83,61 @@ def configuration_of(exchange: dict[str, Any], unknown: str) -> str:
     """
 
 
-def said_by(exchange: dict[str, Any], side: str) -> list[bytes]:
+def sent_by(exchange: dict[str, Any], side: str) -> list[bytes]:
     return [bytes.fromhex(d) for c in exchange.get("steps", ()) for _, who, d in c if who == side]
 
 
 def comparable(name: str, step: bytes) -> bytes:
-    """A step without the bytes that mean nothing."""
+    """Normalise the bytes in which our VM list entries may differ from the capture."""
     if len(step) != HOST_BYTES or not any(step):
         return step
     record = bytearray(step)
     for place in UNSET:
         record[place] = 0
-    if record[128] == 3:  # a paused machine, which fence_virtd lists as off and calls on
+    if record[128] == 3:  # fence_virtd lists a paused VM as off, but its status is on
         record[128] = 1
     return bytes(record)
 
 
 async def replay(exchange: dict[str, Any], unknown: str = "") -> tuple[bytes, list[str]]:
-    """Say what the agent said; what it got, and the lines of the log."""
-    said = said_by(exchange, "client")
+    """Send the captured agent traffic and return the response and the log lines."""
+    said = sent_by(exchange, "client")
     issued = [
         bytes.fromhex(d) for c in exchange.get("steps", ()) for s, _, d in c if s == "challenge-2"
     ]
-    serving = Serving(
+    harness = Harness(
         configuration_of(exchange, unknown),
         *machines_of(exchange["name"]),
         random=lambda _size: issued[0],
     )
-    size = sum(map(len, said_by(exchange, "daemon")))
+    size = sum(map(len, sent_by(exchange, "daemon")))
     try:
         transport = exchange["transport"]
         if transport.startswith("multicast"):
-            listener = serving.multicast
+            listener = harness.multicast
             source = AGENTS.get(transport, "192.168.77.2")
             for datagram in exchange["datagrams"]:
                 listener.received(bytes.fromhex(datagram), source)
-            if not said_by(exchange, "daemon"):
-                assert not serving.shared.sessions, "nobody is called back"
-                return b"", serving.lines
-            await serving.connected.wait()
+            if not sent_by(exchange, "daemon"):
+                assert not harness.context.sessions, "no callback is expected"
+                return b"", harness.lines
+            await harness.connected.wait()
         elif transport.startswith("tcp"):
-            serving.stream.accepted(serving.connection(), "192.168.77.2")
+            harness.stream.accepted(harness.connection(), "192.168.77.2")
         else:
-            return await replay_serial(exchange, serving), serving.lines
+            return await replay_serial(exchange, harness), harness.lines
         for step in said:
-            await serving.send(step)
-        answer = await serving.read(size)
-        assert serving.agent is not None
-        serving.agent.shutdown(socket.SHUT_WR)  # now the agent has given up
-        return answer + await serving.read(1), serving.lines
+            await harness.send(step)
+        answer = await harness.read(size)
+        assert harness.agent is not None
+        harness.agent.shutdown(socket.SHUT_WR)  # the agent disconnects
+        return answer + await harness.read(1), harness.lines
     finally:
-        await serving.close()
+        await harness.close()
 
 
-async def replay_serial(exchange: dict[str, Any], serving: Serving) -> bytes:
-    """The test plays the hypervisor, which listens at the machine's socket."""
+async def replay_serial(exchange: dict[str, Any], harness: Harness) -> bytes:
+    """Replay a serial exchange, listening on the VM's socket as the hypervisor would."""
     loop = asyncio.get_running_loop()
     with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as port:
         path = f"{directory}/port"
@@ -145,31 +147,36 @@ async def replay_serial(exchange: dict[str, Any], serving: Serving) -> bytes:
         tag = "channel" if exchange["transport"] == "vmchannel" else "serial"
         source = f"<source mode='bind' path='{path}'/>"
         xml = f"<domain><devices><{tag} type='unix'>{source}</{tag}></devices></domain>"
-        serving.machines.descriptions_given = [(uuid_of("1"), xml)]
-        (settings,) = serving.settings.listeners
-        listener = SerialListener(settings, serving.machines, serving.shared)
+        harness.machines.domain_xml = [(uuid_of("1"), xml)]
+        (settings,) = harness.settings.listeners
+        listener = SerialListener(settings, harness.machines, harness.context)
         listener.open()
         try:
-            serving.agent, _ = await loop.sock_accept(port)
-            for step in said_by(exchange, "client"):
-                await serving.send(step)
-            return await serving.read(sum(map(len, said_by(exchange, "daemon"))))
+            harness.agent, _ = await loop.sock_accept(port)
+            for step in sent_by(exchange, "client"):
+                await harness.send(step)
+            return await harness.read(sum(map(len, sent_by(exchange, "daemon"))))
         finally:
             listener.close()
-            await listener.closed()
+            await listener.wait_closed()
 
 
-@pytest.mark.parametrize("name", TALKS)
-async def test_exchange_when_replayed_then_answered_as_captured(name: str) -> None:
+@pytest.mark.usefixtures("virtual_time")
+async def test_responses_match_captures() -> None:
+    for name in REPLAYABLE:
+        await check_exchange(name)
+
+
+async def check_exchange(name: str) -> None:
     exchange = EXCHANGES[name]
     answer, _ = await replay(exchange, 'unknown = "off";')
-    wanted = b"".join(comparable(name, step) for step in said_by(exchange, "daemon"))
-    assert answer == wanted
+    wanted = b"".join(comparable(name, step) for step in sent_by(exchange, "daemon"))
+    assert answer == wanted, name
     strict, strict_lines = await replay(exchange)
     if name in UNKNOWN:
-        assert strict == wanted[:-1] + b"\1"
+        assert strict == wanted[:-1] + b"\1", name
         assert any(
-            "unknown: no machine here has this name or UUID" in line for line in strict_lines
+            "unknown: no VM on this host has that name or UUID" in line for line in strict_lines
         )
     else:
-        assert strict == wanted
+        assert strict == wanted, name

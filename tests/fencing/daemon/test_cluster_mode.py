@@ -1,4 +1,4 @@
-"""Around cluster mode: who says that a host was fenced, and who may confirm it."""
+"""Tests for fencing history sources, manual confirmation and cluster mode settings."""
 
 import asyncio
 import json
@@ -21,7 +21,13 @@ from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.cluster import Cluster
 from unisono._fencing.core.configuration import load
-from unisono._fencing.core.operations import Alive, Ask, Here, Operation, encode_operation
+from unisono._fencing.core.operations import (
+    Heartbeat,
+    HostInventory,
+    Operation,
+    StatusQuery,
+    encode_operation,
+)
 from unisono._fencing.core.settings import BackendSettings, ClusterSettings
 from unisono._fencing.daemon import (
     confirmation,
@@ -50,7 +56,7 @@ HISTORY = """\
   <status code="0" message="OK"/>
 </pacemaker-result>
 """
-"""What Pacemaker 2.1.5 says of one fencing, with others beside it."""
+"""History output of Pacemaker 2.1.5, extended with more entries."""
 
 
 def program(directory: Path, text: str) -> Path:
@@ -68,17 +74,19 @@ def program(directory: Path, text: str) -> Path:
         ("2026-12-23 13:27:22Z", 1798032443.0),
     ],
 )
-async def test_pacemaker_when_it_has_fenced_then_the_newest_success_counts(
+@pytest.mark.usefixtures("frozen_time")
+async def test_pacemaker_history_returns_latest_successful_fencing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, newest: str, seconds: float
 ) -> None:
     (tmp_path / "history").write_text(HISTORY.format(newest=newest))
     file = program(tmp_path, f'[ "$2 $3" = "node2 --verbose" ] && cat {tmp_path}/history')
     monkeypatch.setattr(fencing_sources, "STONITH_ADMIN", str(file))
-    assert PacemakerHistory.is_there()
+    assert PacemakerHistory.is_installed()
     assert await PacemakerHistory().find_last("node2", 2) == seconds
 
 
-async def test_pacemaker_when_it_has_fenced_nobody_then_none(
+@pytest.mark.usefixtures("frozen_time")
+async def test_empty_pacemaker_history_returns_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = '<pacemaker-result><list name="fencing history" count="0"/></pacemaker-result>'
@@ -91,19 +99,20 @@ async def test_pacemaker_when_it_has_fenced_nobody_then_none(
     [
         ('echo "$1 $2" >&2; echo 1798032444.5', 1798032444.5),
         ("echo 2026-12-23T13:27:24Z", 1798032444.0), ("true", None),
-        ("echo yesterday", "it prints 'yesterday', and not a time"),
-        ("echo inf", "it prints 'inf', and not a time"),
-        ("echo 2026-12-23T13:27:24", "it prints '2026-12-23T13:27:24', and not a time"),
-        ("echo no rights >&2; exit 3", "exit status 3: no rights"), ("exit 1", "no reason given"),
-        ("while :; do echo 12345678901234567890; done", "it prints more than 1000 bytes"),
-        ("exec sleep 100", "it has not ended within 0.2 s"),
+        ("echo yesterday", "invalid output 'yesterday'"),
+        ("echo inf", "invalid output 'inf'"),
+        ("echo 2026-12-23T13:27:24", "invalid output '2026-12-23T13:27:24'"),
+        ("echo no rights >&2; exit 3", "exit status 3: no rights"), ("exit 1", "no error output"),
+        ("while :; do echo 12345678901234567890; done", "output exceeds 1000 bytes"),
+        ("exec sleep 100", "timed out after 0.001 s"),
     ],
 )  # fmt: skip
-async def test_command_when_asked_then_its_time_counts_or_its_problem_is_told(
+async def test_confirm_command_returns_time_or_raises(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, found: float | str | None
 ) -> None:
     monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_BYTES_MAX", 1000)
-    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_SECONDS_MAX", 0.2)
+    timeout = 0.001 if "sleep" in script else 60
+    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_SECONDS_MAX", timeout)
     command = Command(f"'{program(tmp_path, script)}'")
     if isinstance(found, str):
         with pytest.raises(OSError, match=found):
@@ -112,35 +121,35 @@ async def test_command_when_asked_then_its_time_counts_or_its_problem_is_told(
         assert await command.find_last("host2", 2) == found
 
 
-# -- confirmations ---------------------------------------------------------------------------------
+# -- Confirmations ---------------------------------------------------------------------------------
 
 
 class Confirmations:
-    """What the server asks."""
+    """A fake `Confirmer` that records confirmations."""
 
     def __init__(self) -> None:
-        self.made: list[str] = []
+        self.created: list[str] = []
 
     def explain(self, name: str) -> str:
         if name != "host2":
-            raise UsageError(f"{name} is a member of the cluster: it is not off")
-        return "it means a lot"
+            raise UsageError(f"{name} is an active member")
+        return "the consequences"
 
     async def confirm(self, name: str) -> None:
-        self.made.append(name)
+        self.created.append(name)
 
 
 @pytest.fixture
-async def server(tmp_path: Path) -> AsyncIterator[tuple[Path, Confirmations]]:
+async def server(tmp_path: Path, frozen_time: None) -> AsyncIterator[tuple[Path, Confirmations]]:
     confirmations: Any = Confirmations()
     path = confirmation_endpoint(tmp_path).path
     assert path is not None
-    made = ConfirmationServer(path, confirmations)
-    task = asyncio.create_task(made.run())
+    created = ConfirmationServer(path, confirmations)
+    task = asyncio.create_task(created.run())
     yield path, confirmations
     task.cancel()
     await asyncio.wait([task])
-    made.close()
+    created.close()
 
 
 async def ask(path: Path, data: bytes) -> dict[str, str]:
@@ -152,43 +161,43 @@ async def ask(path: Path, data: bytes) -> dict[str, str]:
         return dict(json.loads(await loop.sock_recv(stream, 10_000)))
 
 
-async def test_host_when_confirmed_by_root_or_the_daemons_user_then_said_what_it_means_first(
+async def test_confirmation_server_explains_and_confirms(
     server: tuple[Path, Confirmations],
 ) -> None:
     path, confirmations = server
     assert path.stat().st_mode & 0o777 == 0o600
-    assert await ask(path, b'{"host": "host2"}') == {"text": "it means a lot"}
-    assert not confirmations.made
+    assert await ask(path, b'{"host": "host2"}') == {"text": "the consequences"}
+    assert not confirmations.created
     answer = await ask(path, b'{"host": "host2", "is_sure": true}')
-    assert (answer, confirmations.made) == ({"text": "host2 counts as off now"}, ["host2"])
-    assert "it is not off" in (await ask(path, b'{"host": "host1"}'))["error"]
+    assert (answer, confirmations.created) == ({"text": "host2 is confirmed as off"}, ["host2"])
+    assert "is an active member" in (await ask(path, b'{"host": "host1"}'))["error"]
     for nonsense in (b"nonsense", b"7", b'{"host": 2}', b"\xff"):
-        assert "different versions" in (await ask(path, nonsense))["error"]
+        assert "malformed request" in (await ask(path, nonsense))["error"]
 
 
-async def test_host_when_another_user_confirms_then_refused(
+async def test_confirmation_from_other_user_is_rejected(
     server: tuple[Path, Confirmations], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path, confirmations = server
     other = Credentials(Pid(1), os.geteuid() + 1, 0)
     monkeypatch.setattr(confirmation_server, "peer_credentials", lambda stream: other)
     answer = await ask(path, b'{"host": "host2", "is_sure": true}')
-    assert "may not confirm" in answer["error"]
-    assert not confirmations.made
+    assert "permission denied" in answer["error"]
+    assert not confirmations.created
 
 
 class Group:
-    """A host that hears of another one; `wall` is what its clock says, in seconds."""
+    """A fake `HostGroup` that applies operations immediately. `wall` is its clock in seconds."""
 
-    lack = ""
+    unavailable_reason = ""
 
     def __init__(self) -> None:
         self.cluster = Cluster(1, Nanos(0))
         self.cluster.node = 1
         self.wall = 0
-        self.told: list[str] = []
+        self.last_logged: list[str] = []
 
-    def say(self, node: int, operation: Operation) -> None:
+    def deliver(self, node: int, operation: Operation) -> None:
         self.cluster.apply(encode_operation(operation), node, Nanos(0), self.now)
 
     @property
@@ -197,18 +206,18 @@ class Group:
 
     def lose(self, node: int) -> None:
         self.cluster.on_view((1,), (node,), self.now)
-        self.say(1, next(self.cluster.find_losses()))
+        self.deliver(1, next(self.cluster.find_losses()))
 
     async def commit(self, *operations: Operation) -> None:
         for operation in operations:
-            self.say(1, operation)
+            self.deliver(1, operation)
 
-    def tell(self, text: str) -> None:
-        self.told.append(text)
+    def log(self, text: str) -> None:
+        self.last_logged.append(text)
 
 
 class Manager:
-    """A source that is busy at first."""
+    """A history source whose first call fails."""
 
     name = "manager"
 
@@ -223,14 +232,14 @@ class Manager:
         return self.fenced
 
 
-async def test_host_when_the_clock_was_set_back_since_its_fencing_then_only_a_newer_one_counts(
+async def test_old_fencing_is_ignored_after_clock_is_set_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(confirmation, "CHECK_SECONDS", 0)
     group: Any = Group()
     manager = Manager()
-    manager.fenced, group.wall = 500, 100  # the clock was set back, and the host is on again
-    group.say(2, Here(7, 0, "host2", []))
+    manager.fenced, group.wall = 500, 100  # the clock was set back and the host has restarted
+    group.deliver(2, HostInventory(7, 0, "host2", []))
     group.cluster.on_view((1, 2), (), group.now)
     checking = asyncio.create_task(Confirmer(group, [manager]).run())
     while manager.asked < 1:
@@ -239,7 +248,7 @@ async def test_host_when_the_clock_was_set_back_since_its_fencing_then_only_a_ne
     while manager.asked < 5 and not group.cluster.records.hosts[2].is_clear:
         await asyncio.sleep(0)
     assert not group.cluster.records.hosts[2].is_clear
-    assert group.told == ["manager does not say whether host2 is off: busy"]
+    assert group.last_logged == ["cannot read the fencing history of host2 from manager: busy"]
     manager.fenced = 501
     while not group.cluster.records.hosts[2].is_clear:
         await asyncio.sleep(0)
@@ -247,48 +256,50 @@ async def test_host_when_the_clock_was_set_back_since_its_fencing_then_only_a_ne
     await asyncio.wait([checking])
 
 
-async def test_request_when_its_agent_cannot_be_reached_from_here_then_left_to_the_others() -> None:
+@pytest.mark.usefixtures("frozen_time")
+async def test_released_request_is_left_to_other_hosts() -> None:
     group: Any = Group()
-    group.say(1, Here(7, 0, "host1", []))
-    group.say(1, Ask(8, "request", "web"))
+    group.deliver(1, HostInventory(7, 0, "host1", []))
+    group.deliver(1, StatusQuery(8, "request", "web"))
     backend = ClusterBackend(LocalBackend(()), group)
     group.cluster.on_view((1, 2, 3), (), group.now)
-    await backend.pass_on("request")
-    assert not group.cluster.records.answers("request", 1)
+    await backend.release("request")
+    assert not group.cluster.records.is_coordinator("request", 1)
     for _ in range(2):
         assert await backend.preview(OFF, "web", "request") == Result(Outcome.SILENT)
-    assert not backend._passed["request"]
+    assert not backend._released["request"]
 
 
-async def test_host_when_the_others_have_another_version_then_told() -> None:
-    told: list[str] = []
-    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), told.append)
+async def test_incompatible_snapshot_is_logged() -> None:
+    last_logged: list[str] = []
+    group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), last_logged.append)
     with pytest.raises(WireError):
         group.restore(iter([b'["machine", "web"]']))
-    (line,) = told
-    assert line.endswith("the records of another version: start all daemons anew")
+    (line,) = last_logged
+    assert "snapshot format is from another version" in line
 
 
-async def test_host_when_its_cluster_daemon_says_nothing_then_known_not_to_answer(
+@pytest.mark.usefixtures("frozen_time")
+async def test_host_is_unavailable_if_cluster_daemon_goes_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     group = HostGroup(LocalBackend(()), ClusterSettings(host_name="host1"), print)
     group._watch(View((), {}, {}, quorate=True))
     replica: Any = SimpleNamespace(is_synced=True, writer=Member(NodeId(1), Pid(1)))
     group._replica = replica
-    assert not (group.lack or group.answers)
-    group.apply(encode_operation(Alive()))
-    assert group.answers
+    assert not (group.unavailable_reason or group.is_available)
+    group.apply(encode_operation(Heartbeat()))
+    assert group.is_available
     monkeypatch.setattr(host_group, "SILENT_SECONDS", 0)
-    assert not group.answers
+    assert not group.is_available
 
 
-# -- configuration ---------------------------------------------------------------------------------
+# -- Configuration ---------------------------------------------------------------------------------
 
 FILE = 'fence_virtd {{ listener = "serial"; backend = "{}"; }} {}'
 
 
-def test_cluster_when_it_has_a_section_or_fence_virtds_backend_then_on() -> None:
+def test_cluster_section_or_cpg_backend_enables_cluster_mode() -> None:
     alone = load(FILE.format("null", ""), "x").settings
     assert alone.cluster is None
     section = 'cluster { host_name = "a"; hosts = "3"; pacemaker = "no"; confirm_command = "b c"; }'
@@ -302,13 +313,13 @@ def test_cluster_when_it_has_a_section_or_fence_virtds_backend_then_on() -> None
     assert settings.backends == (BackendSettings("cpg", "libvirt", ("qemu:///system",)),)
 
 
-def test_cluster_when_its_command_is_none_then_refused_with_its_place() -> None:
+def test_invalid_confirm_command_is_rejected_with_line_number() -> None:
     section = 'cluster {\n confirm_command = "a \'b"; }'
     with pytest.raises(ConfigErrors, match=r"x:2: cluster\.confirm_command: found .*command line"):
         load(FILE.format("null", section), "x")
 
 
-async def test_command_when_it_confirms_then_says_what_it_means_and_wants_to_be_sure(
+async def test_confirm_cli_explains_and_requires_yes(
     server: tuple[Path, Confirmations], capsys: pytest.CaptureFixture[str]
 ) -> None:
     path, confirmations = server
@@ -318,12 +329,12 @@ async def test_command_when_it_confirms_then_says_what_it_means_and_wants_to_be_
         status = await asyncio.to_thread(run, arguments)
         return status, *capsys.readouterr()
 
-    status, _, said = await command("host2")
-    assert (status, confirmations.made) == (1, [])
-    assert "it means a lot" in said
-    assert "add --yes when you are sure" in said
-    assert await command("host2", "--yes") == (0, "host2 counts as off now\n", "")
-    assert confirmations.made == ["host2"]
-    assert "it is not off" in (await command("host1", "--yes"))[2]
+    status, _, output = await command("host2")
+    assert (status, confirmations.created) == (1, [])
+    assert "the consequences" in output
+    assert "use --yes to confirm" in output
+    assert await command("host2", "--yes") == (0, "host2 is confirmed as off\n", "")
+    assert confirmations.created == ["host2"]
+    assert "is an active member" in (await command("host1", "--yes"))[2]
     path.rename(path.with_name("other"))
-    assert "confirm on a host that runs it" in (await command("host2"))[2]
+    assert "cannot reach unisono-fenced" in (await command("host2"))[2]

@@ -1,4 +1,4 @@
-"""The program unisono-fenced: its answers before it serves anything."""
+"""Tests for the command line and start-up of unisono-fenced."""
 
 import os
 import select
@@ -15,7 +15,7 @@ from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 SECONDS_MAX = 60
 
 
-def test_first_configuration_when_written_then_good_and_never_overwritten(
+def test_initial_config_is_valid_and_not_overwritten(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file, key = tmp_path / "conf", tmp_path / "keys" / "key"
@@ -28,30 +28,28 @@ def test_first_configuration_when_written_then_good_and_never_overwritten(
     secret = key.read_bytes()
     assert len(secret) == 4096 and key.stat().st_mode & 0o777 == 0o400
     assert main(["-t", "-f", str(file)]) == 0
-    assert capsys.readouterr() == (f"{file}: good\n", "")
+    assert capsys.readouterr() == (f"{file}: configuration is valid\n", "")
     assert main(write) == 1
-    assert "exists; add --replace" in capsys.readouterr().err
+    assert "already exists; use --replace" in capsys.readouterr().err
     assert main([*write, "--replace", "--interface", "br0", "--listener", "multicast"]) == 0
     assert 'interface = "br0";' in file.read_text() and key.read_bytes() == secret
     assert main([*write, "--replace", "--address", "nowhere"]) == 1
     assert "listeners.tcp.address: found nowhere" in capsys.readouterr().err
 
 
-def test_file_when_absent_then_told_what_to_do(
+def test_missing_config_suggests_creating_one(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["-F", "-f", str(tmp_path / "absent")]) == 1
-    assert "`unisono-fenced -c` writes one" in capsys.readouterr().err
+    assert "run `unisono-fenced -c` to create it" in capsys.readouterr().err
 
 
-def test_daemon_when_started_in_the_background_then_ready_and_stopped_by_a_signal(
-    tmp_path: Path,
-) -> None:
+def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None:
     (tmp_path / "key").write_bytes(b"x" * 4096)
     (tmp_path / "key").chmod(0o600)
     (tmp_path / "conf").write_text(
         'fence_virtd { listener = "tcp"; backend = "null"; }'
-        'listeners { tcp { key_file = "key"; address = "127.0.0.77"; port = "51229"; } }'
+        f'listeners {{ tcp {{ key_file = "key"; port = "{port}"; }} }}'
         'logging { to_stderr = "no"; to_syslog = "no"; to_logfile = "yes"; logfile = "log"; }'
     )
     program = [sys.executable, "-m", "unisono._fencing.daemon", "-f", "conf", "--instance", "i"]
@@ -66,4 +64,4 @@ def test_daemon_when_started_in_the_background_then_ready_and_stopped_by_a_signa
     finally:
         os.close(watch)
     assert started.stderr == ""
-    assert "Serving 0 machines over tcp" in (tmp_path / "i" / "log").read_text()
+    assert "Serving 0 VMs on tcp" in (tmp_path / "i" / "log").read_text()

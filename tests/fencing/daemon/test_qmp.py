@@ -1,176 +1,216 @@
-"""QEMU's sockets, with a process in QEMU's place: what counts is that it has ended."""
+"""Tests for the QMP driver, which treats a VM as off only when its process has exited."""
 
+import asyncio
+import json
+import os
+import select
 import signal
+import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from unisono._fencing.core.backend import Outcome, Result
-from unisono._fencing.daemon import local_backend
-from unisono._fencing.daemon.hypervisors import qmp, qmp_hypervisor
+from unisono._fencing.daemon.hypervisors import qmp_hypervisor
 from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
-from unisono._fencing.daemon.local_backend import MOVED, LocalBackend
+from unisono._fencing.daemon.local_backend import MIGRATED, LocalBackend
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
+from unisono._linux.syscalls import pidfd_send_signal
 
 UUID = "11111111-1111-4111-8111-111111111111"
-MONITOR = """
-import json, os, signal, socket, sys
-path, kind = sys.argv[1:3]
-listening = socket.socket(socket.AF_UNIX)
-listening.bind(path)
-listening.listen()
+LISTEN = """
+import _socket, os
+listener = _socket.socket(fileno=int(os.environ["FD"]))
+listener.listen()
+listener.close()
 print("ready", flush=True)
-if kind == "left" and os.fork():
-    os._exit(0)
-signal.alarm(60)
-while True:
-    stream, _ = listening.accept()
-    if kind == "silent":
-        continue
-    lines = stream.makefile("rw")
-    def say(**what):
-        print(json.dumps(what), file=lines, flush=True)
-    say(QMP={})
-    for line in lines:
-        command = json.loads(line)["execute"]
-        if command == "quit" and kind == "stubborn":
-            continue
-        say(event="POWERDOWN")
-        answers = {"query-name": {"name": "web"}, "query-uuid": {"UUID": sys.argv[3]},
-                   "query-status": {"running": False, "status": kind}}
-        say(**{"return": answers.get(command, {})})
-        if command == "quit":
-            os.unlink(path)
-            sys.exit()
-        if command == "system_reset":
-            say(event="RESET")
-    if kind == "left":
-        sys.exit()
+os.read(0, 1)
+os._exit(0)
 """
-Start = Callable[..., "subprocess.Popen[bytes]"]
+Start = Callable[..., "FakeQemu"]
+
+
+class FakeQemu:
+    """A process that owns a QMP socket, with a monitor that runs on the test's event loop.
+
+    The process only calls listen(), which makes it the socket's peer for SO_PEERCRED. Serving the
+    monitor in the test lets timeouts run in virtual time. `mode` is the reported run state, or
+    "silent" (never responds) or "stubborn" (ignores `quit`).
+    """
+
+    def __init__(self, path: Path, mode: str, program: str, arguments: Sequence[str]) -> None:
+        self._path, self._mode = path, mode
+        self._loop = asyncio.get_running_loop()
+        self._connections: list[socket.socket] = []
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.bind(str(path))
+        self.process = subprocess.Popen(
+            [program, "-S", "-c", LISTEN, str(path), *arguments],
+            executable=sys.executable,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            pass_fds=[self._listener.fileno()],
+            env={**os.environ, "FD": str(self._listener.fileno()), "PYTHONHOME": sys.base_prefix},
+        )
+        assert self.process.stdout is not None and self.process.stdout.readline() == b"ready\n"
+        self._listener.setblocking(False)
+        self._loop.add_reader(self._listener, self._accept)
+
+    def exit(self) -> None:
+        """Let the process exit normally and wait for it. The monitor stays open."""
+        self.process.communicate()
+
+    def close(self) -> None:
+        """Kill the process and close the monitor, leaving the socket file behind."""
+        with self.process:
+            self.process.kill()
+        for connection in (self._listener, *self._connections):
+            if connection.fileno() >= 0:
+                self._loop.remove_reader(connection)
+                connection.close()
+
+    def _accept(self) -> None:
+        connection, _ = self._listener.accept()
+        self._connections.append(connection)
+        if self._mode != "silent":
+            self._send(connection, {"QMP": {}})
+            self._loop.add_reader(connection, self._execute, connection)
+
+    def _send(self, connection: socket.socket, message: object) -> None:
+        connection.sendall(json.dumps(message).encode() + b"\n")
+
+    def _execute(self, connection: socket.socket) -> None:
+        line = connection.recv(4096)
+        if not line:
+            self._loop.remove_reader(connection)
+            return
+        command = json.loads(line)["execute"]
+        if command == "quit" and self._mode == "stubborn":
+            return
+        results = {
+            "query-name": {"name": "web"},
+            "query-uuid": {"UUID": UUID},
+            "query-status": {"running": False, "status": self._mode},
+        }
+        self._send(connection, {"event": "POWERDOWN"})
+        self._send(connection, {"return": results.get(command, {})})
+        if command == "quit":
+            self._path.unlink()
+            self.exit()
+        elif command == "system_reset":
+            self._send(connection, {"event": "RESET"})
 
 
 @pytest.fixture
-def start(tmp_path: Path) -> object:
-    """Starts processes that are called like QEMU's."""
-    started: list[subprocess.Popen[bytes]] = []
+async def start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Start]:
+    """Yield a factory for fake QEMU processes, which are killed after the test."""
 
-    def make(name: str, kind: str = "", *more: str, program: str = "qemu-system-test") -> object:
-        argv = [program, "-c", MONITOR, str(tmp_path / name), kind, UUID, *more]
-        process = subprocess.Popen(argv, executable=sys.executable, stdout=subprocess.PIPE)
-        started.append(process)
-        assert process.stdout is not None and process.stdout.readline() == b"ready\n"
-        return process
+    def kill_and_wait(pidfd: int, number: signal.Signals) -> None:
+        pidfd_send_signal(pidfd, number)
+        select.select([pidfd], [], [])  # do not let virtual time overtake the process's exit
 
-    yield make
-    for process in started:
-        process.kill()
-        process.wait()
-        assert process.stdout is not None
-        process.stdout.close()
+    def launch(name: str, mode: str = "", *arguments: str, program: str = "qemu-test") -> FakeQemu:
+        qemu = FakeQemu(tmp_path / name, mode, program, arguments)
+        stack.callback(qemu.close)
+        return qemu
+
+    monkeypatch.setattr(qmp_hypervisor, "pidfd_send_signal", kill_and_wait)
+    with ExitStack() as stack:
+        yield launch
 
 
 @pytest.fixture
-async def backend(tmp_path: Path) -> AsyncIterator[LocalBackend]:
-    made = LocalBackend([QmpHypervisor(str(tmp_path))])
-    yield made
-    await made.close()
+async def backend(tmp_path: Path, virtual_time: None) -> AsyncIterator[LocalBackend]:
+    local = LocalBackend([QmpHypervisor(str(tmp_path))])
+    yield local
+    await local.close()
 
 
-async def test_machine_when_switched_off_then_its_process_has_ended(
+async def test_off_terminates_process_and_reboot_resets_it(
     start: Start, backend: LocalBackend
 ) -> None:
-    process = start("web.sock")
-    assert (await backend.act(STATUS, "web")).outcome is Outcome.DONE
-    assert (await backend.act(REBOOT, UUID)).outcome is Outcome.DONE
-    assert process.poll() is None, "it was reset, not ended"
-    assert (await backend.act(OFF, "web")).outcome is Outcome.DONE
-    assert process.wait(5) == 0
-    assert (await backend.act(STATUS, UUID)).outcome is Outcome.IS_OFF
-    failed = await backend.act(ON, "web")
-    assert failed.outcome is Outcome.FAILED and "cannot be started here" in failed.reason
+    process = start("web.sock").process
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
+    assert (await backend.execute(REBOOT, UUID)).outcome is Outcome.DONE
+    assert process.poll() is None, "a reset keeps the process"
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    assert process.poll() == 0
+    assert (await backend.execute(STATUS, UUID)).outcome is Outcome.IS_OFF
+    failed = await backend.execute(ON, "web")
+    assert failed.outcome is Outcome.FAILED and "cannot launch QEMU" in failed.reason
     start("web.sock")
-    assert (await backend.act(STATUS, "web")).outcome is Outcome.DONE
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
 
 
-async def test_machine_when_it_does_not_quit_then_killed(
-    start: Start, backend: LocalBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(qmp, "ANSWER_SECONDS_MAX", 0.3)
-    monkeypatch.setattr(qmp_hypervisor, "QUIT_SECONDS_MAX", 0.05)
-    process = start("web.sock", "stubborn")
-    assert (await backend.act(OFF, "web")).outcome is Outcome.DONE
-    assert process.wait(5) == -signal.SIGKILL
+async def test_process_that_ignores_quit_is_killed(start: Start, backend: LocalBackend) -> None:
+    process = start("web.sock", "stubborn").process
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
+    assert process.poll() == -signal.SIGKILL
 
 
-async def test_machine_when_it_hangs_and_the_daemon_has_not_met_it_then_known_and_killed(
-    start: Start, backend: LocalBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(qmp, "ANSWER_SECONDS_MAX", 0.2)
-    monkeypatch.setattr(qmp_hypervisor, "QUIT_SECONDS_MAX", 0.05)
-    process = start("h.sock", "silent", "-name", "guest=hung,debug-threads=on", "-uuid", UUID)
-    assert (await backend.act(STATUS, UUID)).outcome is Outcome.DONE
-    assert (await backend.act(OFF, "hung")).outcome is Outcome.DONE
-    assert process.wait(5) == -signal.SIGKILL
-
-
-async def test_machine_when_its_process_cannot_be_seen_then_not_called_absent(
+async def test_hung_vm_is_identified_by_command_line_and_killed(
     start: Start, backend: LocalBackend
 ) -> None:
-    process = start("web.sock", "left")  # a child has inherited the socket
-    assert process.wait(5) == 0
-    result = await backend.act(STATUS, "web")
+    process = start(
+        "h.sock", "silent", "-name", "guest=hung,debug-threads=on", "-uuid", UUID
+    ).process
+    assert (await backend.execute(STATUS, UUID)).outcome is Outcome.DONE
+    assert (await backend.execute(OFF, "hung")).outcome is Outcome.DONE
+    assert process.poll() == -signal.SIGKILL
+
+
+async def test_unidentifiable_process_is_not_reported_absent(
+    start: Start, backend: LocalBackend
+) -> None:
+    qemu = start("web.sock")
+    qemu.exit()  # as if a child had inherited the socket
+    process = qemu.process
+    result = await backend.execute(STATUS, "web")
     assert result.outcome is Outcome.FAILED
     assert f"process {process.pid}: No such file" in result.reason
 
 
 @pytest.mark.parametrize("state", ["postmigrate", "inmigrate"])
-async def test_machine_when_it_runs_elsewhere_then_neither_reset_nor_called_off(
+async def test_migrated_vm_is_not_reset_or_reported_off(
     start: Start, backend: LocalBackend, state: str
 ) -> None:
     for action in (REBOOT, OFF):
-        process = start("web.sock", state)
-        result = await backend.act(action, "web")
-        assert result == Result(Outcome.UNKNOWN, MOVED)
-        assert process.wait(5) == 0
+        process = start("web.sock", state).process
+        result = await backend.execute(action, "web")
+        assert result == Result(Outcome.UNKNOWN, MIGRATED)
+        assert process.poll() == 0
 
 
-async def test_machine_when_another_one_has_its_socket_then_only_it_is_ended(
-    start: Start, backend: LocalBackend, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+async def test_process_that_took_over_socket_is_not_stopped(
+    start: Start, backend: LocalBackend, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(qmp_hypervisor, "QUIT_SECONDS_MAX", 0.05)
-    monkeypatch.setattr(local_backend, "FENCING_OFF_SECONDS_MAX", 0.3)
-    process = start("web.sock")
-    assert (await backend.act(STATUS, "web")).outcome is Outcome.DONE
+    process = start("web.sock").process
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.DONE
     (tmp_path / "web.sock").unlink()
-    other = start("web.sock")
-    assert (await backend.act(REBOOT, "web")).outcome is not Outcome.DONE
-    assert process.wait(5) == -signal.SIGKILL
+    other = start("web.sock").process
+    assert (await backend.execute(REBOOT, "web")).outcome is not Outcome.DONE
+    assert process.poll() == -signal.SIGKILL
     assert other.poll() is None
 
 
-async def test_sockets_when_silent_or_not_qemus_then_told_and_the_others_serve(
-    start: Start, backend: LocalBackend, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+async def test_bad_sockets_are_reported_without_blocking_others(
+    start: Start, backend: LocalBackend, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(qmp, "ANSWER_SECONDS_MAX", 0.3)
     start("a.sock", "silent")
-    proxy = start("b.sock", program="proxy")
+    proxy = start("b.sock", program="proxy").process
     start("web.sock")
-    result = await backend.act(DEVSTATUS, "")
+    result = await backend.execute(DEVSTATUS, "")
     assert result.outcome is Outcome.FAILED
-    assert "a.sock: no answer; another program may be connected" in result.reason
-    assert f"b.sock was made by proxy (pid {proxy.pid}), not by QEMU itself" in result.reason
-    assert (await backend.act(OFF, "web")).outcome is Outcome.DONE
+    assert "a.sock: no response within 2 s; if another client is connected" in result.reason
+    assert f"b.sock was created by proxy (pid {proxy.pid}) rather than by QEMU" in result.reason
+    assert (await backend.execute(OFF, "web")).outcome is Outcome.DONE
 
 
-async def test_socket_when_left_by_a_dead_process_then_no_machine(
-    start: Start, backend: LocalBackend
-) -> None:
-    process = start("web.sock")
-    process.kill()
-    process.wait()
-    assert (await backend.act(STATUS, "web")).outcome is Outcome.UNKNOWN
-    assert (await backend.inventory()).gaps == ()
+async def test_stale_socket_is_ignored(start: Start, backend: LocalBackend) -> None:
+    start("web.sock").close()
+    assert (await backend.execute(STATUS, "web")).outcome is Outcome.UNKNOWN
+    assert (await backend.inventory()).errors == ()

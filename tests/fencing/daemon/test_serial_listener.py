@@ -1,10 +1,12 @@
-"""A machine's serial port, on which an answer does not say what it is for."""
+"""Tests for the serial listener, whose responses carry no request ID."""
 
 import asyncio
 import socket
 from pathlib import Path
 
-from tests.fencing.daemon.serving import TEST, UUID, Machines, Serving
+import pytest
+
+from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor, Harness
 from unisono._fencing.core.backend import Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
 from unisono._fencing.daemon.serial_listener import SerialListener
@@ -26,44 +28,47 @@ DESCRIPTION = """<domain><name>test</name><devices>
 </devices></domain>"""
 
 
-class SlowMachines(Machines):
-    """Machines that take their time to stop."""
+class SlowHypervisor(FakeHypervisor):
+    """A hypervisor whose `stop` blocks until it is released."""
 
     def __init__(self, *machines: Machine) -> None:
         super().__init__(*machines)
-        self.is_asked, self.goes_on = asyncio.Event(), asyncio.Event()
+        self.stop_called, self.resume = asyncio.Event(), asyncio.Event()
 
     async def stop(self, machine: Machine) -> Stopped:
-        self.is_asked.set()
-        await self.goes_on.wait()
+        self.stop_called.set()
+        await self.resume.wait()
         return await super().stop(machine)
 
 
-async def test_answer_when_the_next_request_has_come_then_not_sent(tmp_path: Path) -> None:
-    machines = SlowMachines(TEST)
-    machines.descriptions_given = [(UUID, DESCRIPTION.format(tmp_path / "port"))]
-    serving = Serving(CONFIGURATION, hypervisor=machines)
-    (settings,) = serving.settings.listeners
-    listener = SerialListener(settings, machines, serving.shared)
+@pytest.mark.usefixtures("virtual_time")
+async def test_superseded_serial_request_gets_no_response(tmp_path: Path) -> None:
+    machines = SlowHypervisor(TEST)
+    machines.domain_xml = [(UUID, DESCRIPTION.format(tmp_path / "port"))]
+    harness = Harness(CONFIGURATION, hypervisor=machines)
+    (settings,) = harness.settings.listeners
+    listener = SerialListener(settings, machines, harness.context)
     with socket.socket(socket.AF_UNIX) as port:
         port.bind(str(tmp_path / "port"))
         port.listen(1)
         port.setblocking(False)
         listener.open()
         try:
-            serving.agent, _ = await asyncio.get_running_loop().sock_accept(port)
-            await serving.send(encode_serial_request(Request(OFF, "test")))
-            await machines.is_asked.wait()  # then its agent gives up
-            await serving.send(encode_serial_request(Request(STATUS, "absent")))
+            harness.agent, _ = await asyncio.get_running_loop().sock_accept(port)
+            await harness.send(encode_serial_request(Request(OFF, "test")))
+            await machines.stop_called.wait()  # the first agent now gives up
+            await harness.send(encode_serial_request(Request(STATUS, "absent")))
             answer = encode_serial_response(FAIL)
-            assert await serving.read(len(answer)) == answer
-            machines.goes_on.set()
-            while serving.backend._tasks:
+            assert await harness.read(len(answer)) == answer
+            machines.resume.set()
+            while harness.backend._tasks:
                 await asyncio.sleep(0)
-        finally:
-            machines.goes_on.set()
             listener.close()
-            await listener.closed()
-        assert await serving.read(1) == b""
-    assert machines.orders[0] == ("stop", "test")
-    await serving.close()
+            await listener.wait_closed()
+            assert await harness.read(1) == b""
+        finally:
+            machines.resume.set()
+            listener.close()
+            await listener.wait_closed()
+            await harness.close()
+    assert machines.operations[0] == ("stop", "test")

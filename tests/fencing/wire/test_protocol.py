@@ -1,4 +1,4 @@
-"""Captured exchanges with fence_virt 4.12.1 recompute; broken bytes give nothing but ValueError."""
+"""Tests for the wire formats, against captures of fence_virt 4.12.1 and random input."""
 
 import json
 from pathlib import Path
@@ -12,9 +12,9 @@ from tests.support.cases import in_one_test
 from unisono._fencing.wire import protocol as fv
 from unisono._fencing.wire.cpg_messages import (
     HEADER_LAYOUT,
-    OLD_STORE_LAYOUT,
-    Order,
-    Store,
+    OLD_ANNOUNCEMENT_LAYOUT,
+    CpgRequest,
+    VmAnnouncement,
     decode_message,
     encode_message,
 )
@@ -29,7 +29,7 @@ ACTIONS = {
 
 
 def steps_of(exchange: dict[str, Any], *names: str) -> list[bytes]:
-    """All bytes of these steps, in order."""
+    """Return the bytes of the named steps, in order."""
     return [
         bytes.fromhex(data)
         for connection in exchange.get("steps", ())
@@ -39,7 +39,7 @@ def steps_of(exchange: dict[str, Any], *names: str) -> list[bytes]:
 
 
 def asked_for(exchange: dict[str, Any]) -> tuple[int, str]:
-    """What the client's command line, or its standard input, asks for."""
+    """Return the action and VM name from the captured arguments or standard input."""
     argv, stdin = exchange["argv"], exchange["stdin"]
     options = [word for word in argv[1:] if word != "-u"]
     words = dict(zip(options[::2], options[1::2], strict=True))
@@ -50,7 +50,7 @@ def asked_for(exchange: dict[str, Any]) -> tuple[int, str]:
 
 
 @in_one_test("name", EXCHANGES)
-def test_request_when_captured_then_decodes_verifies_and_encodes_to_the_same_bytes(
+def test_captured_requests_verify_and_round_trip(
     name: str,
 ) -> None:
     exchange = EXCHANGES[name]
@@ -61,7 +61,7 @@ def test_request_when_captured_then_decodes_verifies_and_encodes_to_the_same_byt
     ):
         request = fv.decode_request(data)
         assert (request.action, request.domain) == asked_for(exchange)
-        assert not request.unused
+        assert not request.has_dirty_padding
         assert fv.is_signed(data, key, request.hash_type)
         assert not fv.is_signed(data, key, request.hash_type + 1)
         assert request.hash_type == 0 or not fv.is_signed(data, b"\n" + key, 0)
@@ -69,36 +69,36 @@ def test_request_when_captured_then_decodes_verifies_and_encodes_to_the_same_byt
 
 
 @in_one_test("name", EXCHANGES)
-def test_challenges_when_captured_then_have_the_answers_that_were_given(name: str) -> None:
+def test_challenge_responses_match_captures(name: str) -> None:
     exchange = EXCHANGES[name]
-    for number in (1, 2):
-        challenges = steps_of(exchange, f"challenge-{number}")
-        answers = steps_of(exchange, f"response-{number}")
+    for sequence in (1, 2):
+        challenges = steps_of(exchange, f"challenge-{sequence}")
+        answers = steps_of(exchange, f"response-{sequence}")
         for challenge, answer in zip(challenges, answers, strict=False):
             hash_type = fv.HASH_NAMES.index(exchange["auth"])
             ours = fv.answer_challenge(hash_type, KEYS[exchange["key"]], challenge)
             assert ours == answer
 
 
-def test_vectors_when_counted_then_hold_what_the_other_tests_look_at() -> None:
+def test_vectors_are_complete() -> None:
     requests = sum(len(e.get("datagrams", ())) for e in EXCHANGES.values())
     answers = sum(len(steps_of(e, "response-1", "response-2")) for e in EXCHANGES.values())
     assert (len(EXCHANGES), requests, answers) == (66, 47, 91)
 
 
 @in_one_test("name", [n for n, e in EXCHANGES.items() if steps_of(e, "host_state")])
-def test_host_list_when_captured_then_reads_as_the_client_printed_it(name: str) -> None:
+def test_captured_vm_lists_match_client_output(name: str) -> None:
     *records, end = map(fv.decode_host, steps_of(EXCHANGES[name], "host_state"))
     assert end == ("", "", False)
     printed = [line.split() for line in EXCHANGES[name]["stdout"].splitlines()]
-    if name == "mcast4-list-many":  # a byte that fence_virtd never set joins name and UUID
+    if name == "mcast4-list-many":  # an uninitialised byte joins name and UUID
         assert printed[0][0].startswith(records[0][0])
         printed[0][0] = records[0][0]
     assert printed == [[host, uuid, "on" if on else "off"] for host, uuid, on in records]
 
 
 @in_one_test("name", [n for n in EXCHANGES if n.startswith(("serial", "vmchannel"))])
-def test_serial_exchange_when_captured_then_decodes_and_encodes_to_the_same_bytes(
+def test_captured_serial_exchanges_round_trip(
     name: str,
 ) -> None:
     exchange = EXCHANGES[name]
@@ -110,18 +110,18 @@ def test_serial_exchange_when_captured_then_decodes_and_encodes_to_the_same_byte
         assert fv.encode_serial_response(response[-1]) == response
 
 
-@pytest.mark.parametrize(
+@in_one_test(
     ("at", "what"),
-    [(3, "flags"), (67, "behind the name"), (95, "behind the address"), (175, "behind the digest")],
+    [(3, "flags"), (67, "after the name"), (95, "after the address"), (175, "after the digest")],
 )
-def test_request_when_a_byte_is_set_that_has_to_be_zero_then_says_so(at: int, what: str) -> None:
+def test_nonzero_padding_is_detected(at: int, what: str) -> None:
     request = fv.Request(fv.STATUS, "vm", hash_type=2, address=bytes(4))
     data = bytearray(fv.encode_request(request, b"key"))
     data[at] |= 0x80
-    assert fv.decode_request(bytes(data)).unused, what
+    assert fv.decode_request(bytes(data)).has_dirty_padding, what
 
 
-def test_signature_when_key_is_empty_or_digest_differs_then_is_none() -> None:
+def test_empty_key_or_modified_request_fails_verification() -> None:
     data = fv.encode_request(fv.Request(fv.STATUS, "vm", hash_type=3), b"key")
     assert fv.is_signed(data, b"key", 3)
     assert not fv.is_signed(fv.encode_request(fv.Request(fv.STATUS, hash_type=3), b""), b"", 3)
@@ -131,23 +131,23 @@ def test_signature_when_key_is_empty_or_digest_differs_then_is_none() -> None:
 
 
 @given(st.binary(max_size=200) | st.binary(min_size=176, max_size=176))
-def test_decoders_when_bytes_are_random_then_answer_or_raise_value_error(data: bytes) -> None:
+def test_decoders_raise_only_value_error(data: bytes) -> None:
     for decode in (fv.decode_request, fv.decode_host, fv.decode_serial_request):
         try:
             decode(data)
         except ValueError as error:
-            assert str(error)  # noqa: PT017  # both ways are right
+            assert str(error)  # noqa: PT017  # success is valid too
     assert not fv.is_signed(data, b"key", 1)
 
 
 @given(st.binary(min_size=172, max_size=172))
-def test_request_when_its_head_is_plausible_then_never_raises(tail: bytes) -> None:
+def test_request_with_valid_header_always_decodes(tail: bytes) -> None:
     request = fv.decode_request(b"\x04\x02\x10\x00" + tail)
     assert len(request.address) == 16
 
 
-@pytest.mark.parametrize("name", ["x" * 64, "ü" * 32, "a\0b"])
-def test_name_when_it_does_not_fit_then_is_refused(name: str) -> None:
+@in_one_test("name", ["x" * 64, "ü" * 32, "a\0b"])
+def test_invalid_vm_name_is_rejected(name: str) -> None:
     for encode in (
         lambda: fv.encode_request(fv.Request(fv.OFF, name), b""),
         lambda: fv.encode_serial_request(fv.Request(fv.OFF, name)),
@@ -157,16 +157,16 @@ def test_name_when_it_does_not_fit_then_is_refused(name: str) -> None:
             encode()
 
 
-def test_host_when_encoded_then_decodes_without_a_stray_byte() -> None:
+def test_vm_list_entry_round_trips_with_zero_padding() -> None:
     record = fv.encode_host("vm ü", "6695eb01-f6a4-8304-79aa-97f2502e193f", 3)
     assert fv.decode_host(record) == ("vm ü", "6695eb01-f6a4-8304-79aa-97f2502e193f", False)
     assert record.count(0) == fv.HOST_BYTES - 5 - 36 - 1
     assert fv.decode_host(fv.HOSTS_END) == ("", "", False)
-    with pytest.raises(ValueError, match="end the list"):
+    with pytest.raises(ValueError, match="terminates the list"):
         fv.encode_host("", "", 1)
 
 
-# -- between the hosts -----------------------------------------------------------------------------
+# -- Messages between hosts ------------------------------------------------------------------------
 
 
 GROUP_MESSAGES = [
@@ -175,15 +175,17 @@ GROUP_MESSAGES = [
 
 
 @in_one_test("vector", GROUP_MESSAGES)
-def test_group_message_when_captured_then_decodes_and_encodes_again(vector: dict[str, Any]) -> None:
+def test_captured_cpg_messages_round_trip(vector: dict[str, Any]) -> None:
     data, known = bytes.fromhex(vector["hex"]), vector["decoded"]
     message = decode_message(data)
-    if isinstance(message, Store):
-        expected: object = Store(known["vm_name"], known["vm_uuid"], known["owner"], known["state"])
+    if isinstance(message, VmAnnouncement):
+        expected: object = VmAnnouncement(
+            known["vm_name"], known["vm_uuid"], known["owner"], known["state"]
+        )
         assert message.owner == vector["from"]
     else:
         words = ("seqno", "vm_name", "request", "req_seqno", "response", "target")
-        expected = Order(*(known[word] for word in words))
+        expected = CpgRequest(*(known[word] for word in words))
         assert message.is_reply is (known["type_name"] == "reply")
     assert message == expected
     again = encode_message(message)
@@ -191,27 +193,27 @@ def test_group_message_when_captured_then_decodes_and_encodes_again(vector: dict
     assert all(ours in (theirs, 0) for ours, theirs in zip(again, data, strict=True))
 
 
-def test_group_message_when_of_an_older_release_then_decodes() -> None:
-    body = OLD_STORE_LAYOUT.pack(b"vm", b"uuid", 3, 5)
-    assert decode_message(HEADER_LAYOUT.pack(2, 0, 0xFFFF_FFFF) + body) == Store("vm", "uuid", 3, 5)
+def test_old_cpg_announcement_decodes() -> None:
+    body = OLD_ANNOUNCEMENT_LAYOUT.pack(b"vm", b"uuid", 3, 5)
+    assert decode_message(HEADER_LAYOUT.pack(2, 0, 0xFFFF_FFFF) + body) == VmAnnouncement(
+        "vm", "uuid", 3, 5
+    )
 
 
 @given(st.binary(max_size=200) | st.binary(min_size=156, max_size=156))
-def test_group_message_when_random_then_decodes_or_raises_value_error(data: bytes) -> None:
+def test_cpg_decoder_raises_only_value_error(data: bytes) -> None:
     try:
         encode_message(decode_message(data))
     except ValueError as error:
-        assert str(error)  # noqa: PT017  both ways are right
+        assert str(error)  # noqa: PT017  success is valid too
 
 
 @given(st.integers(0, 3), st.integers(0, 1), st.binary(min_size=140, max_size=140))
-def test_group_message_when_its_head_is_plausible_then_the_same(
-    kind: int, requester: int, body: bytes
-) -> None:
+def test_cpg_header_determines_message_type(kind: int, requester: int, body: bytes) -> None:
     data = HEADER_LAYOUT.pack(kind, 1, requester - 1 & 0xFFFF_FFFF) + body
     try:
         message = decode_message(data)
     except ValueError:
         assert kind == 3 or (kind == 1) is (requester == 0)
     else:
-        assert isinstance(message, Store) is (kind == 2)
+        assert isinstance(message, VmAnnouncement) is (kind == 2)

@@ -1,9 +1,10 @@
-"""Fencing agent: asks hosts to switch a virtual machine off, as fence_xvm and fence_virt do.
+"""Fence agent that replaces fence_xvm and fence_virt (fence-agents, agents/virt/client).
 
-Interface:   the program `unisono-fence-virt`, by any of the three names; options.py lists what it
-             takes, `ask` of transports.py is one request.
-Corosync:    none; fence-agents agents/virt/client.
-Invariants:  an answer counts only for the request that it belongs to; without a key nothing is
-             sent, unless the user says so.
-Must not:    load what a plain request does not need: a cluster waits for each start.
+The program is installed as `unisono-fence-virt` and also runs under the two original names.
+`options` parses its arguments, and `transports.send_request` performs one request. The agent never
+accepts a response that belongs to another request, and sends nothing without a key unless the user
+asks for that.
+
+The cluster starts a new process for every request, so this package must import nothing that an
+ordinary request does not need.
 """

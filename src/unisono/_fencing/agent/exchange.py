@@ -1,10 +1,10 @@
-"""One connection between agent and host: who is there proves that it has the key, then answers.
+"""Sans-I/O state machine for the agent's side of a connection: handshake, then response.
 
-Interface:   bytes in, bytes to send back out; the result and the list of machines as they arrive.
-Corosync:    fence-agents agents/virt/common/simple_auth.c, client/mcast.c, client/serial.c.
-Invariants:  nothing that a peer sends counts before it has answered our challenge; ValueError for
-             whoever cannot, and for every answer that cannot be one.
-Must not:    sockets, clocks.
+No data from the peer is trusted until it has answered our challenge. A failed handshake or a
+malformed response raises ValueError.
+
+Corresponds to common/simple_auth.c, client/mcast.c and client/serial.c in fence-agents'
+agents/virt.
 """
 
 from __future__ import annotations
@@ -31,26 +31,26 @@ if TYPE_CHECKING:
     from unisono._fencing.agent.options import Options
 
 MACHINES_MAX: Final = 65_536
-"""Machines in a list (ours)."""
+"""Maximum number of VMs in a list response. fence_virt has no such limit."""
 NOISE_BYTES_MAX: Final = 65_536
-"""What may precede an answer on a serial port (ours): a login prompt, say."""
-BAD_PROOF: Final = "Invalid response to challenge"
+"""Maximum amount of unrelated data, such as a login prompt, before a serial response."""
+AUTH_FAILED: Final = "Invalid response to challenge"
 
 
-def reason_of(error: Exception) -> str:
-    """What went wrong, in the system's words if it was the system."""
+def error_message(error: Exception) -> str:
+    """Return the error's message, without the errno prefix if it is an OSError."""
     return (isinstance(error, OSError) and error.strerror) or str(error)
 
 
 def new_seqno() -> int:
-    """A number by which hosts know repetitions of one request."""
+    """Return a random sequence number, which hosts use to recognise retransmissions."""
     return int.from_bytes(os.urandom(4), "little")
 
 
 def make_request(
     options: Options, seqno: int, address: bytes = b"", port: int = 0, family: int = 0
 ) -> Request:
-    """What the options ask for, with the address to call back if there is one."""
+    """Build the request that `options` describe, optionally with a callback address."""
     return Request(
         options.action,
         options.plug,
@@ -65,36 +65,36 @@ def make_request(
 
 
 class Exchange:
-    """The agent's side of a TCP or vsock connection; `auth` 0 is without proof."""
+    """The agent's side of a TCP or vsock connection. An `auth` of 0 skips the handshake."""
 
     __slots__ = (
         "_auth", "_buffer", "_challenge", "_key", "_steps", "host", "is_complete",
-        "is_proven", "machines", "result",
+        "is_authenticated", "machines", "result",
     )  # fmt: skip
 
     def __init__(self, auth: int, key: bytes, challenge: bytes) -> None:
         self._auth = auth
         self._key = key
         self._challenge = challenge
-        self._steps = [self._take_proof, self._take_challenge] if auth else []
+        self._steps = [self._take_challenge_response, self._take_challenge] if auth else []
         self._steps.append(self._take_result)
         self._buffer = b""
         self.host = ""
-        """The peer's address."""
-        self.is_proven = auth == 0
-        """Whether the peer has shown that it has the key, if it needs to."""
+        """IP address of the peer."""
+        self.is_authenticated = auth == 0
+        """True once the peer has answered our challenge, or if no handshake is required."""
         self.result = -1
-        """Of the protocol's numbers; -1 until there is one."""
+        """Result code from the host, or -1 until it has arrived."""
         self.machines: list[tuple[str, str, bool]] = []
-        """Name, UUID and whether it runs, of each machine in a list."""
+        """The (name, UUID, is running) entries of a list response."""
         self.is_complete = False
 
     def begin(self) -> bytes:
-        """What the agent sends first."""
+        """Return the bytes that open the handshake."""
         return self._challenge if self._auth else b""
 
     def receive(self, data: bytes) -> bytes:
-        """Take what has arrived; what to send back."""
+        """Process received bytes and return the bytes to send in reply."""
         self._buffer += data
         reply = b""
         while not self.is_complete:
@@ -105,17 +105,17 @@ class Exchange:
         return reply
 
     def _take(self, count: int) -> bytes:
-        """The next `count` bytes; none until all are there."""
+        """Consume and return `count` bytes, or return b"" if fewer are buffered."""
         if len(self._buffer) < count:
             return b""
         taken, self._buffer = self._buffer[:count], self._buffer[count:]
         return taken
 
-    def _take_proof(self) -> bytes:
+    def _take_challenge_response(self) -> bytes:
         if proof := self._take(BLOCK_BYTES):
             if not compare_digest(proof, answer_challenge(self._auth, self._key, self._challenge)):
-                raise ValueError(BAD_PROOF)
-            self.is_proven = True
+                raise ValueError(AUTH_FAILED)
+            self.is_authenticated = True
             del self._steps[0]
         return b""
 
@@ -123,8 +123,8 @@ class Exchange:
         challenge = self._take(BLOCK_BYTES)
         if not challenge:
             return b""
-        if challenge == self._challenge:  # it would be told how to answer ours
-            raise ValueError(BAD_PROOF)
+        if challenge == self._challenge:  # reflection attack
+            raise ValueError(AUTH_FAILED)
         del self._steps[0]
         return answer_challenge(self._auth, self._key, challenge)
 
@@ -142,12 +142,12 @@ class Exchange:
             if not self.is_complete:
                 self.machines.append(host)
             if len(self.machines) > MACHINES_MAX:
-                raise ValueError(f"a list of more than {MACHINES_MAX} machines")
+                raise ValueError(f"VM list is too long: more than {MACHINES_MAX} entries")
         return b""
 
 
 class SerialExchange(Exchange):
-    """The same on a serial port or VM channel: no proof, a magic number before the result."""
+    """An exchange on a serial port or VM channel: no handshake, but a magic before the result."""
 
     __slots__ = ("_noise_bytes",)
 
@@ -162,8 +162,8 @@ class SerialExchange(Exchange):
             self._buffer = rest
             del self._steps[0]
             return b""
-        self._buffer = noise[1 - len(SERIAL_MAGIC) :]  # it may have begun
+        self._buffer = noise[1 - len(SERIAL_MAGIC) :]  # keep a possible partial magic
         self._noise_bytes += len(noise) - len(self._buffer)
         if self._noise_bytes > NOISE_BYTES_MAX:
-            raise ValueError(f"no answer among the first {NOISE_BYTES_MAX} bytes")
+            raise ValueError(f"no response found in the first {NOISE_BYTES_MAX} bytes received")
         return b""

@@ -1,9 +1,8 @@
-"""`unisono-fence-virt`, `fence_xvm` and `fence_virt`: one request of a cluster, or of a person.
+"""Entry point of `unisono-fence-virt`, `fence_xvm` and `fence_virt`.
 
-Interface:   options on the command line or on standard input, exit status and output of
-             fence_virt's agents; errors go to standard error.
-Corosync:    fence-agents agents/virt/client/main.c.
-Invariants:  a request that was not made, or not answered, never ends with status 0.
+Options come from the command line or from standard input. Output and exit status match fence_virt's
+agents (fence-agents, agents/virt/client/main.c), except that errors go to standard error. A request
+that was not sent or not answered never exits with status 0.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ from unisono._fencing.agent.options import (
     read_input,
 )
 from unisono._fencing.agent.transports import (
+    AUTHENTICATED_TRANSPORTS,
     CHANNEL,
-    KEYED,
     MULTICAST,
     SERIAL,
     TCP,
     VSOCK,
-    Answer,
-    ask,
+    Response,
+    send_request,
 )
 from unisono._fencing.wire.protocol import (
     DENIED,
@@ -52,43 +51,43 @@ if TYPE_CHECKING:
     from typing import Final
 
 KEYS: Final = {"fence_xvm": XVM_KEYS, "fence_virt": VIRT_KEYS}
-"""What the agent takes under a name that says how it reaches the hosts; else it takes all."""
+"""Options accepted under each traditional program name. Any other name accepts all options."""
 EXIT_FAILED: Final = 1
 EXIT_INTERRUPTED: Final = 130
 _INPUT_BYTES: Final = 65_536
 
 
 def run() -> None:
-    """The program. Python's own tidying up at the end would take as long as the request."""
+    """Run the agent and exit, skipping interpreter shutdown, which takes as long as a request."""
     name = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib takes as long as all of this
     try:
         status = main(name, sys.argv[1:])
         sys.stdout.flush()
     except KeyboardInterrupt:
         status = EXIT_INTERRUPTED
-    except OSError as error:  # nobody learns what was written: that is no success
+    except OSError as error:  # the output was lost, so do not report success
         sys.stderr.write(f"{name}: {error}\n")
         status = EXIT_FAILED
     os._exit(status)
 
 
-def main(name: str, words: Sequence[str]) -> int:
-    """One request under one of the names; its exit status."""
+def main(name: str, arguments: Sequence[str]) -> int:
+    """Perform one request as the program `name` and return the exit status."""
     keys = KEYS.get(name, ALL_KEYS)
     options = Options()
     try:
-        wanted = _read(options, keys, words)
-        if wanted or options.action == METADATA:
+        requested = _read(options, keys, arguments)
+        if requested or options.action == METADATA:
             from unisono._fencing.agent.manual import manual
 
-            sys.stdout.write(manual(name, keys, wanted))
+            sys.stdout.write(manual(name, keys, requested))
             return SUCCESS
-        if options.is_about_one_machine and not options.plug:
+        if options.requires_vm and not options.plug:
             raise OptionError("No domain specified!")
-        transport = transport_of(options, keys)
-        key = read_key(options) if transport in KEYED else b""
+        transport = select_transport(options, keys)
+        key = read_key(options) if transport in AUTHENTICATED_TRANSPORTS else b""
     except OptionError as error:
-        usage = "" if options.action == VALIDATEALL else f"usage: {name} -h lists all options\n"
+        usage = "" if options.action == VALIDATEALL else f"run `{name} -h` for a list of options\n"
         sys.stderr.write(f"{error}\n{usage}")
         return EXIT_FAILED
     if options.action == VALIDATEALL:
@@ -97,64 +96,76 @@ def main(name: str, words: Sequence[str]) -> int:
         from time import sleep
 
         sleep(options.delay)
-    return report(ask(options, transport, key, _note if options.debug else _ignore), options)
+    return report(
+        send_request(options, transport, key, _on_event if options.debug else _ignore), options
+    )
 
 
-def _read(options: Options, keys: Sequence[str], words: Sequence[str]) -> str:
-    """Options from wherever they come; what else is asked for."""
-    if words:
-        return read_arguments(options, keys, words)
+def _read(options: Options, keys: Sequence[str], arguments: Sequence[str]) -> str:
+    """Parse the arguments, or standard input if there are none; return HELP, VERSION or ""."""
+    if arguments:
+        return read_arguments(options, keys, arguments)
     data = b""
-    while len(data) < _INPUT_BYTES and (more := os.read(0, _INPUT_BYTES)):
-        data += more
+    while len(data) < _INPUT_BYTES and (chunk := os.read(0, _INPUT_BYTES)):
+        data += chunk
     for line in read_input(options, keys, data):
         sys.stderr.write(f"{line}\n")
     return ""
 
 
-def transport_of(options: Options, keys: Sequence[str]) -> str:
-    """The transport that the options speak of, else the usual one of the agent's name."""
+def select_transport(options: Options, keys: Sequence[str]) -> str:
+    """Return the transport that the options imply, or the default for the program name."""
     if options.vsock:
         return VSOCK
     if options.ipaddr:
         return TCP
     if options.serial_device:
         return SERIAL
-    if "channel_address" in options.given or keys is VIRT_KEYS:
+    if "channel_address" in options.explicit or keys is VIRT_KEYS:
         return CHANNEL
     return MULTICAST
 
 
 def read_key(options: Options) -> bytes:
-    """The key, or none where the user wants that. OptionError."""
+    """Read the key file.
+
+    With `insecure` set and no default key file, disable signing and authentication and return an
+    empty key.
+
+    Raises:
+        OptionError: If the key file is unreadable or empty.
+    """
     try:
         with open(options.key_file, "rb") as file:  # noqa: PTH123  the same
             key = file.read(KEY_BYTES_MAX)
             mode = os.fstat(file.fileno()).st_mode
     except OSError as error:
-        if options.insecure and "key_file" not in options.given:
+        if options.insecure and "key_file" not in options.explicit:
             options.auth = options.hash = 0
             return b""
         raise OptionError(
-            f"Invalid key file: '{options.key_file}' ({error.strerror}); copy the hosts' key there"
+            f"Invalid key file: '{options.key_file}' ({error.strerror}); copy the key from a host "
+            "to this path"
         ) from None
     if mode & 0o077:
         sys.stderr.write(
-            f"{options.key_file} is open to others: run chmod 0600 {options.key_file}\n"
+            f"{options.key_file} is accessible to other users: run chmod 0600 {options.key_file}\n"
         )
     if not key:
         raise OptionError(f"Invalid key file: '{options.key_file}' (empty)")
     return key
 
 
-def report(answer: Answer, options: Options) -> int:
-    """Say what came of it, as fence_virt does; the exit status."""
-    if answer.problem:
-        sys.stderr.write(f"{answer.problem}\n")
-    result = answer.result
+def report(response: Response, options: Options) -> int:
+    """Print the response in fence_virt's format and return the exit status."""
+    if response.failure_reason:
+        sys.stderr.write(f"{response.failure_reason}\n")
+    result = response.result
     if result == HOST_LIST and options.action == HOSTLIST:
-        for name, uuid, is_on in answer.machines:
-            sys.stdout.write(f"{_shown(name):32} {_shown(uuid)} {'on' if is_on else 'off'}\n")
+        for name, uuid, is_on in response.machines:
+            sys.stdout.write(
+                f"{_printable(name):32} {_printable(uuid)} {'on' if is_on else 'off'}\n"
+            )
         return SUCCESS
     if result == SUCCESS:
         if options.action == STATUS:
@@ -168,17 +179,17 @@ def report(answer: Answer, options: Options) -> int:
     else:
         signed = result - 256 if result > 127 else result
         sys.stderr.write(f"Unknown response ({signed})\n")
-    if answer.problem:
-        sys.stderr.write("`unisono fence check` finds out why\n")
+    if response.failure_reason:
+        sys.stderr.write("Run `unisono fence check` to diagnose the problem\n")
     return result & 255
 
 
-def _shown(text: str) -> str:
-    """On one line, whatever a host calls its machines."""
+def _printable(text: str) -> str:
+    """Replace unprintable characters, so that a host cannot inject terminal escapes."""
     return text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text)
 
 
-def _note(event: str, detail: str) -> None:
+def _on_event(event: str, detail: str) -> None:
     sys.stderr.write(f"{event}: {detail}\n")
 
 

@@ -1,9 +1,10 @@
-"""Multicast: the request goes to all hosts, and the one that has the machine calls back.
+"""Multicast transport: the request goes to all hosts, and the responsible one calls back.
 
-Interface:   one UDP datagram from each address of this machine until a host connects over TCP.
-Corosync:    fence-agents agents/virt/client/mcast.c, common/mcast.c.
-Invariants:  each request has a port of its own, so that no answer to another one can be taken for
-             its answer; whoever cannot prove that it has the key, or says nothing, holds up nobody.
+The agent sends one UDP datagram from each local address and retransmits until a host connects over
+TCP. Every request listens on its own port, so that a late response cannot be attributed to the next
+request. Silent or unauthenticated connections do not delay other hosts.
+
+Corresponds to client/mcast.c and common/mcast.c in fence-agents' agents/virt.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from select import POLLIN, poll
 from struct import pack
 from time import monotonic, sleep, time_ns
 
-from unisono._fencing.agent.exchange import Exchange, make_request, new_seqno, reason_of
+from unisono._fencing.agent.exchange import Exchange, error_message, make_request, new_seqno
 from unisono._fencing.agent.options import pack_address
 from unisono._fencing.wire.protocol import BLOCK_BYTES, encode_request
 from unisono._linux.netlink import addresses_of
@@ -44,65 +45,69 @@ if TYPE_CHECKING:
 
     from unisono._fencing.agent.options import Options
 
-    Note: TypeAlias = Callable[[str, str], None]
+    EventHook: TypeAlias = Callable[[str, str], None]
 
 GROUPS: Final = {AF_INET: "225.0.0.12", AF_INET6: "ff05::3:1"}
-CALLERS_MAX: Final = 16
-"""Connections that have proven nothing yet (ours); beyond, the oldest is dropped."""
+PENDING_CONNECTIONS_MAX: Final = 16
+"""Maximum number of unauthenticated connections. The oldest is dropped to admit a new one."""
 BACKLOG: Final = 128
 TIMED_OUT: Final = "Timed out waiting for response"
 READ_BYTES: Final = 4096
-QUIET_SECONDS: Final = 0.3
-"""After the last host has called: others of the same network would have called by then."""
+LINGER_SECONDS: Final = 0.3
+"""How long to wait for further hosts after the last one has called back."""
 _TICK_NS: Final = 10_000_000
 _last_tick: Final = [0]
-"""Of the request before this one, if this process has made one."""
+"""Clock tick that selected the callback port of this process's previous request."""
 
 
 def family_of(options: Options) -> int:
-    """The address family that is asked for, or that of the group."""
+    """Return the configured address family, or else that of the multicast address."""
     if options.ip_family == "auto":
         return AF_INET6 if ":" in options.multicast_address else AF_INET
     return AF_INET6 if options.ip_family == "ipv6" else AF_INET
 
 
-def calls(
-    options: Options, key: bytes, note: Note
+def accept_callbacks(
+    options: Options, key: bytes, on_event: EventHook
 ) -> Generator[tuple[socket, Exchange], None, None]:
-    """Send the request; each host that calls back and has proven itself, until time is up.
+    """Send the request and yield each host that calls back and authenticates before the timeout.
 
-    Nobody who calls is answered but those that are taken. TimeoutError, with the reason, when there
-    was none; OSError when this machine cannot ask at all.
+    A connection is yielded as soon as the host has answered our challenge. The host's own challenge
+    may arrive later, so the consumer must drive the exchange to completion and close the socket.
+
+    Raises:
+        TimeoutError: If no host authenticates in time. The message gives the reason.
+        OSError: If the request cannot be sent or no callback port is available.
     """
     listener = _listen(options, monotonic() + options.timeout)
-    note("listening", str(listener.getsockname()[1]))
+    on_event("listening", str(listener.getsockname()[1]))
     try:
-        yield from _Callers(options, key, note, listener).proven()
+        yield from _CallbackServer(options, key, on_event, listener).authenticated_connections()
     finally:
         listener.close()
 
 
 def _listen(options: Options, deadline: float) -> socket:
-    """A listener on a port that no request had while an answer to it could be on its way.
+    """Listen on a callback port that no recent request has used.
 
-    For that the clock goes through the ports, and each request takes the clock's.
+    The port is derived from the wall clock, so successive processes cycle through the range.
     """
     low, high = options.callback_port
     while True:
         _last_tick[0] = max(time_ns() // _TICK_NS, _last_tick[0] + 1)
         port = low + _last_tick[0] % (high - low + 1)
         try:
-            return _bind(family_of(options), port, is_only_one=low == high)
+            return _bind(family_of(options), port, is_fixed_port=low == high)
         except OSError as error:
             if error.errno != EADDRINUSE or monotonic() > deadline:
                 raise OSError(error.errno, f"cannot listen on port {port}: {error.strerror}")
         sleep(_TICK_NS / 1e9)
 
 
-def _bind(family: int, port: int, *, is_only_one: bool) -> socket:
+def _bind(family: int, port: int, *, is_fixed_port: bool) -> socket:
     listener = socket(family, SOCK_STREAM)
     try:
-        if is_only_one:  # connections of the request before this one may still be remembered
+        if is_fixed_port:  # the previous request's connections may be in TIME_WAIT
             listener.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
         if family == AF_INET6:
             listener.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, 1)
@@ -114,22 +119,22 @@ def _bind(family: int, port: int, *, is_only_one: bool) -> socket:
     return listener
 
 
-class _Callers:
-    """The hosts that have called back, until one of them has proven itself."""
+class _CallbackServer:
+    """Sends a request and authenticates the hosts that call back."""
 
-    def __init__(self, options: Options, key: bytes, note: Note, listener: socket) -> None:
+    def __init__(self, options: Options, key: bytes, on_event: EventHook, listener: socket) -> None:
         self._options = options
         self._key = key
-        self._note = note
+        self._on_event = on_event
         self._listener = listener
         self._poll = poll()
         self._poll.register(listener, POLLIN)
-        self._callers: dict[int, tuple[socket, Exchange, str]] = {}
+        self._pending: dict[int, tuple[socket, Exchange, str]] = {}
         self._seqno = new_seqno()
-        self._problem = TIMED_OUT
+        self._failure = TIMED_OUT
 
-    def proven(self) -> Generator[tuple[socket, Exchange], None, None]:
-        """Send and listen."""
+    def authenticated_connections(self) -> Generator[tuple[socket, Exchange], None, None]:
+        """Retransmit the request until the deadline, yielding each authenticated connection."""
         deadline = monotonic() + self._options.timeout
         next_send = 0.0
         is_answered = False
@@ -142,42 +147,47 @@ class _Callers:
                 for descriptor, _ in self._poll.poll(wait_ms):
                     if descriptor == self._listener.fileno():
                         descriptor = self._accept()
-                    elif descriptor in self._callers:  # else it was just dropped
-                        self._hear(descriptor)
-                    if descriptor in self._callers and self._callers[descriptor][1].is_proven:
-                        caller, exchange, _ = self._callers.pop(descriptor)
-                        self._poll.unregister(caller)
+                    elif descriptor in self._pending:  # unless it was just evicted
+                        self._receive(descriptor)
+                    if (
+                        descriptor in self._pending
+                        and self._pending[descriptor][1].is_authenticated
+                    ):
+                        connection, exchange, _ = self._pending.pop(descriptor)
+                        self._poll.unregister(connection)
                         is_answered = True
-                        yield caller, exchange
-                        deadline = min(deadline, monotonic() + QUIET_SECONDS)
+                        yield connection, exchange
+                        deadline = min(deadline, monotonic() + LINGER_SECONDS)
             if not is_answered:
-                raise TimeoutError(self._problem)
+                raise TimeoutError(self._failure)
         finally:
-            for descriptor in list(self._callers):
+            for descriptor in list(self._pending):
                 self._drop(descriptor, "no longer needed")
 
     def _send(self, *, is_first: bool) -> None:
-        """One datagram from each address of this machine; OSError if the first cannot be sent."""
+        """Send the request from every local address; only a failed first attempt raises."""
         options = self._options
         family = family_of(options)
         group = options.multicast_address or GROUPS[family]
         wanted = if_nametoindex(options.interface) if options.interface else 0
-        problem = OSError("no address of this family that a host could call back")
+        failure_reason = OSError(
+            "no local address of the requested family that a host could call back"
+        )
         sent = 0
         for address, index in addresses_of(family):
-            if wanted not in (0, index) or not _can_be_called(address):
+            if wanted not in (0, index) or not _is_valid_callback_address(address):
                 continue
             try:
                 _send_from(
                     address, index, options.ttl, (group, options.ipport), self._datagram(address)
                 )
-                self._note("sent", inet_ntop(family, address))
+                self._on_event("sent", inet_ntop(family, address))
                 sent += 1
             except OSError as error:
-                self._note("not sent", f"{inet_ntop(family, address)}: {error.strerror}")
-                problem = error
+                self._on_event("not sent", f"{inet_ntop(family, address)}: {error.strerror}")
+                failure_reason = error
         if is_first and not sent:
-            raise problem
+            raise failure_reason
 
     def _datagram(self, address: bytes) -> bytes:
         options = self._options
@@ -186,60 +196,60 @@ class _Callers:
         return encode_request(request, self._key)
 
     def _accept(self) -> int:
-        """Somebody has called: challenge it. Its descriptor."""
+        """Accept a connection, send our challenge and return the file descriptor."""
         descriptor: int
-        descriptor, peer = self._listener._accept()  # type: ignore[attr-defined]  # socket.accept's
-        caller = socket(fileno=descriptor)
+        descriptor, peer = self._listener._accept()  # type: ignore[attr-defined]  # as in socket.accept
+        connection = socket(fileno=descriptor)
         hosts = self._options.hosts
         if hosts and pack_address(peer[0].partition("%")[0]) not in hosts:
-            self._note("refused", peer[0])
-            caller.close()
+            self._on_event("refused", peer[0])
+            connection.close()
             return descriptor
-        if len(self._callers) == CALLERS_MAX:
-            self._drop(next(iter(self._callers)), "too many callers")
+        if len(self._pending) == PENDING_CONNECTIONS_MAX:
+            self._drop(next(iter(self._pending)), "too many pending connections")
         exchange = Exchange(self._options.auth, self._key, os.urandom(BLOCK_BYTES))
         exchange.host = peer[0]
-        self._callers[descriptor] = caller, exchange, peer[0]
-        self._poll.register(caller, POLLIN)
-        self._note("called", peer[0])
-        caller.settimeout(0)
-        self._say(descriptor, exchange.begin())
+        self._pending[descriptor] = connection, exchange, peer[0]
+        self._poll.register(connection, POLLIN)
+        self._on_event("called", peer[0])
+        connection.settimeout(0)
+        self._send_handshake(descriptor, exchange.begin())
         return descriptor
 
-    def _hear(self, descriptor: int) -> None:
-        """Take what a caller says, and answer it."""
-        caller, exchange, _ = self._callers[descriptor]
+    def _receive(self, descriptor: int) -> None:
+        """Read from a pending connection and advance its handshake."""
+        connection, exchange, _ = self._pending[descriptor]
         try:
-            data = caller.recv(READ_BYTES)
+            data = connection.recv(READ_BYTES)
             reply = exchange.receive(data)
         except OSError as error:
-            self._drop(descriptor, reason_of(error))
+            self._drop(descriptor, error_message(error))
         except ValueError as error:
-            self._problem = str(error)
-            self._drop(descriptor, self._problem)
+            self._failure = str(error)
+            self._drop(descriptor, self._failure)
         else:
             if data:
-                self._say(descriptor, reply)
+                self._send_handshake(descriptor, reply)
             else:
                 self._drop(descriptor, "closed the connection")
 
-    def _say(self, descriptor: int, data: bytes) -> None:
-        """At most a block: it fits into the buffer of a new connection."""
+    def _send_handshake(self, descriptor: int, data: bytes) -> None:
+        """Send handshake data, which is small enough to fit in a new connection's buffer."""
         try:
             if data:
-                self._callers[descriptor][0].send(data)
+                self._pending[descriptor][0].send(data)
         except OSError as error:
-            self._drop(descriptor, reason_of(error))
+            self._drop(descriptor, error_message(error))
 
     def _drop(self, descriptor: int, reason: str) -> None:
-        caller, _, address = self._callers.pop(descriptor)
-        self._poll.unregister(caller)
-        caller.close()
-        self._note("dropped", f"{address}: {reason}")
+        connection, _, address = self._pending.pop(descriptor)
+        self._poll.unregister(connection)
+        connection.close()
+        self._on_event("dropped", f"{address}: {reason}")
 
 
-def _can_be_called(address: bytes) -> bool:
-    """Whether hosts can use it: an IPv6 address of one link would need their interface's name."""
+def _is_valid_callback_address(address: bytes) -> bool:
+    """Return False for IPv6 loopback and link-local addresses, which a host cannot call back."""
     return len(address) == 4 or not (
         address == bytes(15) + b"\1" or (address[0] == 0xFE and 0x80 <= address[1] < 0xC0)
     )
@@ -248,7 +258,7 @@ def _can_be_called(address: bytes) -> bool:
 def _send_from(
     address: bytes, index: int, ttl: int, target: tuple[str, int], datagram: bytes
 ) -> None:
-    """Send over the interface that has the address, with the address as its source."""
+    """Send a multicast datagram from `address`, on the interface that has that address."""
     family = AF_INET if len(address) == 4 else AF_INET6
     sender = socket(family, SOCK_DGRAM)
     try:

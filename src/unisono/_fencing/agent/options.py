@@ -1,10 +1,9 @@
-"""Options of the agent: from the command line, or from standard input as clusters give them.
+"""Option parsing for the agent's command line and for `key=value` lines on standard input.
 
-Interface:   the options, keys and aliases of fence_xvm and fence_virt, and a few of our own; every
-             key is also a long option.
-Corosync:    fence-agents agents/virt/client/options.c.
-Invariants:  a value that cannot be meant is refused with what is allowed; a name is never cut.
-Must not:    prose, which is in manual.py: it is needed once.
+All options, keys and aliases of fence_xvm and fence_virt are supported (fence-agents,
+agents/virt/client/options.c), and every key is also a long option. Invalid values are rejected with
+a list of the allowed ones, and VM names are never truncated. The descriptions live in `manual`,
+which an ordinary request does not import.
 """
 
 from __future__ import annotations
@@ -36,17 +35,17 @@ XVM_KEYS: Final = (
     "plug", "port", "use_uuid", "action", "timeout", "delay", "domain",
     "callback_port", "hosts", "interface", "ttl", "insecure",
 )  # fmt: skip
-"""What fence_xvm takes, in the order of its metadata; the last line is ours."""
+"""Options of fence_xvm in metadata order. The last line holds our extensions."""
 VIRT_KEYS: Final = (
     "debug", "serial_device", "serial_params", "channel_address", "ipport", "plug", "port",
     "action", "timeout", "ipaddr", "vsock", "auth", "hash", "key_file", "delay", "domain",
     "insecure",
 )  # fmt: skip
-"""The same of fence_virt."""
+"""Options of fence_virt in metadata order. `insecure` is our extension."""
 ALL_KEYS: Final = (*XVM_KEYS, *(key for key in VIRT_KEYS if key not in XVM_KEYS))
 ALIASES: Final = {"port": "plug", "domain": "plug", "option": "action"}
 IGNORED: Final = ("agent", "self", "nodename")
-"""Keys that clusters add for themselves."""
+"""Keys that cluster managers pass to every agent."""
 FLAGS: Final = {
     "d": "debug", "i": "ip_family", "a": "multicast_address", "p": "ipport", "I": "interface",
     "r": "retrans", "C": "auth", "c": "hash", "k": "key_file", "n": "plug", "H": "port",
@@ -54,7 +53,7 @@ FLAGS: Final = {
     "P": "serial_params", "A": "channel_address", "T": "ipaddr", "S": "vsock",
 }  # fmt: skip
 SWITCHES: Final = {"debug": "1", "use_uuid": "1", "insecure": "1", "vsock": "2"}
-"""Options whose value may be left out on the command line, and what they mean then."""
+"""Options whose value is optional on the command line, with the implied value."""
 ACTIONS: Final = {
     "null": NULL, "off": OFF, "reboot": REBOOT, "on": ON, "status": STATUS, "monitor": DEVSTATUS,
     "list": HOSTLIST, "list-status": HOSTLIST, "metadata": METADATA, "validate-all": VALIDATEALL,
@@ -63,24 +62,24 @@ BAUDS: Final = ("2400", "9600", "19200", "38400", "57600", "115200")
 KEY_FILE = "/etc/cluster/fence_xvm.key"
 HELP, VERSION = "help", "version"
 DYNAMIC_PORTS: Final = (49_152, 65_535)
-"""Of RFC 6335: nobody's, so that each request can have one of its own."""
+"""The dynamic port range of RFC 6335, from which each request takes its callback port."""
 SECONDS_MAX: Final = 86_400
 DIGITS_MAX: Final = 20
 INPUT_BYTES_MAX: Final = 65_536
-"""Of standard input (ours)."""
+"""Maximum number of bytes read from standard input."""
 
 
 class OptionError(ValueError):
-    """What the user wrote is not possible; the text says what is."""
+    """An option is unknown or has an invalid value."""
 
 
 class Options:
-    """All options with their defaults; `given` names those that were set."""
+    """The agent's options. `explicit` lists the keys that the user has set."""
 
-    __slots__ = (*(key for key in ALL_KEYS if key not in ALIASES), "given")
+    __slots__ = (*(key for key in ALL_KEYS if key not in ALIASES), "explicit")
 
     def __init__(self) -> None:
-        self.given: list[str] = []
+        self.explicit: list[str] = []
         self.debug = 0
         self.ip_family = "auto"
         self.multicast_address = ""
@@ -105,56 +104,63 @@ class Options:
         self.vsock = 0
 
     def set(self, key: str, text: str) -> None:
-        """Set an option from what was written. OptionError."""
+        """Parse and store an option's value; raise OptionError if it is invalid."""
         key = ALIASES.get(key, key)
         if "\0" in text:
-            raise OptionError(f"Invalid {key}: it contains a NUL")
-        if key == "plug" and key in self.given:
+            raise OptionError(f"Invalid {key}: the value contains a NUL character")
+        if key == "plug" and key in self.explicit:
             raise OptionError("Domain/UUID may not be specified more than once")
-        setattr(self, key, _READERS[key](key, text))
-        self.given.append(key)
+        setattr(self, key, _PARSERS[key](key, text))
+        self.explicit.append(key)
 
     @property
-    def is_about_one_machine(self) -> bool:
-        """Whether the action needs a machine's name."""
+    def requires_vm(self) -> bool:
+        """Whether the action requires a VM name."""
         return self.action not in (DEVSTATUS, HOSTLIST, METADATA)
 
 
-def read_arguments(options: Options, keys: Sequence[str], words: Sequence[str]) -> str:
-    """Take a command line; HELP or VERSION if it asks for one of them. OptionError."""
-    waiting = list(reversed(words))
-    while waiting:
-        word = waiting.pop()
-        if word in ("-h", "-?", "--help"):
+def read_arguments(options: Options, keys: Sequence[str], arguments: Sequence[str]) -> str:
+    """Parse command-line arguments into `options`.
+
+    Returns:
+        HELP or VERSION if the arguments request one of them, otherwise "".
+
+    Raises:
+        OptionError: If an option is unknown or invalid.
+    """
+    remaining = list(reversed(arguments))
+    while remaining:
+        argument = remaining.pop()
+        if argument in ("-h", "-?", "--help"):
             return HELP
-        if word in ("-V", "--version"):
+        if argument in ("-V", "--version"):
             return VERSION
-        if word.startswith("--"):
-            name, has_value, value = word[2:].partition("=")
+        if argument.startswith("--"):
+            name, has_value, value = argument[2:].partition("=")
             key = name.replace("-", "_")
         else:
-            key, value = FLAGS.get(word[1:2], ""), word[2:]
+            key, value = FLAGS.get(argument[1:2], ""), argument[2:]
             has_value = value
-            if key in ("debug", "use_uuid") and value:  # several flags in one word
-                waiting.append(f"-{value}")
+            if key in ("debug", "use_uuid") and value:  # combined short flags
+                remaining.append(f"-{value}")
                 value = has_value = ""
-        if not word.startswith("-") or key not in keys:
-            raise OptionError(f"{word!r} is not an option")
+        if not argument.startswith("-") or key not in keys:
+            raise OptionError(f"unrecognized option {argument!r}")
         if not has_value:
             if key in SWITCHES:
                 value = str(options.debug + 1) if key == "debug" else SWITCHES[key]
-            elif waiting:
-                value = waiting.pop()
+            elif remaining:
+                value = remaining.pop()
             else:
-                raise OptionError(f"option {word} needs a value")
+                raise OptionError(f"option {argument} requires a value")
         options.set(key, value)
     return ""
 
 
 def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
-    """Take `key=value` lines; what was ignored, in words. OptionError.
+    """Parse `key=value` lines into `options` and return warnings about ignored input.
 
-    A value ends at its first blank, as in fence_virt.
+    As in fence_virt, a value ends at the first space. An invalid value raises OptionError.
     """
     ignored = []
     for line in data[:INPUT_BYTES_MAX].decode("utf-8", "surrogateescape").split("\n"):
@@ -167,14 +173,16 @@ def read_input(options: Options, keys: Sequence[str], data: bytes) -> list[str]:
             ignored.append(f"Parse error: Ignoring unknown option '{key}'")
             continue
         if rest and not rest.lstrip().startswith("#"):
-            if ALIASES.get(key, key) == "plug":  # its first word may name another machine
-                raise OptionError(f"'{first} {rest}': write the UUID of a machine with blanks")
-            ignored.append(f"Ignoring what follows the blank behind '{first}'")
+            if ALIASES.get(key, key) == "plug":  # truncating could select another VM
+                raise OptionError(
+                    f"VM name in '{first} {rest}' contains whitespace; use the VM's UUID instead"
+                )
+            ignored.append(f"Ignoring text after '{first}'")
         options.set(key, value)
     return ignored
 
 
-# -- values: each takes (key, text) and answers with the value, or raises OptionError ------------
+# -- Value parsers: (key, text) -> value, or OptionError -------------------------------------------
 
 
 def _text(key: str, text: str) -> str:
@@ -191,32 +199,32 @@ def _number(low: int, high: int) -> Callable[[str, str], int]:
     return read
 
 
-def _word(words: Sequence[str]) -> Callable[[str, str], str]:
+def _choice(arguments: Sequence[str]) -> Callable[[str, str], str]:
     def read(key: str, text: str) -> str:
-        if text.lower() not in words:
-            raise OptionError(f"Unsupported {key}: '{text}' (allowed: {', '.join(words)})")
+        if text.lower() not in arguments:
+            raise OptionError(f"Unsupported {key}: '{text}' (allowed: {', '.join(arguments)})")
         return text.lower()
 
     return read
 
 
 def _hash(key: str, text: str) -> int:
-    return HASH_NAMES.index(_word(HASH_NAMES)(key, text))
+    return HASH_NAMES.index(_choice(HASH_NAMES)(key, text))
 
 
 def _action(key: str, text: str) -> int:
-    return ACTIONS[_word(tuple(ACTIONS))(key, text)]
+    return ACTIONS[_choice(tuple(ACTIONS))(key, text)]
 
 
-def _switch(key: str, text: str) -> bool:
-    return _word(("1", "0", "yes", "no", "true", "false", "on", "off"))(key, text) in (
+def _boolean(key: str, text: str) -> bool:
+    return _choice(("1", "0", "yes", "no", "true", "false", "on", "off"))(key, text) in (
         "1", "yes", "true", "on",
     )  # fmt: skip
 
 
 def _level(key: str, text: str) -> int:
-    """Of debugging: a number on the command line, but the metadata calls it boolean."""
-    return _number(0, 9)(key, text) if text.isdecimal() else int(_switch(key, text))
+    """Parse the debug level: a number on the command line, but a boolean in the metadata."""
+    return _number(0, 9)(key, text) if text.isdecimal() else int(_boolean(key, text))
 
 
 def _name(key: str, text: str) -> str:
@@ -228,11 +236,11 @@ def _name(key: str, text: str) -> str:
 
 
 def pack_address(text: str) -> bytes:
-    """A numeric address in network order; ValueError."""
+    """Return a numeric IP address in network byte order; raise ValueError if it is invalid."""
     try:
         return inet_pton(AF_INET6 if ":" in text else AF_INET, text)
     except OSError:
-        raise ValueError(f"'{text}' is no numeric address") from None
+        raise ValueError(f"'{text}' is not a numeric IP address") from None
 
 
 def _multicast(key: str, text: str) -> str:
@@ -247,7 +255,7 @@ def _multicast(key: str, text: str) -> str:
 
 def _addresses(key: str, text: str) -> tuple[bytes, ...]:
     try:
-        return tuple(pack_address(each) for each in text.split(","))
+        return tuple(pack_address(item) for item in text.split(","))
     except ValueError as error:
         raise OptionError(f"Invalid {key}: {error}") from None
 
@@ -259,13 +267,13 @@ def _ports(key: str, text: str) -> tuple[int, int]:
 
 
 def _serial(key: str, text: str) -> int:
-    """Only the speed counts: what is sent are eight bits without parity."""
-    return int(_word(BAUDS)(key, text.partition(",")[0]))
+    """Parse the baud rate and ignore the rest; the framing is always 8N1."""
+    return int(_choice(BAUDS)(key, text.partition(",")[0]))
 
 
-_READERS: Final[dict[str, Callable[[str, str], Any]]] = {
+_PARSERS: Final[dict[str, Callable[[str, str], Any]]] = {
     "debug": _level,
-    "ip_family": _word(("auto", "ipv4", "ipv6")),
+    "ip_family": _choice(("auto", "ipv4", "ipv6")),
     "multicast_address": _multicast,
     "ipport": _number(1, 65_535),
     "retrans": _number(1, 10 * SECONDS_MAX),
@@ -273,7 +281,7 @@ _READERS: Final[dict[str, Callable[[str, str], Any]]] = {
     "hash": _hash,
     "key_file": _text,
     "plug": _name,
-    "use_uuid": _switch,
+    "use_uuid": _boolean,
     "action": _action,
     "timeout": _number(1, SECONDS_MAX),
     "delay": _number(0, SECONDS_MAX),
@@ -281,7 +289,7 @@ _READERS: Final[dict[str, Callable[[str, str], Any]]] = {
     "hosts": _addresses,
     "interface": _text,
     "ttl": _number(1, 255),
-    "insecure": _switch,
+    "insecure": _boolean,
     "serial_device": _text,
     "serial_params": _serial,
     "channel_address": _text,

@@ -1,8 +1,7 @@
-"""A serial port that behaves like a connected socket.
+"""A serial port with the interface of a connected socket.
 
-Interface:   termios(3), tty_ioctl(4).
-Corosync:    fence-agents agents/virt/client/serial.c.
-Invariants:  one program at a time talks to the port; every wait ends.
+The port is locked for exclusive use, and all I/O honours the timeout. See termios(3), tty_ioctl(4)
+and agents/virt/client/serial.c in fence-agents.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ if TYPE_CHECKING:
     from typing import Final
 
 _HANG_UP_SECONDS: Final = 0.3
-"""For how long the lines are off first: what is left of an earlier conversation ends with it."""
+"""How long DTR and RTS are dropped after opening, to end any earlier session."""
 
 
 class SerialPort:
-    """An open port: raw, eight bits without parity, with hardware flow control."""
+    """A serial port in raw 8N1 mode with hardware flow control."""
 
     def __init__(self, path: str, baud: int) -> None:
         try:
@@ -50,26 +49,25 @@ class SerialPort:
             sleep(_HANG_UP_SECONDS)
             fcntl.ioctl(self._descriptor, termios.TIOCMBIS, lines)
         except OSError:
-            pass  # a pseudo-terminal has no such lines
+            pass  # pseudo-terminals have no modem control lines
         termios.tcflush(self._descriptor, termios.TCIOFLUSH)
 
     def settimeout(self, value: float | None, /) -> None:
-        """Seconds that one call may wait."""
+        """Set the timeout for each wait, in seconds."""
         self._timeout_ms = None if value is None else value * 1000
 
     def recv(self, bufsize: int, /) -> bytes:
-        """What has arrived, at least a byte; none when the line was closed."""
+        """Wait for data and return up to `bufsize` bytes, or b"" at end of file."""
         self._wait(POLLIN)
         return os.read(self._descriptor, bufsize)
 
     def sendall(self, data: bytes, /) -> None:
-        """Send all of it."""
         while data:
             self._wait(POLLOUT)
             data = data[os.write(self._descriptor, data) :]
 
     def close(self) -> None:
-        """The lock ends with it."""
+        """Close the port and release its lock."""
         os.close(self._descriptor)
 
     def _wait(self, event: int) -> None:

@@ -1,8 +1,7 @@
-"""Transports: how a request reaches a host, and the answer comes back.
+"""Sends a request over one of the five transports and waits for the response.
 
-Interface:   `ask`, one request from the first byte to the last.
-Corosync:    fence-agents agents/virt/client/tcp.c, vsock.c, serial.c, vmchannel.c.
-Invariants:  every wait ends; nothing of an answer counts before all of it is there.
+Every wait has a timeout, and an incomplete response is treated as no response. Corresponds to
+tcp.c, vsock.c, serial.c and vmchannel.c in fence-agents' agents/virt/client.
 """
 
 from __future__ import annotations
@@ -11,12 +10,12 @@ import os
 from time import monotonic
 
 from unisono._fencing.agent.exchange import (
-    BAD_PROOF,
+    AUTH_FAILED,
     Exchange,
     SerialExchange,
+    error_message,
     make_request,
     new_seqno,
-    reason_of,
 )
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
     from _socket import socket
     from typing import Any, Final, TypeAlias
 
-    from unisono._fencing.agent.multicast import Note
+    from unisono._fencing.agent.multicast import EventHook
     from unisono._fencing.agent.options import Options
     from unisono._fencing.agent.serial_port import SerialPort
 
@@ -38,96 +37,104 @@ if TYPE_CHECKING:
 
 
 MULTICAST, TCP, VSOCK, SERIAL, CHANNEL = "multicast", "tcp", "vsock", "serial", "channel"
-KEYED: Final = (MULTICAST, TCP, VSOCK)
-"""Transports that use the key."""
+AUTHENTICATED_TRANSPORTS: Final = (MULTICAST, TCP, VSOCK)
+"""Transports that authenticate with the shared key."""
 READ_BYTES: Final = 65_536
 CONNECT_SECONDS: Final = 3.0
 AF_VSOCK: Final = 40
 
 
-class Answer:
-    """What came of a request: a result of the protocol or -1 for none, and what went wrong."""
+class Response:
+    """The outcome of a request: a result code (-1 if there is none) and an error message."""
 
-    __slots__ = ("host", "machines", "problem", "result")
+    __slots__ = ("host", "machines", "failure_reason", "result")
 
-    def __init__(self, result: int, problem: str = "", exchange: Exchange | None = None) -> None:
+    def __init__(
+        self, result: int, failure_reason: str = "", exchange: Exchange | None = None
+    ) -> None:
         self.result = result
-        self.problem = problem
+        self.failure_reason = failure_reason
         self.machines = exchange.machines if exchange else []
         self.host = exchange.host if exchange else ""
-        """Who has answered."""
+        """Address of the responding host, if it called back."""
 
 
-def ask(options: Options, transport: str, key: bytes, note: Note) -> Answer:
-    """Make one request and wait for its answer."""
+def send_request(options: Options, transport: str, key: bytes, on_event: EventHook) -> Response:
+    """Send one request and return the first host's response."""
     connection: Connection
     exchange: Exchange
-    hello = b""
+    opening = b""
     request = make_request(options, new_seqno())
     try:
         if transport == MULTICAST:
-            from unisono._fencing.agent.multicast import calls
+            from unisono._fencing.agent.multicast import accept_callbacks
 
-            callers = calls(options, key, note)
+            callbacks = accept_callbacks(options, key, on_event)
             try:
-                connection, exchange = next(callers)
+                connection, exchange = next(callbacks)
             finally:
-                callers.close()
-        elif transport in KEYED:
+                callbacks.close()
+        elif transport in AUTHENTICATED_TRANSPORTS:
             connection = _open(transport, options)
             exchange = Exchange(options.auth, key, os.urandom(BLOCK_BYTES))
-            hello = encode_request(request, key) + exchange.begin()
+            opening = encode_request(request, key) + exchange.begin()
         else:
             connection = _open(transport, options)
             exchange = SerialExchange()
-            hello = encode_serial_request(request)
+            opening = encode_serial_request(request)
     except TimeoutError as error:
-        return Answer(FAIL, str(error))
+        return Response(FAIL, str(error))
     except OSError as error:
-        return Answer(FAIL if transport in (TCP, VSOCK) else -1, reason_of(error))
-    return _finish(connection, exchange, hello, options.timeout)
+        return Response(FAIL if transport in (TCP, VSOCK) else -1, error_message(error))
+    return _finish(connection, exchange, opening, options.timeout)
 
 
-def ask_every(options: Options, transport: str, key: bytes, note: Note) -> list[Answer]:
-    """The same from every host that hears a multicast request: for questions only."""
+def send_request_to_all(
+    options: Options, transport: str, key: bytes, on_event: EventHook
+) -> list[Response]:
+    """Send a read-only request and return the responses of all hosts that call back."""
     if transport != MULTICAST:
-        return [ask(options, transport, key, note)]
-    from unisono._fencing.agent.multicast import calls
+        return [send_request(options, transport, key, on_event)]
+    from unisono._fencing.agent.multicast import accept_callbacks
 
-    answers = []
+    responses = []
     try:
-        for connection, exchange in calls(options, key, note):
-            answers.append(_finish(connection, exchange, b"", options.timeout))
+        for connection, exchange in accept_callbacks(options, key, on_event):
+            responses.append(_finish(connection, exchange, b"", options.timeout))
     except OSError as error:
-        answers.append(Answer(-1, reason_of(error)))
-    return answers
+        responses.append(Response(-1, error_message(error)))
+    return responses
 
 
-def _finish(connection: Connection, exchange: Exchange, hello: bytes, seconds: float) -> Answer:
-    """Say the first words, then exchange bytes until the answer is complete."""
+def _finish(connection: Connection, exchange: Exchange, opening: bytes, seconds: float) -> Response:
+    """Send the opening bytes, run the exchange to completion and close the connection."""
     deadline = monotonic() + seconds
     try:
         connection.settimeout(seconds)
-        if hello:
-            connection.sendall(hello)
+        if opening:
+            connection.sendall(opening)
         while not exchange.is_complete:
             connection.settimeout(max(deadline - monotonic(), 0.001))
             data = connection.recv(READ_BYTES)
             if not data:
-                raise ConnectionError("the host closed the connection")
+                raise ConnectionError(
+                    "the host closed the connection before sending a complete response"
+                )
             if reply := exchange.receive(data):
                 connection.sendall(reply)
     except (OSError, ValueError) as error:
-        if exchange.is_proven:
-            return Answer(-1, reason_of(error))
-        return Answer(FAIL, f"{BAD_PROOF}\n{reason_of(error)}".removesuffix(f"\n{BAD_PROOF}"))
+        if exchange.is_authenticated:
+            return Response(-1, error_message(error))
+        return Response(
+            FAIL, f"{AUTH_FAILED}\n{error_message(error)}".removesuffix(f"\n{AUTH_FAILED}")
+        )
     finally:
         connection.close()
-    return Answer(exchange.result, "", exchange)
+    return Response(exchange.result, "", exchange)
 
 
 def _open(transport: str, options: Options) -> Connection:
-    """Connect to the one host that is meant. OSError."""
+    """Open the serial port or connect to the configured host; raise ConnectionError on failure."""
     if transport == SERIAL:
         from unisono._fencing.agent.serial_port import SerialPort
 
@@ -138,20 +145,20 @@ def _open(transport: str, options: Options) -> Connection:
     try:
         return _connect(host, options.ipport)
     except OSError as error:
-        place = f"{host}:{options.ipport}"
+        endpoint = f"{host}:{options.ipport}"
         raise ConnectionError(
-            f"Unable to connect to fence_virtd host {place} {reason_of(error)}"
+            f"Unable to connect to fence_virtd host {endpoint} {error_message(error)}"
         ) from None
 
 
 def _connect(host: str | int, port: int) -> Connection:
-    """Connect to an address, a name, or the context id of a vsock. OSError."""
+    """Connect to an IP address, a host name or a vsock context ID; raise OSError on failure."""
     from _socket import SOCK_STREAM, getaddrinfo, socket
 
     targets: list[tuple[int, Any]] = [(AF_VSOCK, (host, port))]
-    if isinstance(host, str):  # a name can have several, and the host listen at one of them
+    if isinstance(host, str):  # the daemon may listen on only one of the name's addresses
         targets = [(row[0], row[4]) for row in getaddrinfo(host, port, 0, SOCK_STREAM)]
-    problem = OSError("no address")
+    failure_reason = OSError("the host name resolves to no address")
     for family, target in targets:
         connection = socket(family, SOCK_STREAM)
         try:
@@ -159,7 +166,7 @@ def _connect(host: str | int, port: int) -> Connection:
             connection.connect(target)
         except OSError as error:
             connection.close()
-            problem = error
+            failure_reason = error
         else:
             return connection
-    raise problem
+    raise failure_reason

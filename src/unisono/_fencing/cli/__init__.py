@@ -1,5 +1,5 @@
-"""`unisono fence`: switches virtual machines for people, and finds out why fencing does not work.
+"""The `unisono fence` command, which controls VMs interactively and diagnoses fencing.
 
-Interface:   the same hosts and options as the agent's (`unisono._fencing.agent`).
-Invariants:  an order is followed by a question: what is said of a machine was seen after it.
+It uses the agent's transports and options. After a power operation it queries the VM again and
+reports the state that it observed.
 """

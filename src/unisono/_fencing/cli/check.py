@@ -1,7 +1,6 @@
-"""`unisono fence check`: each leg of the way to the hosts, until one fails.
+"""`unisono fence check`: tests each stage of a request in order and stops at the first failure.
 
-Interface:   `check` yields legs in the order in which a request takes them.
-Invariants:  only questions are sent: no machine is switched.
+Only read-only requests are sent, so no VM is affected.
 """
 
 import hashlib
@@ -9,12 +8,17 @@ from collections.abc import Iterator
 from copy import copy
 from typing import Final, NamedTuple
 
-from unisono._fencing.agent.exchange import BAD_PROOF
+from unisono._fencing.agent.exchange import AUTH_FAILED
 from unisono._fencing.agent.main import read_key
 from unisono._fencing.agent.multicast import GROUPS, family_of
 from unisono._fencing.agent.options import OptionError, Options
-from unisono._fencing.agent.transports import KEYED, MULTICAST, Answer, ask
-from unisono._fencing.cli.machines import QUESTION_SECONDS_MAX, HostError, Hosts
+from unisono._fencing.agent.transports import (
+    AUTHENTICATED_TRANSPORTS,
+    MULTICAST,
+    Response,
+    send_request,
+)
+from unisono._fencing.cli.machines import QUERY_SECONDS_MAX, HostError, Hosts
 from unisono._fencing.wire.protocol import (
     DENIED,
     DEVSTATUS,
@@ -27,12 +31,12 @@ from unisono._fencing.wire.protocol import (
 from unisono._linux.connection_attempts import ConnectionAttempts
 
 FINGERPRINT_DIGITS: Final = 12
-ANOTHER_TRY_SECONDS: Final = 1
-"""With other options: a host that takes them answers at once."""
+PROBE_SECONDS: Final = 1
+"""Timeout for a probe with different options. A host that accepts them responds immediately."""
 
 
-class Leg(NamedTuple):
-    """One part of the way; `remedies` are what to do, the likeliest first."""
+class Stage(NamedTuple):
+    """The result of checking one stage. `remedies` lists possible fixes, most likely first."""
 
     name: str
     is_ok: bool
@@ -41,189 +45,204 @@ class Leg(NamedTuple):
 
 
 class Events:
-    """What the agent notes of a multicast request."""
+    """Collects the agent's debug events for one multicast request."""
 
     def __init__(self) -> None:
         self._events: list[tuple[str, str]] = []
 
-    def note(self, event: str, detail: str) -> None:
-        """One more."""
+    def on_event(self, event: str, detail: str) -> None:
         self._events.append((event, detail))
 
-    def of(self, event: str) -> list[str]:
-        """The details of one kind, each once."""
+    def details(self, event: str) -> list[str]:
+        """Return the distinct details recorded for `event`, in order."""
         return list(dict.fromkeys(detail for kind, detail in self._events if kind == event))
 
 
-def check(options: Options, transport: str) -> Iterator[Leg]:
-    """Go the way with questions; ends with the first leg that fails."""
+def check(options: Options, transport: str) -> Iterator[Stage]:
+    """Check each stage with read-only requests, stopping after the first that fails."""
     options = copy(options)
-    options.timeout = min(options.timeout, QUESTION_SECONDS_MAX)
+    options.timeout = min(options.timeout, QUERY_SECONDS_MAX)
     key = b""
-    if transport in KEYED:
+    if transport in AUTHENTICATED_TRANSPORTS:
         try:
             key = read_key(options)
         except OptionError as error:
-            yield Leg("key", False, str(error), (_COPY_KEY.format(options.key_file),))
+            yield Stage("key", False, str(error), (_COPY_KEY.format(options.key_file),))
             return
-        yield _about_key(options, key)
-    legs = _multicast(options, key) if transport == MULTICAST else _stream(options, transport, key)
-    for leg in legs:
-        yield leg
-        if not leg.is_ok:
+        yield _check_key(options, key)
+    stages = (
+        _check_multicast(options, key)
+        if transport == MULTICAST
+        else _check_stream(options, transport, key)
+    )
+    for stage in stages:
+        yield stage
+        if not stage.is_ok:
             return
-    yield from _machines(options, transport, key)
+    yield from _check_vms(options, transport, key)
 
 
-_COPY_KEY: Final = "Copy the key of a host: `scp HOST:/etc/cluster/fence_xvm.key {0}`"
+_COPY_KEY: Final = "Copy the key from a host: `scp HOST:/etc/cluster/fence_xvm.key {0}`"
 
 
-def _about_key(options: Options, key: bytes) -> Leg:
+def _check_key(options: Options, key: bytes) -> Stage:
     fingerprint = hashlib.sha256(key).hexdigest()[:FINGERPRINT_DIGITS]
     text = f"{options.key_file}: {len(key)} bytes, sha256sum {fingerprint}..."
     if len(key) < KEY_BYTES_MAX:
-        text += f"; a key that nobody guesses has {KEY_BYTES_MAX} random ones"
+        text += f"; a strong key has {KEY_BYTES_MAX} random bytes"
     if not options.hash or not options.auth:
-        text += "; hash or auth is none: anybody can ask, or answer"
-    return Leg("key", True, text)
+        text += "; hash or auth is none, so requests or responses can be forged"
+    return Stage("key", True, text)
 
 
-# -- multicast -------------------------------------------------------------------------------------
+# -- Multicast -------------------------------------------------------------------------------------
 
 
-def _multicast(options: Options, key: bytes) -> Iterator[Leg]:
-    events, answer, attempts = _call(options, key)
+def _check_multicast(options: Options, key: bytes) -> Iterator[Stage]:
+    events, response, attempts = _probe(options, key)
     group = options.multicast_address or GROUPS[family_of(options)]
-    sent = events.of("sent")
+    sent = events.details("sent")
     if not sent:
-        reasons = "; ".join([*events.of("not sent"), answer.problem])
-        yield Leg("request", False, f"cannot be sent: {reasons}", (
-            "Name the interface that leads to the hosts: `ip -brief address`, --interface",
+        reasons = "; ".join([*events.details("not sent"), response.failure_reason])
+        yield Stage("request", False, f"cannot be sent: {reasons}", (
+            "Select the hosts' network with --interface (see `ip -brief address`)",
         ))  # fmt: skip
         return
-    yield Leg("request", True, f"sent to {group} port {options.ipport} from {', '.join(sent)}")
-    if callers := events.of("called"):
-        yield Leg("call-back", True, f"from {', '.join(callers)}")
-        yield _about_proof(options, key, answer)
+    yield Stage("request", True, f"sent to {group} port {options.ipport} from {', '.join(sent)}")
+    if callbacks := events.details("called"):
+        yield Stage("call-back", True, f"from {', '.join(callbacks)}")
+        yield _check_authentication(options, key, response)
     else:
-        yield _about_silence(options, key, events.of("refused"), attempts)
+        yield _diagnose_no_callback(options, key, events.details("refused"), attempts)
 
 
-def _call(options: Options, key: bytes) -> tuple[Events, Answer, list[str] | None]:
-    """Ask who is there; also who has tried to connect, None where that cannot be seen."""
+def _probe(options: Options, key: bytes) -> tuple[Events, Response, list[str] | None]:
+    """Send a monitor request and return its events, the response and the connection attempts.
+
+    The attempts are the addresses that tried to call back, or None if they cannot be observed.
+    """
     options = copy(options)
     options.action = DEVSTATUS
     events = Events()
     try:
         watch = ConnectionAttempts(family_of(options), *options.callback_port)
     except OSError:
-        return events, ask(options, MULTICAST, key, events.note), None
+        return events, send_request(options, MULTICAST, key, events.on_event), None
     with watch:
-        answer = ask(options, MULTICAST, key, events.note)
-        own = events.of("listening")
-        return events, answer, [host for host, port in watch.collect() if str(port) in own]
+        response = send_request(options, MULTICAST, key, events.on_event)
+        own = events.details("listening")
+        return events, response, [host for host, port in watch.collect() if str(port) in own]
 
 
-def _about_silence(
+def _diagnose_no_callback(
     options: Options, key: bytes, refused: list[str], attempts: list[str] | None
-) -> Leg:
-    """Nobody has connected: whose fault is it?"""
+) -> Stage:
+    """Determine why no host's callback was accepted."""
     low, high = options.callback_port
     ports = str(low) if low == high else f"{low}-{high}"
     if refused:
         hosts = ", ".join(refused)
-        return Leg("call-back", False, f"{hosts}: not among --hosts", (f"Add {hosts} there",))
+        return Stage(
+            "call-back",
+            False,
+            f"rejected {hosts}: not listed in --hosts",
+            (f"Add {hosts} to --hosts",),
+        )
     if attempts:
-        return Leg(
-            "firewall", False, f"{', '.join(attempts)} has called back, but was not let in", (
+        return Stage(
+            "firewall", False, f"the callback from {', '.join(attempts)} was blocked", (
                 f"Open TCP ports {ports} on this machine: `firewall-cmd --add-port={ports}/tcp`",
-                "Or name a port that is open: --callback-port, callback_port for the cluster",
+                "Or choose an open port with --callback-port (callback_port for the cluster)",
             ),
         )  # fmt: skip
     strongest = copy(options)
     strongest.hash = len(HASH_NAMES) - 1
-    strongest.timeout = ANOTHER_TRY_SECONDS
-    if options.hash < strongest.hash and _call(strongest, key)[0].of("called"):
-        return Leg("signature", False, f"hosts want more than {HASH_NAMES[options.hash]}", (
-            "Set the same hash here as in the hosts' fence_virt.conf: --hash, hash",
+    strongest.timeout = PROBE_SECONDS
+    if options.hash < strongest.hash and _probe(strongest, key)[0].details("called"):
+        text = f"the hosts require a stronger hash than {HASH_NAMES[options.hash]}"
+        return Stage("signature", False, text, (
+            "Set --hash (hash for the cluster) to the value in the hosts' fence_virt.conf",
         ))  # fmt: skip
     port = options.ipport
     remedies = [
-        f"See on a host whether the request arrives: `tcpdump -ni any udp port {port}`",
-        "If it does: compare `sha256sum` of the key files, and read the log of the host's daemon",
-        f"If not: start the daemon, open UDP port {port}, end multicast snooping of the bridge",
-        "Where multicast does not pass, use TCP: --ipaddr HOST",
+        f"Check on a host whether the request arrives: `tcpdump -ni any udp port {port}`",
+        "If it does, compare `sha256sum` of the key files and check the host daemon's log",
+        f"If not, start the daemon, open UDP port {port} and disable the bridge's IGMP snooping",
+        "If the network blocks multicast, use TCP: --ipaddr HOST",
     ]
     if attempts is None:
-        remedies.insert(0, "Run this as root, to see whether this machine's firewall is the reason")
-    return Leg("call-back", False, "no host has called back", tuple(remedies))
+        remedies.insert(
+            0, "Run this command as root to detect whether the local firewall blocks the callback"
+        )
+    return Stage("call-back", False, "no host has called back", tuple(remedies))
 
 
-def _about_proof(options: Options, key: bytes, answer: Answer) -> Leg:
-    """Hosts that call have verified the signature, so it is not the key."""
-    if not answer.problem.startswith(BAD_PROOF):
-        return Leg("proof", True, "the host has the same key")
+def _check_authentication(options: Options, key: bytes, response: Response) -> Stage:
+    """Check the handshake. A host that calls back has already verified the request's signature."""
+    if not response.failure_reason.startswith(AUTH_FAILED):
+        return Stage("proof", True, "the host has the same key")
     for number, name in enumerate(HASH_NAMES):
         other = copy(options)
         other.auth = number
-        other.timeout = ANOTHER_TRY_SECONDS
-        if number and number != options.auth and _call(other, key)[1].result == SUCCESS:
-            return Leg("proof", False, f"the host proves its key with {name}", (
-                f"Set --auth {name}, auth={name} for the cluster",
+        other.timeout = PROBE_SECONDS
+        if number and number != options.auth and _probe(other, key)[1].result == SUCCESS:
+            return Stage("proof", False, f"the host authenticates with {name}", (
+                f"Set --auth {name} (auth={name} in the cluster configuration)",
             ))  # fmt: skip
-    return Leg("proof", False, "who has called back does not have the key", (
-        "Compare `sha256sum` of the key files", "Name the hosts that may answer: --hosts",
+    return Stage("proof", False, "the host that called back failed to authenticate", (
+        "Compare `sha256sum` of the key files", "Restrict which hosts may respond with --hosts",
     ))  # fmt: skip
 
 
-# -- one host --------------------------------------------------------------------------------------
+# -- Point-to-point transports ---------------------------------------------------------------------
 
 
-def _stream(options: Options, transport: str, key: bytes) -> Iterator[Leg]:
+def _check_stream(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
     options = copy(options)
     options.action = DEVSTATUS
-    answer = ask(options, transport, key, Events().note)
-    if answer.result == SUCCESS:
-        yield Leg("host", True, f"answers over {transport}")
-    elif answer.problem.startswith(BAD_PROOF):
-        yield Leg("proof", False, answer.problem.replace("\n", ": "), (
+    response = send_request(options, transport, key, Events().on_event)
+    if response.result == SUCCESS:
+        yield Stage("host", True, f"responds over {transport}")
+    elif response.failure_reason.startswith(AUTH_FAILED):
+        yield Stage("proof", False, response.failure_reason.replace("\n", ": "), (
             "Compare `sha256sum` of the key files",
-            "Compare hash and auth with the listener's in the host's fence_virt.conf",
+            "Compare hash and auth with the listener's settings in the host's fence_virt.conf",
         ))  # fmt: skip
     else:
-        yield Leg("host", False, answer.problem or "cannot switch machines", (
-            f"On the host, see whether the daemon listens: `ss -ln sport = :{options.ipport}`",
-            "Read the log of its daemon",
+        text = response.failure_reason or "the host reports that it cannot control its VMs"
+        yield Stage("host", False, text, (
+            f"Check on the host that the daemon is listening: `ss -ln sport = :{options.ipport}`",
+            "Check the host daemon's log",
         ))  # fmt: skip
 
 
-# -- rights and machines ---------------------------------------------------------------------------
+# -- Permissions and VMs ---------------------------------------------------------------------------
 
 
-def _machines(options: Options, transport: str, key: bytes) -> Iterator[Leg]:
+def _check_vms(options: Options, transport: str, key: bytes) -> Iterator[Stage]:
     hosts = Hosts(options, transport, key)
     try:
         machines = hosts.machines()
     except HostError as error:
-        yield Leg("machines", False, str(error), ("Read the log of the host's daemon",))
+        yield Stage("machines", False, str(error), ("Check the host daemon's log",))
         return
-    names = ", ".join(each.name for each in machines) or "none"
-    wanted = options.plug
-    if not wanted:
-        yield Leg("machines", bool(machines), f"that may be switched from here: {names}", (
-            () if machines else ("See backends and groups in the hosts' fence_virt.conf",)
+    names = ", ".join(vm.name for vm in machines) or "none"
+    target = options.plug
+    if not target:
+        yield Stage("machines", bool(machines), f"can be fenced from here: {names}", (
+            () if machines else ("Check backends and groups in the hosts' fence_virt.conf",)
         ))  # fmt: skip
         return
-    known = next((each for each in machines if each.is_meant(wanted)), None)
-    answer = hosts.order(STATUS, wanted, known.host if known else "")
-    if answer.result == DENIED:
-        yield Leg("rights", False, f"this machine may not switch {wanted}", (
-            "Allow it in groups of the host's fence_virt.conf: ip of this machine, uuid of that",
+    known = next((vm for vm in machines if vm.matches(target)), None)
+    response = hosts.send(STATUS, target, known.host if known else "")
+    if response.result == DENIED:
+        yield Stage("rights", False, f"this node is not permitted to fence {target}", (
+            "Add a group to the host's fence_virt.conf with this node's ip and the VM's uuid",
         ))  # fmt: skip
-    elif known is None or answer.result not in (SUCCESS, STATUS_OFF):
-        yield Leg("machine", False, f"no host lists {wanted}; they have: {names}", (
-            "Use one of these names; a cluster translates its own with pcmk_host_map",
+    elif known is None or response.result not in (SUCCESS, STATUS_OFF):
+        yield Stage("machine", False, f"no host lists {target}; known VMs: {names}", (
+            "Use one of these names, and map cluster node names to them with pcmk_host_map",
         ))  # fmt: skip
     else:
-        state = "on" if answer.result == SUCCESS else "off"
-        yield Leg("machine", True, f"{wanted} may be switched, and is {state}")
+        state = "on" if response.result == SUCCESS else "off"
+        yield Stage("machine", True, f"{target} can be fenced and is {state}")

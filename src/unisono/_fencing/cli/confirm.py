@@ -1,7 +1,7 @@
-"""`unisono fence confirm`: an administrator has seen that a lost host is off.
+"""`unisono fence confirm`: lets an administrator confirm that a lost host is powered off.
 
-Interface:   `confirm`; the hosts' daemon on this machine is asked over its Unix socket.
-Invariants:  what a confirmation means is said before it is made.
+The command talks to the local unisono-fenced over its Unix socket. Unless `--yes` is given, it
+explains the consequences and prompts first.
 """
 
 import json
@@ -19,25 +19,37 @@ _ANSWER_BYTES_MAX: Final = 1 << 20
 
 
 class ConfirmationError(UnisonoError):
-    """It was not made; the text says why."""
+    """The confirmation was rejected, declined or could not be delivered."""
 
 
 def confirm(host: str, directory: Path | None, *, is_sure: bool) -> str:
-    """Ask what it would mean, let the administrator decide, and confirm. ConfirmationError."""
+    """Confirm that `host` is off, prompting unless `is_sure`, and return the daemon's message.
+
+    Raises:
+        ConfirmationError: If the user declines, or the daemon is unreachable or refuses.
+    """
     path = confirmation_endpoint(directory).path
     assert path is not None
-    meaning = _ask(path, {"host": host})
+    explanation = _send_request(path, {"host": host})
     if not is_sure:
-        print(printable(meaning), file=sys.stderr)
+        print(printable(explanation), file=sys.stderr)
         if not sys.stdin.isatty():
-            raise ConfirmationError("nothing was confirmed: add --yes when you are sure")
-        print(f"Is {host} certainly off? Type yes: ", end="", file=sys.stderr, flush=True)
+            raise ConfirmationError(
+                "not confirmed: standard input is not a terminal; use --yes to confirm "
+                "without a prompt"
+            )
+        print(
+            f"Have you verified that {host} is powered off? Type yes to confirm: ",
+            end="",
+            file=sys.stderr,
+            flush=True,
+        )
         if sys.stdin.readline().strip() != "yes":
-            raise ConfirmationError("nothing was confirmed")
-    return _ask(path, {"host": host, "is_sure": True})
+            raise ConfirmationError('not confirmed: the answer was not "yes"')
+    return _send_request(path, {"host": host, "is_sure": True})
 
 
-def _ask(path: Path, request: dict[str, object]) -> str:
+def _send_request(path: Path, request: dict[str, object]) -> str:
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as stream:
             stream.settimeout(FENCING_CONFIRMATION_SECONDS_MAX + 1)
@@ -46,13 +58,15 @@ def _ask(path: Path, request: dict[str, object]) -> str:
             data = b""
             while (part := stream.recv(_ANSWER_BYTES_MAX)) and len(data) < _ANSWER_BYTES_MAX:
                 data += part
-        answer = json.loads(data)
+        response = json.loads(data)
     except PermissionError as reason:
-        raise ConfirmationError(f"permission denied for {path}: do it as root") from reason
+        raise ConfirmationError(
+            f"permission denied for {path}: run this command as root"
+        ) from reason
     except (OSError, ValueError) as reason:
         raise ConfirmationError(
-            f"no unisono-fenced in cluster mode answers at {path}: confirm on a host that runs it"
+            f"cannot reach unisono-fenced at {path}: run this command on a host in cluster mode"
         ) from reason
-    if "error" in answer:
-        raise ConfirmationError(str(answer["error"]))
-    return str(answer.get("text", ""))
+    if "error" in response:
+        raise ConfirmationError(str(response["error"]))
+    return str(response.get("text", ""))

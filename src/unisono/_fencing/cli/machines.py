@@ -1,9 +1,8 @@
-"""Machines as people know them: on which host they are, and what an order has done to them.
+"""Client that locates VMs on their hosts and verifies power operations.
 
-Interface:   `Hosts` asks; `Report` is what came of an order.
-Invariants:  an order is for one machine, named as the user did. If several hosts answer, it goes
-             only to the one that has the machine: others would answer that it has failed. Where
-             one answers for all, that can be another one each time.
+If several hosts respond independently, a command is accepted only from the host that has the VM,
+because the others would report failure. In cluster mode one host responds for all, and it may be a
+different one each time.
 """
 
 from copy import copy
@@ -11,7 +10,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import UnisonoError
 from unisono._fencing.agent.options import Options, pack_address
-from unisono._fencing.agent.transports import MULTICAST, Answer, ask, ask_every
+from unisono._fencing.agent.transports import MULTICAST, Response, send_request, send_request_to_all
 from unisono._fencing.wire.protocol import (
     DENIED,
     HOST_LIST,
@@ -24,31 +23,31 @@ from unisono._fencing.wire.protocol import (
     SUCCESS,
 )
 
-QUESTION_SECONDS_MAX: Final = 5
-"""Hosts say at once what machines they have, or never."""
-DONE: Final = {ON: "on", OFF: "off", REBOOT: "on"}
-"""What a machine should be after each order."""
+QUERY_SECONDS_MAX: Final = 5
+"""Timeout for list requests and diagnostics, which hosts answer promptly or not at all."""
+EXPECTED_STATES: Final = {ON: "on", OFF: "off", REBOOT: "on"}
+"""The expected power state after each action."""
 
 
 class HostError(UnisonoError):
-    """Hosts do not answer, or not as wanted; the text says what to do."""
+    """No host responded, or the request failed. The message suggests a remedy."""
 
 
 class Machine(NamedTuple):
-    """One of a host's list; `host` is empty where nobody says who answers."""
+    """An entry of a host's VM list. `host` is empty unless the transport is multicast."""
 
     name: str
     uuid: str
     is_on: bool
     host: str
 
-    def is_meant(self, wanted: str) -> bool:
-        """Whether this is its name or UUID."""
-        return wanted == self.name or wanted.lower() == self.uuid != ""
+    def matches(self, target: str) -> bool:
+        """Return True if the argument is this VM's name or UUID."""
+        return target == self.name or target.lower() == self.uuid != ""
 
 
 class Report(NamedTuple):
-    """What an order has come to; states are `on`, `off` or `unknown`."""
+    """The result of a power operation. The states are `on`, `off` or `unknown`."""
 
     machine: str
     host: str
@@ -59,87 +58,94 @@ class Report(NamedTuple):
 
 
 class Hosts:
-    """Everybody who can be asked, by one transport."""
+    """Sends requests to the hosts that are reachable over one transport."""
 
     def __init__(self, options: Options, transport: str, key: bytes) -> None:
         self._options = options
         self._transport = transport
         self._key = key
-        self._are_several = False
-        """Whether each host answers for itself."""
+        self._has_multiple_responders = False
+        """True if more than one host responded to the last list request."""
 
     def machines(self) -> list[Machine]:
-        """All that hosts list. HostError when none answers."""
+        """Return the VMs of all responding hosts; raise HostError if no host sends a list."""
         options = self.options_for(HOSTLIST)
-        answers = ask_every(options, self._transport, self._key, _ignore)
-        if not any(answer.result == HOST_LIST for answer in answers):
-            raise failure(answers[-1])
-        self._are_several = len({answer.host for answer in answers if answer.host}) > 1
+        responses = send_request_to_all(options, self._transport, self._key, _ignore)
+        if not any(response.result == HOST_LIST for response in responses):
+            raise failure(responses[-1])
+        self._has_multiple_responders = (
+            len({response.host for response in responses if response.host}) > 1
+        )
         return [
-            Machine(*row, answer.host)
-            for answer in answers
-            for row in answer.machines
-            if answer.result == HOST_LIST
+            Machine(*row, response.host)
+            for response in responses
+            for row in response.machines
+            if response.result == HOST_LIST
         ]
 
-    def find(self, wanted: str) -> Machine | None:
-        """The machine of this name or UUID, if a host lists it; of several hosts, where it runs.
+    def find(self, target: str) -> Machine | None:
+        """Return the VM with this name or UUID, preferring the host that runs it, or None.
 
-        HostError when several machines have the name.
+        Raises:
+            HostError: If no host responds or the name is ambiguous.
         """
-        found = [each for each in self.machines() if each.is_meant(wanted)]
-        if len({(each.name, each.uuid) for each in found}) > 1:
-            several = ", ".join(f"{each.name} ({each.uuid}, host {each.host})" for each in found)
-            raise HostError(f"{wanted!r} means several machines: {several}; name one by its UUID")
-        return max(found, key=lambda each: each.is_on, default=None)
+        found = [vm for vm in self.machines() if vm.matches(target)]
+        if len({(vm.name, vm.uuid) for vm in found}) > 1:
+            candidates = ", ".join(f"{vm.name} ({vm.uuid}, host {vm.host})" for vm in found)
+            raise HostError(
+                f"{target!r} matches several VMs: {candidates}; specify one by its UUID"
+            )
+        return max(found, key=lambda vm: vm.is_on, default=None)
 
     def state(self, machine: str, host: str = "") -> str:
-        """`on` or `off`; HostError when nobody says."""
-        answer = self.order(STATUS, machine, host)
-        if answer.result not in (SUCCESS, STATUS_OFF):
-            raise failure(answer)
-        return "on" if answer.result == SUCCESS else "off"
+        """Return "on" or "off"; raise HostError if the status request fails."""
+        response = self.send(STATUS, machine, host)
+        if response.result not in (SUCCESS, STATUS_OFF):
+            raise failure(response)
+        return "on" if response.result == SUCCESS else "off"
 
-    def order(self, action: int, machine: str, host: str = "") -> Answer:
-        """One request to one host, or to all."""
-        return ask(self.options_for(action, machine, host), self._transport, self._key, _ignore)
+    def send(self, action: int, machine: str, host: str = "") -> Response:
+        """Send one request, accepting only the response of `host` if several hosts respond."""
+        return send_request(
+            self.options_for(action, machine, host), self._transport, self._key, _ignore
+        )
 
     def options_for(self, action: int, machine: str = "", host: str = "") -> Options:
-        """The options of one request."""
+        """Return a copy of the options, adjusted for one request."""
         options = copy(self._options)
         options.action = action
         options.plug = machine
-        if host and self._are_several and self._transport == MULTICAST:
+        if host and self._has_multiple_responders and self._transport == MULTICAST:
             options.hosts = (pack_address(host.partition("%")[0]),)
         if action == HOSTLIST:
-            options.timeout = min(options.timeout, QUESTION_SECONDS_MAX)
+            options.timeout = min(options.timeout, QUERY_SECONDS_MAX)
         return options
 
-    def switch(self, action: int, wanted: str) -> Report:
-        """Give an order, then look. HostError when nobody answers."""
-        known = self.find(wanted)
-        name, host = (known.name or known.uuid, known.host) if known else (wanted, "")
-        before = self.state(wanted, host) if known else "unknown"
-        answer = self.order(action, wanted, host)
-        if answer.result != SUCCESS:
-            reason = str(failure(answer))
-            if not known and not answer.problem:
-                reason = f"no host lists {wanted!r}: `unisono fence check` says why"
-            return Report(name, answer.host, before, before, False, reason)
-        state = self.state(wanted, host) if known else DONE[action]
-        is_done = state == DONE[action] or (action == REBOOT and before == "off")
-        reason = "" if is_done else f"the host says that it is done, but {name} is {state}"
-        return Report(name, answer.host, before, state, is_done, reason)
+    def switch(self, action: int, target: str) -> Report:
+        """Perform a power operation and verify the result; raise HostError if no host responds."""
+        known = self.find(target)
+        name, host = (known.name or known.uuid, known.host) if known else (target, "")
+        before = self.state(target, host) if known else "unknown"
+        response = self.send(action, target, host)
+        if response.result != SUCCESS:
+            reason = str(failure(response))
+            if not known and not response.failure_reason:
+                reason = f"no host lists {target!r}: run `unisono fence check` to diagnose"
+            return Report(name, response.host, before, before, False, reason)
+        state = self.state(target, host) if known else EXPECTED_STATES[action]
+        is_done = state == EXPECTED_STATES[action] or (action == REBOOT and before == "off")
+        reason = "" if is_done else f"the host reported success, but {name} is {state}"
+        return Report(name, response.host, before, state, is_done, reason)
 
 
-def failure(answer: Answer) -> HostError:
-    """Why an answer is none that helps, and what to do."""
-    if answer.result == DENIED:
-        return HostError("the host does not allow it: see `groups` in its fence_virt.conf")
-    if answer.problem:
-        return HostError(f"{answer.problem}: `unisono fence check` finds out why")
-    return HostError("the host could not do it: its log says why")
+def failure(response: Response) -> HostError:
+    """Convert an unsuccessful response to an error that suggests a remedy."""
+    if response.result == DENIED:
+        return HostError("permission denied by the host: check `groups` in its fence_virt.conf")
+    if response.failure_reason:
+        return HostError(f"{response.failure_reason}: run `unisono fence check` to diagnose")
+    return HostError("the operation failed on the host: check the host daemon's log")
 
 
 def _ignore(event: str, detail: str) -> None:
-    """Only the agent's debugging shows single steps."""
+    """Discard a debug event."""

@@ -1,9 +1,9 @@
-"""Fencing: who may have which machine switched off, and what is certain about one that is.
+"""Sans-I/O logic of the fencing daemon: configuration, admission and cluster decisions.
 
-Interface:   `backend`: what switches machines; `configuration`: fence_virt.conf to settings;
-             `access`, `replays`, `rates`: what a request has to pass.
-Invariants:  no answer says "off" of a machine of which that is not certain; a request is served
-             once.
-Corosync:    fence_virtd(8) and fence_virt.conf(5) of the fence-agents.
-Must not:    open a socket or a file: `unisono._fencing.daemon` does.
+`configuration` parses fence_virt.conf(5). `admission`, `access`, `replays` and `rates` filter
+requests, and `backend` defines the interface that executes them. Two guarantees hold throughout: a
+VM is reported as off only if it is known to be off, and a signed request is executed at most once.
+
+Sockets and files belong to `unisono._fencing.daemon`. The reference implementation is
+fence_virtd(8).
 """

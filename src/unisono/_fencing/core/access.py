@@ -1,8 +1,7 @@
-"""Access: which machines somebody may switch, by the groups of fence_virt.conf.
+"""Access control based on the `groups` section of fence_virt.conf.
 
-Corosync:    fence-agents agents/virt/server/static_map.c.
-Invariants:  a machine counts by its name and by its UUID alike; what a machine's own key has signed
-             is that machine's request, whatever address it comes from.
+A group may list a VM by name or by UUID. A request signed with a per-VM key is attributed to that
+key, whatever its source address. Corresponds to agents/virt/server/static_map.c in fence-agents.
 """
 
 import ipaddress
@@ -10,42 +9,45 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from unisono._fencing.core.backend import Machine
-from unisono._fencing.core.configuration import machine_id
+from unisono._fencing.core.configuration import normalize_vm_id
 from unisono._fencing.core.settings import GroupSettings
 
 
 class Source(NamedTuple):
-    """Who asks."""
+    """The identity of a requester."""
 
     address: str = ""
-    """IP address, or context id of a machine for vsock; empty over a serial port."""
+    """IP address or vsock context ID; empty for a serial port."""
     key: str = ""
-    """Label of the machine's own key that has signed; empty for the key of all."""
+    """Label of the per-VM key that signed the request; empty for the shared key."""
     machine: str = ""
-    """UUID of the machine whose serial port it is."""
+    """UUID of the VM that owns the serial port on which the request arrived."""
     machine_name: str = ""
 
     def __str__(self) -> str:
         if self.machine:
             return f"machine {self.machine_name or self.machine}"
-        return f"{self.address} with the key {self.key}" if self.key else self.address
+        return f"{self.address} (key {self.key})" if self.key else self.address
 
 
 class Access:
-    """The groups of one configuration."""
+    """Decides which requesters may fence which VMs."""
 
     def __init__(self, groups: Sequence[GroupSettings] | None) -> None:
-        """Without groups everybody may switch everything."""
+        """Use the given groups, or allow every request if `groups` is None."""
         self._groups = groups
 
     @property
-    def is_open(self) -> bool:
-        """Whether nobody is ever refused, so that nobody needs to look for the machine first."""
+    def allows_all(self) -> bool:
+        """Whether every request is allowed, in which case the VM need not be looked up."""
         return self._groups is None
 
-    def may_switch(self, source: Source, target: str, machine: Machine | None) -> bool:
-        """Whether one group has both; `machine` is what `target` means, if that is known."""
-        names = {machine_id(target)}
+    def may_fence(self, source: Source, target: str, machine: Machine | None) -> bool:
+        """Return True if a group contains both the requester and the target.
+
+        `machine` is the VM that `target` resolves to, or None if it could not be resolved.
+        """
+        names = {normalize_vm_id(target)}
         if machine is not None:
             names |= {machine.name, machine.uuid}
         return self._groups is None or any(
@@ -53,8 +55,8 @@ class Access:
         )
 
     def visible(self, source: Source, machines: Iterable[Machine]) -> list[Machine]:
-        """Those that it may switch."""
-        return [each for each in machines if self.may_switch(source, each.name, each)]
+        """Return the VMs that `source` may fence."""
+        return [vm for vm in machines if self.may_fence(source, vm.name, vm)]
 
     def _groups_of(self, source: Source) -> list[GroupSettings]:
         return [group for group in self._groups or () if _is_member(group, source)]

@@ -1,9 +1,7 @@
-"""Admission: what a request has to pass before anybody does anything for it.
+"""Admission control: rate limits, validation, signature check and replay detection.
 
-Interface:   `Admission.admit`; `callback_fault` and `stream_fault` say what is wrong with the
-             address in a request that came by multicast, or over a connection.
-Invariants:  the cheapest check is first, and a request that is refused costs no connection; what is
-             refused has a reason that an administrator can act on.
+Cheap checks run first, and a rejected multicast request never causes a callback connection. Each
+rejection carries a reason that an administrator can act on.
 """
 
 import ipaddress
@@ -12,11 +10,11 @@ from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._fencing.core.access import Source
-from unisono._fencing.core.proof import Key, KeyRing
-from unisono._fencing.core.rates import SourceRates
-from unisono._fencing.core.replays import CurrentRequests, Repeated, ServedRequests
+from unisono._fencing.core.auth import Key, KeyRing
+from unisono._fencing.core.rates import RateLimiter
+from unisono._fencing.core.replays import ActiveRequests, ReplayCache, RequestKey
 from unisono._fencing.core.settings import Network
-from unisono._fencing.limits import FENCING_SPARE_HASHES
+from unisono._fencing.limits import FENCING_RESERVE_HASH_RATE
 from unisono._fencing.wire.protocol import (
     FAMILY_IPV4,
     FAMILY_IPV6,
@@ -25,15 +23,15 @@ from unisono._fencing.wire.protocol import (
     decode_request,
 )
 
-Fault: TypeAlias = Callable[[Request, str], str]
-"""What is wrong with the address in a request from this source; empty: nothing."""
+AddressValidator: TypeAlias = Callable[[Request, str], str]
+"""Validates a request's callback address against its source; returns an error message or ""."""
 _SIGNED: Final = "signed "
-"""What an agent has certainly sent itself is counted apart from what only has its address."""
+"""Prefix of the rate limit buckets for authenticated requests, which spoofing cannot drain."""
 _FAMILIES: Final = {4: FAMILY_IPV4, 16: FAMILY_IPV6}
 
 
-class Why(Enum):
-    """Why a request was dropped."""
+class DropReason(Enum):
+    """The reason for dropping a request, as used in metrics."""
 
     RATE = "rate"
     MALFORMED = "malformed"
@@ -41,123 +39,127 @@ class Why(Enum):
     SIGNATURE = "signature"
     REPLAYED = "replayed"
     REPEATED = "repeated"
-    """An agent's usual repetition: nothing to log."""
+    """A normal retransmission by the agent. It is counted but not logged."""
     BUSY = "busy"
     PROOF = "proof"
     CALLBACK = "callback"
 
 
 class Admitted(NamedTuple):
-    """A request that may be served."""
+    """A request that has passed admission control."""
 
     request: Request
     key: Key
     source: Source
     time: int
-    """When it came."""
+    """Arrival time on the monotonic clock, in nanoseconds."""
 
     @property
-    def repeated(self) -> Repeated:
-        """What an agent keeps when it sends the request again."""
+    def dedup_key(self) -> RequestKey:
+        """The fields that stay the same when the agent retransmits the request."""
         return self.request.action, self.request.seqno, self.request.domain.lower()
 
 
 class Refused(NamedTuple):
-    """Why, and in words."""
+    """A rejected request's drop reason and log message."""
 
-    why: Why
+    reason: DropReason
     text: str
-    repeated: Admitted | None = None
-    """The request, if it is refused only because it is being served."""
+    duplicate: Admitted | None = None
+    """The request itself, if it was rejected only as a duplicate."""
 
 
 class Rules(NamedTuple):
-    """What one listener wants."""
+    """The admission rules of one listener."""
 
     keys: KeyRing
     hash_type_min: int
-    fault: Fault
+    validate: AddressValidator
     transport: str = ""
-    """Each has its own rates: the source of a datagram can be forged, that of a connection not."""
+    """Prefix that separates the rate limits of transports, because UDP sources can be spoofed."""
 
 
 class Admission:
-    """One for all listeners: a request that one of them has served is not new to another."""
+    """Admission state shared by all listeners, so that a replay on another listener is detected."""
 
-    __slots__ = ("current", "rates", "served", "spare")
+    __slots__ = ("active", "rates", "served", "reserve")
 
-    def __init__(self, rates: SourceRates, served: ServedRequests) -> None:
+    def __init__(self, rates: RateLimiter, served: ReplayCache) -> None:
         self.rates = rates
-        self.spare = SourceRates(FENCING_SPARE_HASHES)
-        """For all who have used up their share, or in whose name somebody else has."""
+        self.reserve = RateLimiter(FENCING_RESERVE_HASH_RATE)
+        """Shared reserve for sources whose own limit is exhausted, possibly by a spoofer."""
         self.served = served
-        self.current = CurrentRequests()
+        self.active = ActiveRequests()
 
     def admit(self, data: bytes, source: str, rules: Rules, now: int) -> Admitted | Refused:
-        """Judge a request; one that is admitted counts as current until `current.end`."""
-        pace = rules.transport + source
-        if not (self.rates.admit(pace, now) or self.spare.admit("", now, len(rules.keys))):
-            return Refused(Why.RATE, "it sends too many requests (source_rate)")
+        """Admit or reject a request. The caller must end an admitted one with `active.end`."""
+        bucket = rules.transport + source
+        if not (self.rates.admit(bucket, now) or self.reserve.admit("", now, len(rules.keys))):
+            return Refused(DropReason.RATE, "rate limit exceeded (see source_rate)")
         try:
             request = decode_request(data)
         except ValueError as error:
-            return Refused(Why.MALFORMED, str(error))
-        if request.unused:
-            return Refused(Why.MALFORMED, "bytes that have to be zero are not")
-        if fault := rules.fault(request, source):
-            return Refused(Why.ADDRESS, fault)
+            return Refused(DropReason.MALFORMED, str(error))
+        if request.has_dirty_padding:
+            return Refused(DropReason.MALFORMED, "reserved bytes in the request are not zero")
+        if validate := rules.validate(request, source):
+            return Refused(DropReason.ADDRESS, validate)
         key = rules.keys.signer(data, rules.hash_type_min)
         if key is None:
-            return Refused(Why.SIGNATURE, _signature_hint(request, rules))
+            return Refused(DropReason.SIGNATURE, _signature_hint(request, rules))
         admitted = Admitted(request, key, Source(source, key.name), now)
         if request.hash_type and not self.served.add(request.action, request.digest):
-            return Refused(Why.REPLAYED, "the same request was served before")
-        if not self.rates.admit(_SIGNED + pace, now):
-            return Refused(Why.RATE, "it sends too many requests (source_rate)")
-        if not self.current.begin(admitted.repeated, source, now):
-            return Refused(Why.REPEATED, "it is being served", admitted)
+            return Refused(DropReason.REPLAYED, "replay of a request that was already accepted")
+        if not self.rates.admit(_SIGNED + bucket, now):
+            return Refused(DropReason.RATE, "rate limit exceeded (see source_rate)")
+        if not self.active.begin(admitted.dedup_key, source, now):
+            return Refused(DropReason.REPEATED, "duplicate of a request in progress", admitted)
         return admitted
 
-    def punish(self, source: str, rules: Rules, now: int) -> None:
-        """An agent has signed a request, and then failed to prove its key."""
-        self.rates.punish(_SIGNED + rules.transport + source, now)
+    def penalize(self, source: str, rules: Rules, now: int) -> None:
+        """Penalise a source that sent a signed request but failed the handshake."""
+        self.rates.penalize(_SIGNED + rules.transport + source, now)
 
 
 def _signature_hint(request: Request, rules: Rules) -> str:
     if request.hash_type < rules.hash_type_min:
         names = HASH_NAMES[request.hash_type], HASH_NAMES[rules.hash_type_min]
-        return "it is signed with {}; wanted: {} or better (hash)".format(*names)
-    return "it is signed with another key: compare the key files"
+        return "request is signed with {}, but {} or stronger is required (see hash)".format(*names)
+    return "signature does not match any key: compare the key files"
 
 
-def stream_fault(request: Request, _source: str) -> str:
-    """Over a connection nobody is called back."""
+def validate_stream_request(request: Request, _source: str) -> str:
+    """Return an error message if a request on a stream transport has a callback address."""
     is_empty = not (request.address or request.port or request.family)
-    return "" if is_empty else "it names an address, as only multicast requests do"
+    return "" if is_empty else "unexpected callback address: only multicast requests may have one"
 
 
-def callback_fault(networks: Callable[[], Sequence[Network]], ports: Sequence[range]) -> Fault:
-    """The check for multicast requests: an agent is called back in these networks, at these ports.
+def callback_validator(
+    networks: Callable[[], Sequence[Network]], ports: Sequence[range]
+) -> AddressValidator:
+    """Return a validator that restricts multicast callbacks to the given networks and ports.
 
-    `networks` is asked for each request, since interfaces come and go.
+    `networks` is called for every request, because interfaces can appear and disappear.
     """
 
-    def fault(request: Request, source: str) -> str:
+    def validate(request: Request, source: str) -> str:
         agent = ipaddress.ip_address(source.partition("%")[0])
         if request.address != agent.packed or request.family != _FAMILIES[len(agent.packed)]:
-            return "it asks to call back another address than it comes from"
-        if not any(request.port in each for each in ports):
-            return f"it asks to call back port {request.port} (callback_ports)"
-        around = next((each for each in networks() if agent in each), None)
-        if around is None:
-            return "its address is in no network of the interface (callback_networks)"
-        if agent.is_multicast or _is_broadcast(agent, around):
-            return "its address is not that of one host"
+            return "callback address differs from the source address"
+        if not any(request.port in port_range for port_range in ports):
+            return f"callback port {request.port} is not allowed (see callback_ports)"
+        network = next((subnet for subnet in networks() if agent in subnet), None)
+        if network is None:
+            return (
+                f"callback address {agent} is outside the allowed networks (see callback_networks)"
+            )
+        if agent.is_multicast or _is_broadcast(agent, network):
+            return f"callback address {agent} is not a unicast address"
         return ""
 
-    return fault
+    return validate
 
 
-def _is_broadcast(agent: ipaddress.IPv4Address | ipaddress.IPv6Address, around: Network) -> bool:
-    is_wide = agent.version == 4 and around.num_addresses > 2
-    return is_wide and agent in (around.broadcast_address, around.network_address)
+def _is_broadcast(agent: ipaddress.IPv4Address | ipaddress.IPv6Address, network: Network) -> bool:
+    has_broadcast = agent.version == 4 and network.num_addresses > 2
+    return has_broadcast and agent in (network.broadcast_address, network.network_address)

@@ -1,8 +1,7 @@
-"""Backend: what the host daemon asks for machines, be it one hypervisor, several or a cluster.
+"""The interface through which the daemon lists and controls VMs, locally or in a cluster.
 
-Interface:   `Backend`; `find` says which machine a request means.
-Invariants:  `Outcome.DONE` of OFF, and `Outcome.IS_OFF`, are said of a machine only when that was
-             seen; an inventory that may lack machines says so, and nothing follows from its gaps.
+A backend reports a VM as off only after observing that state. An incomplete inventory is marked as
+such, and the absence of a VM from it proves nothing.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,99 +10,109 @@ from typing import NamedTuple, Protocol
 
 
 class Machine(NamedTuple):
-    """One virtual machine."""
+    """A virtual machine and its power state."""
 
     name: str
     uuid: str
-    """Text of 36 characters, in lower case; empty where the hypervisor has none."""
+    """Lower-case UUID in its 36-character form; empty if the hypervisor provides none."""
     is_on: bool
-    """Paused machines are on, crashed ones are off."""
+    """True if the VM is running or paused; False if it is shut off or has crashed."""
 
 
 class Inventory(NamedTuple):
-    """The machines that a backend knows."""
+    """The VMs known to a backend."""
 
     machines: tuple[Machine, ...]
-    gaps: tuple[str, ...] = ()
-    """Why machines may be missing, a text for each hypervisor that does not answer."""
+    errors: tuple[str, ...] = ()
+    """One error message per unresponsive hypervisor. If there are any, VMs may be missing."""
 
 
 class Outcome(Enum):
-    """What became of a request."""
+    """The outcome of a request."""
 
     DONE = "done"
-    """It is as was asked; a machine whose status was asked is on."""
+    """The operation succeeded or, for STATUS, the VM is on."""
     FAILED = "failed"
     IS_OFF = "off"
-    """Only of STATUS: it is off."""
+    """The VM is off (STATUS only)."""
     DENIED = "denied"
     UNKNOWN = "unknown"
-    """No such machine here, which is certain."""
+    """The inventory is complete and does not contain the VM."""
     SILENT = "silent"
-    """Nobody here may answer: somebody else will, or nothing is certain."""
+    """This host must not respond, because another host will or the VM's state is unknown."""
 
 
 class Result(NamedTuple):
-    """What became of a request, and why, for the log."""
+    """The outcome of a request, with a reason for the log."""
 
     outcome: Outcome
     reason: str = ""
-    has_ended_it: bool = False
-    """Of OFF and REBOOT: whether the machine ran here until now. It did not run here if it was off
-    before, and it has not ended if it moved to another host meanwhile."""
+    was_stopped: bool = False
+    """For OFF and REBOOT: True if this request stopped a VM that was running on this host.
+
+    It is False if the VM was already off or migrated away in the meantime.
+    """
 
 
 class Backend(Protocol):
-    """Switches machines on and off."""
+    """Lists VMs and controls their power state."""
 
     async def inventory(self) -> Inventory:
-        """All machines, as they are now."""
+        """Return the current state of all VMs."""
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
-        """Whether this host may answer a request that others have got, too: a multicast one.
+        """Decide, without executing it, whether this host should respond to a multicast request.
 
-        `request` is the same on all hosts that have got it; empty where only one can.
-        Asked before the host calls back, and nothing is done yet: SILENT, it must not; UNKNOWN, as
-        from `act`; all else, it may.
+        This is called before the callback. `request` identifies the request on all hosts that
+        received it, and is empty if only this host did.
+
+        Returns:
+            SILENT if the host must not respond, UNKNOWN if it lacks the VM, and any other outcome
+            if it may respond.
         """
 
-    async def act(self, action: int, target: str, request: str = "") -> Result:
-        """Carry out OFF, REBOOT, ON, STATUS or DEVSTATUS of `unisono._fencing.wire.protocol`.
+    async def execute(self, action: int, target: str, request: str = "") -> Result:
+        """Execute an OFF, REBOOT, ON, STATUS or DEVSTATUS request.
 
-        `target` is a machine's name or UUID as the request has it, empty for DEVSTATUS, which asks
-        whether the hypervisors answer. Never raises because of what a hypervisor does. When it is
-        cancelled, what has begun goes on; what has not is not done any more.
+        `target` is the VM's name or UUID. It is empty for DEVSTATUS, which checks that the
+        hypervisors respond. Hypervisor failures are returned as results and never raised. On
+        cancellation, an operation that has started runs to completion and one that has not is
+        abandoned.
         """
 
-    async def pass_on(self, request: str) -> None:
-        """This host cannot reach who has made the request: another one may answer it."""
+    async def release(self, request: str) -> None:
+        """Let another host handle the request, because its agent is unreachable from this one."""
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed`, in the loop, whenever the inventory may have changed."""
+        """Register a callback that runs on the event loop if the inventory may have changed."""
 
     async def close(self) -> None:
-        """Let go of the hypervisors; machines stay as they are."""
+        """Disconnect from the hypervisors without affecting any VM."""
 
 
 def find(inventory: Inventory, target: str) -> Machine | Result:
-    """The machine that `target` means: one of exactly this name, else one of this UUID.
+    """Return the VM whose name or UUID is `target`, or a `Result` that explains the failure.
 
-    Where both exist and differ, or a name exists twice, the request is refused: the wrong machine
-    must not be switched off.
+    An ambiguous target fails, so that the wrong VM is never powered off.
     """
-    named = [each for each in inventory.machines if each.name == target]
+    named = [vm for vm in inventory.machines if vm.name == target]
     uuid = target.lower()
-    meant = dict.fromkeys(named + [each for each in inventory.machines if each.uuid == uuid != ""])
-    if len(meant) > 1:
-        return Result(Outcome.FAILED, f"{_several(list(meant))}; ask with a UUID or rename one")
-    for machine in meant:
+    matches = dict.fromkeys(named + [vm for vm in inventory.machines if vm.uuid == uuid != ""])
+    if len(matches) > 1:
+        return Result(
+            Outcome.FAILED, f"{_ambiguity_message(list(matches))}; use a UUID or rename one"
+        )
+    for machine in matches:
         return machine
-    if inventory.gaps:
-        return Result(Outcome.FAILED, f"not found, but {'; '.join(inventory.gaps)}")
-    return Result(Outcome.UNKNOWN, "no machine here has this name or UUID")
+    if inventory.errors:
+        return Result(
+            Outcome.FAILED,
+            f"VM not found, but the inventory is incomplete: {'; '.join(inventory.errors)}",
+        )
+    return Result(Outcome.UNKNOWN, "no VM on this host has that name or UUID")
 
 
-def _several(machines: Sequence[Machine]) -> str:
-    return "it means several machines: " + ", ".join(
-        f"{each.name} ({each.uuid})" for each in machines
+def _ambiguity_message(machines: Sequence[Machine]) -> str:
+    return "the target matches several VMs: " + ", ".join(
+        f"{vm.name} ({vm.uuid})" for vm in machines
     )

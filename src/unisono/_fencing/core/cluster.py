@@ -1,10 +1,11 @@
-"""Cluster: what one host daemon knows of all, without I/O: what it hears in, what it is to do out.
+"""Sans-I/O state machine of one host daemon in cluster mode.
 
-Interface:   `on_view`, `on_ring`, `on_gap` and `apply` for what the group delivers; `jobs` for the
-             local hypervisors; `find_losses` for what all have to be told; `Inquiry` for requests.
-Invariants:  an order is carried out only if this host heard the question before it a moment ago, in
-             the present view: one that comes late would hit a machine that runs again.
-Must not:    answer: `unisono._fencing.daemon.cluster` does, once one more message has gone round.
+Group events enter through `on_view`, `on_ring`, `on_gap` and `apply`. Work for the local
+hypervisors is appended to `jobs`, and `find_losses` yields what must be announced. Responses to
+agents are sent by `unisono._fencing.daemon.cluster`, after one more commit.
+
+A power command is executed only if this host received the preceding status query recently and in
+the current view. A delayed command could otherwise hit a VM that has since been restarted.
 """
 
 from collections import deque
@@ -14,160 +15,162 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Nanos
+from unisono._fencing.core.heartbeats import Heartbeats
 from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.life_signs import LifeSigns
 from unisono._fencing.core.operations import (
-    Act,
-    Ask,
-    Done,
-    Fenced,
-    Gone,
-    Here,
-    Leaving,
-    Say,
+    CommandResult,
+    HostFenced,
+    HostInventory,
+    HostLeaving,
+    HostLost,
+    PowerCommand,
+    StatusQuery,
+    StatusReply,
     decode_operation,
 )
 from unisono._fencing.core.records import HostRecord, Records
-from unisono._fencing.limits import FENCING_QUESTIONS_MAX
+from unisono._fencing.limits import FENCING_PENDING_QUERIES_MAX
 
-ORDER_NS_MAX: Final = 5 * SECOND
-"""An order that comes later after its question is too late."""
+COMMAND_AGE_NS_MAX: Final = 5 * SECOND
+"""Maximum time between a status query and the power command based on it."""
 
 
-class Look(NamedTuple):
-    """A job: say what is known here of this machine."""
+class QueryJob(NamedTuple):
+    """A job to report the local state of a VM."""
 
     node: int
-    """Who asks."""
-    number: int
+    """Node ID of the querying host."""
+    query_id: int
     target: str
 
 
-class CarryOut(NamedTuple):
-    """A job: switch this machine."""
+class PowerJob(NamedTuple):
+    """A job to change the power state of a local VM."""
 
     node: int
-    """Who orders it."""
-    number: int
+    """Node ID of the host that issued the command."""
+    query_id: int
     action: int
     target: str
 
 
-Job: TypeAlias = Look | CarryOut
+Job: TypeAlias = QueryJob | PowerJob
 
 
 class Cluster:
-    """What the daemon of one host knows, and what it is asked for.
+    """One host daemon's view of the cluster, and its pending jobs.
 
-    `now` is a clock that only goes forward; `wall` is the one that people read.
+    In all methods, `now` is monotonic time and `wall` is wall-clock time.
     """
 
     def __init__(self, incarnation: int, wall: Nanos) -> None:
-        """`incarnation`: a number that no other start of a daemon has."""
+        """Initialise the state; `incarnation` must be unique to this run of the daemon."""
         self.node = 0
-        """This host's, once it is known."""
+        """Node ID of this host, or 0 until it is known."""
         self.incarnation = incarnation
         self.records = Records()
-        self.signs = LifeSigns(wall)
+        self.heartbeats = Heartbeats(wall)
         self.jobs: deque[Job] = deque()
         self.inquiries: dict[int, Inquiry] = {}
-        """Requests that this host answers, by the number of their newest question."""
+        """Requests coordinated by this host, keyed by the ID of their latest query."""
         self.malformed = 0
-        """Messages that were none of ours."""
+        """Number of messages that could not be decoded."""
         self.members: frozenset[int] = frozenset()
-        """Nodes that have a daemon now."""
+        """Nodes whose daemon is currently in the group."""
         self.ring = 0
         self.ring_nodes: frozenset[int] = frozenset()
-        self._returned: dict[int, int] = {}
-        """Nodes that have come into the ring again, and into which."""
-        self._questions: dict[tuple[int, int], Nanos] = {}
-        """When this host has heard those that may still become orders."""
-        self._numbers = count(incarnation)
+        self._rejoined: dict[int, int] = {}
+        """For each node that has rejoined the ring, the sequence number of that ring."""
+        self._queries: dict[tuple[int, int], Nanos] = {}
+        """Arrival times of the queries that may still be followed by a command."""
+        self._query_ids = count(incarnation)
 
-    # -- what the group delivers -------------------------------------------------------------------
+    # -- Group events ------------------------------------------------------------------------------
 
-    def on_view(self, members: Iterable[int], fallen: Iterable[int], wall: Nanos) -> None:
-        """These nodes have daemons from here on; `fallen` left the group with their whole node."""
+    def on_view(self, members: Iterable[int], failed: Iterable[int], wall: Nanos) -> None:
+        """Install a new view. `failed` lists the daemons that left because their node went down."""
         self.members = frozenset(members)
-        self.signs.on_view(self.members, fallen, wall)
-        self._questions.clear()
+        self.heartbeats.on_view(self.members, failed, wall)
+        self._queries.clear()
 
     def on_ring(self, ring: int, nodes: Iterable[int], wall: Nanos) -> None:
-        """These nodes have formed a ring."""
-        former, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
-        self.signs.on_ring(self.ring_nodes, wall)
-        if former:  # else it is the first that this daemon sees, and says nothing about who is new
-            self._returned |= dict.fromkeys(self.ring_nodes - former, ring)
+        """Record a new ring and the nodes that have rejoined with it."""
+        previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
+        self.heartbeats.on_ring(self.ring_nodes, wall)
+        if previous:  # the first ring that we see does not show which nodes are new
+            self._rejoined |= dict.fromkeys(self.ring_nodes - previous, ring)
 
     def on_gap(self, wall: Nanos) -> None:
-        """The connection was lost for a while."""
+        """Record that the connection to the cluster was lost and events may have been missed."""
         self.on_view((), (), wall)
-        self.signs.on_gap(wall)
+        self.heartbeats.on_gap(wall)
 
     def apply(self, data: bytes, node: int, now: Nanos, wall: Nanos) -> bool:
-        """The daemon of `node` says this to all. Whether it is about hosts or what runs there."""
+        """Apply a message from `node`; return True if it concerns host state or inventories."""
         try:
             operation = decode_operation(data)
         except WireError:
             self.malformed += 1
             return False
         self.records.apply(operation, node)
-        self.signs.hear(node, wall)
+        self.heartbeats.record(node, wall)
         match operation:
-            case Here() | Leaving() | Gone() | Fenced():
+            case HostInventory() | HostLeaving() | HostLost() | HostFenced():
                 return True
-            case Ask(number, key, target):
-                self._on_ask(number, key, target, node, now)
-            case Act(number, other, action, target) if other == self.node:
-                heard = self._questions.pop((node, number), None)
-                if heard is not None and now - heard <= ORDER_NS_MAX:
-                    self.jobs.append(CarryOut(node, number, action, target))
-            case Say(other, number) | Done(other, number) if other == self.node:
+            case StatusQuery(query_id, key, target):
+                self._on_query(query_id, key, target, node, now)
+            case PowerCommand(query_id, other, action, target) if other == self.node:
+                received_at = self._queries.pop((node, query_id), None)
+                if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
+                    self.jobs.append(PowerJob(node, query_id, action, target))
+            case StatusReply(other, query_id) | CommandResult(other, query_id) if (
+                other == self.node
+            ):
                 host = self.records.hosts.get(node)
-                inquiry = self.inquiries.get(number)
+                inquiry = self.inquiries.get(query_id)
                 if inquiry is not None and host is not None:
-                    inquiry.hear(node, host.incarnation, operation)
+                    inquiry.on_reply(node, host.incarnation, operation)
         return False
 
-    def _on_ask(self, number: int, key: str, target: str, node: int, now: Nanos) -> None:
-        if not self.records.answers(key, node):
-            return  # another host answers this request
-        if len(self._questions) >= FENCING_QUESTIONS_MAX:
-            del self._questions[next(iter(self._questions))]
-        self._questions[node, number] = now
-        self.jobs.append(Look(node, number, target))
+    def _on_query(self, query_id: int, key: str, target: str, node: int, now: Nanos) -> None:
+        if not self.records.is_coordinator(key, node):
+            return  # another host coordinates this request
+        if len(self._queries) >= FENCING_PENDING_QUERIES_MAX:
+            del self._queries[next(iter(self._queries))]
+        self._queries[node, query_id] = now
+        self.jobs.append(QueryJob(node, query_id, target))
 
-    # -- what all have to be told ------------------------------------------------------------------
+    # -- Lost hosts --------------------------------------------------------------------------------
 
-    def find_losses(self) -> Iterator[Gone]:
-        """Daemons that are gone without a word, and nodes that are there again without one."""
+    def find_losses(self) -> Iterator[HostLost]:
+        """Yield a report for each lost daemon and each node that rejoined without one."""
         for node, host in self.records.hosts.items():
-            is_back = self._returned.get(node, 0) > host.ring
-            is_news = host.is_there and self.ring >= host.ring
-            if node not in self.members and (is_news or is_back):
-                yield Gone(node, host.incarnation, self.ring)
+            has_rejoined = self._rejoined.get(node, 0) > host.ring
+            is_change = host.is_present and self.ring >= host.ring
+            if node not in self.members and (is_change or has_rejoined):
+                yield HostLost(node, host.incarnation, self.ring)
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the records have this daemon among those that are there."""
+        """Whether the records list this incarnation of the daemon as present."""
         host = self.records.hosts.get(self.node)
-        return host is not None and host.is_there and host.incarnation == self.incarnation
+        return host is not None and host.is_present and host.incarnation == self.incarnation
 
     def find_lost(self) -> Iterator[HostRecord]:
-        """Hosts whose fencing would make a difference: lost, and out of the ring."""
+        """Yield the lost hosts outside the ring that still need a fencing confirmation."""
         for node, host in self.records.hosts.items():
-            if not (host.is_there or host.is_clear or node in self.members | self.ring_nodes):
+            if not (host.is_present or host.is_clear or node in self.members | self.ring_nodes):
                 yield host
 
-    # -- requests ----------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
-    def ask(self, inquiry: Inquiry) -> Ask:
-        """The next question of a request that this host answers."""
+    def start_query(self, inquiry: Inquiry) -> StatusQuery:
+        """Start the next round of a request that this host coordinates, and return its query."""
         self.forget(inquiry)
-        number = next(self._numbers)
-        self.inquiries[number] = inquiry
-        return inquiry.ask(number)
+        query_id = next(self._query_ids)
+        self.inquiries[query_id] = inquiry
+        return inquiry.start_query(query_id)
 
     def forget(self, inquiry: Inquiry) -> None:
-        """It is answered, or nobody waits for it any more."""
-        self.inquiries.pop(inquiry.number, None)
+        """Stop tracking a request that has been answered or abandoned."""
+        self.inquiries.pop(inquiry.query_id, None)

@@ -1,8 +1,7 @@
-"""fence_virt.conf: text in, `FencingSettings` and warnings out.
+"""Validates fence_virt.conf(5) and converts it to `FencingSettings`.
 
-Interface:   `load`; raises ConfigErrors with one line for each fault.
-Corosync:    fence_virt.conf(5); fence-agents agents/virt.
-Invariants:  a file that fence_virtd takes is taken, unless it does without keys: that needs a word.
+Every file that fence_virtd accepts is accepted, except that disabling authentication requires
+`insecure = "yes"`.
 """
 
 import ipaddress
@@ -45,18 +44,18 @@ from unisono._fencing.wire.protocol import HASH_NAMES
 
 _PORTS: Final = range(1, 65_536)
 _UUID_CHARACTERS: Final = 36
-_Made = TypeVar("_Made")
+_Settings = TypeVar("_Settings")
 
 
 class Loaded(NamedTuple):
-    """What came of a file; warnings are one line each."""
+    """The settings from a configuration file, and one line per warning."""
 
     settings: FencingSettings
     warnings: list[str]
 
 
 def load(text: str, file: str) -> Loaded:
-    """Read a whole configuration. ConfigErrors."""
+    """Parse and validate a configuration; raise ConfigErrors with one line per error."""
     root = parse(text, file)
     report = Diagnostics(file)
     settings = _Reader(root, report).read()
@@ -66,73 +65,73 @@ def load(text: str, file: str) -> Loaded:
 
 
 class _Block:
-    """One section with its values checked; the last of equal keys counts."""
+    """A section with validated values. If a key is repeated, the last value wins."""
 
     def __init__(self, path: str, node: Node | None, report: Diagnostics) -> None:
         self.path = path
-        self.place = node.place if node else None
+        self.location = node.location if node else None
         self.label = node.label if node else ""
         self.report = report
         self.given: dict[str, int | str] = {}
         self.all: list[tuple[str, str, Place]] = []
-        """Every value as text, where a key may be repeated."""
-        self._places: dict[str, Place] = {}
+        """All (key, text, location) entries, for sections whose keys may be repeated."""
+        self._locations: dict[str, Place] = {}
         for value in node.values if node else ():
             self._add(value)
 
     def _add(self, value: Value) -> None:
-        what = f"{self.path}.{value.name}"
+        subject = f"{self.path}.{value.name}"
         row = find_row(self.path, value.name)
         if row is None:
             hint = nearest(value.name, SECTIONS[self.path].keys)
-            self.report.warning(value.place, what, f"unknown key is ignored{hint}")
+            self.report.warning(value.location, subject, f"unknown key is ignored{hint}")
             return
         found = row.read(value.text)
         if found is None:
             reason = f"found {shown(value.text)}; allowed: {row.allowed}"
-            self.report.error(value.place, what, reason)
+            self.report.error(value.location, subject, reason)
             return
         if row.status is Status.OBSOLETE:
-            self.report.warning(value.place, what, f"has no effect: {row.meaning}")
+            self.report.warning(value.location, subject, f"has no effect: {row.meaning}")
         self.given[value.name] = found
-        self.all.append((value.name, value.text, value.place))
-        self._places[value.name] = value.place
+        self.all.append((value.name, value.text, value.location))
+        self._locations[value.name] = value.location
 
     def _row(self, name: str) -> Directive:
         return SECTIONS[self.path].keys[name]
 
     def text(self, name: str) -> str:
-        """The value in force, empty without one."""
+        """Return a key's value or default as a string, or "" if it has neither."""
         value = self.given.get(name, self._row(name).default)
         return "" if value is None else str(value)
 
     def number(self, name: str) -> int:
-        """The value in force of a number."""
+        """Return a numeric key's value or default."""
         return int(self.given.get(name, self._row(name).default or 0))
 
     def words(self, name: str) -> list[str]:
-        """A text with commas, in its parts."""
+        """Return the items of a comma-separated value."""
         return [word.strip() for word in self.text(name).split(",") if word.strip()]
 
     def numbered(self, name: str) -> tuple[str, ...]:
-        """The values of `name`, `name1`, `name2` ... in this order."""
+        """Return the values of `name`, `name1`, `name2` and so on, in numeric order."""
         found = [key for key in self.given if key.startswith(name)]
         found.sort(key=lambda key: int(key.removeprefix(name) or -1))
         return tuple(str(self.given[key]) for key in found)
 
     def error(self, name: str, reason: str) -> None:
-        """Refuse the configuration for this key, or for the section."""
-        place = self._places.get(name, self.place)
-        self.report.error(place, f"{self.path}.{name}" if name else self.path, reason)
+        """Report an error for a key, or for the whole section if `name` is empty."""
+        location = self._locations.get(name, self.location)
+        self.report.error(location, f"{self.path}.{name}" if name else self.path, reason)
 
     def warning(self, name: str, reason: str) -> None:
-        """Say what somebody should know."""
-        place = self._places.get(name, self.place)
-        self.report.warning(place, f"{self.path}.{name}" if name else self.path, reason)
+        """Report a warning for a key, or for the whole section if `name` is empty."""
+        location = self._locations.get(name, self.location)
+        self.report.warning(location, f"{self.path}.{name}" if name else self.path, reason)
 
 
 class _Reader:
-    """Reads the tree of one file."""
+    """Converts the syntax tree of one file to settings."""
 
     def __init__(self, root: Node, report: Diagnostics) -> None:
         self._root = root
@@ -140,19 +139,19 @@ class _Reader:
         self._daemon = self._block("fence_virtd", root.last("fence_virtd"))
         self._is_insecure = self._daemon.text("insecure") == "yes"
         self._has_cpg = False
-        self._warn_of_hidden(root, "")
+        self._warn_about_ignored(root, "")
 
     def read(self) -> FencingSettings:
-        """All settings; meaningless once the report has errors."""
+        """Return the settings, which are valid only if no error has been reported."""
         daemon = self._daemon
         keys = self._keys()
         self._has_keys = bool(keys)
         known_keys = {key.name for key in keys}
-        listeners = tuple(self._chosen("listener", "listeners", LISTENERS, self._listener))
-        self._refuse_twins(listeners)
+        listeners = tuple(self._selected("listener", "listeners", LISTENERS, self._listener))
+        self._reject_duplicate_listeners(listeners)
         return FencingSettings(
             listeners=listeners,
-            backends=tuple(self._chosen("backend", "backends", BACKENDS, self._backend)),
+            backends=tuple(self._selected("backend", "backends", BACKENDS, self._backend)),
             keys=keys,
             groups=self._groups(known_keys),
             cluster=self._cluster(),
@@ -169,46 +168,46 @@ class _Reader:
     def _block(self, path: str, node: Node | None) -> _Block:
         return _Block(path, node, self._report)
 
-    def _warn_of_hidden(self, node: Node, path: str) -> None:
-        """Unknown sections, and sections of which nothing counts because another one follows."""
+    def _warn_about_ignored(self, node: Node, path: str) -> None:
+        """Warn about unknown sections and about sections shadowed by a later one."""
         if path in {"logging", "groups", "keys"}:
             return
-        last = {(each.name, each.label): each for each in node.nodes}
-        for each in node.nodes:
-            inner = f"{path}.{each.name}" if path else each.name
+        last = {(child.name, child.label): child for child in node.nodes}
+        for child in node.nodes:
+            inner = f"{path}.{child.name}" if path else child.name
             if inner not in SECTIONS and inner != "logging":
                 names = [name.rpartition(".")[2] for name in SECTIONS]
                 self._report.warning(
-                    each.place,
+                    child.location,
                     shown(inner),
-                    f"unknown section is ignored{nearest(each.name, names)}",
+                    f"unknown section is ignored{nearest(child.name, names)}",
                 )
                 continue
-            if (by := last[each.name, each.label]) is not each:
-                reason = f"is ignored as a whole: another one follows in line {by.place.line}"
-                self._report.warning(each.place, inner, reason)
-            self._warn_of_hidden(each, inner)
+            if (winner := last[child.name, child.label]) is not child:
+                reason = f"section is overridden by the one on line {winner.location.line}"
+                self._report.warning(child.location, inner, reason)
+            self._warn_about_ignored(child, inner)
         if not path:
             for value in node.values:
-                self._report.warning(value.place, shown(value.name), "unknown key is ignored")
+                self._report.warning(value.location, shown(value.name), "unknown key is ignored")
 
-    # -- listeners and backends --------------------------------------------------------------------
+    # -- Listeners and backends --------------------------------------------------------------------
 
-    def _chosen(
+    def _selected(
         self,
         key: str,
-        place: str,
+        location: str,
         kinds: tuple[str, ...],
-        make: Callable[[str, str, _Block], _Made | None],
-    ) -> Iterator[_Made]:
-        """What `make` makes of each section that fence_virtd.listener or .backend names."""
+        build: Callable[[str, str, _Block], _Settings | None],
+    ) -> Iterator[_Settings]:
+        """Yield the settings of the sections in fence_virtd.listener or fence_virtd.backend."""
         names = self._daemon.words(key)
         if not names and key not in self._daemon.given:
             self._daemon.error(
                 key, f"not set; allowed: {', '.join(kinds)}, or the label of a section"
             )
-        around = self._root.last(place)
-        nodes = around.nodes if around else []
+        parent = self._root.last(location)
+        nodes = parent.nodes if parent else []
         for name in dict.fromkeys(names):
             labelled = [node for node in nodes if node.label == name and node.name in kinds]
             named = [node for node in nodes if node.name == name.lower()]
@@ -220,37 +219,37 @@ class _Reader:
                 )
                 self._daemon.error(key, reason)
                 continue
-            made = make(name, kind, self._block(f"{place}.{kind}", node))
-            if made is not None:
-                yield made
+            settings = build(name, kind, self._block(f"{location}.{kind}", node))
+            if settings is not None:
+                yield settings
 
-    def _refuse_twins(self, listeners: Sequence[ListenerSettings]) -> None:
-        """Of two listeners at one place, only one would hear anything."""
-        places: dict[tuple[object, ...], str] = {}
-        for each in listeners:
-            other = places.setdefault(each.place, each.name)
-            if other != each.name:
-                reason = (
-                    f"{shown(each.name)} listens at the same place as {shown(other)}; allowed: "
+    def _reject_duplicate_listeners(self, listeners: Sequence[ListenerSettings]) -> None:
+        """Report listeners that share an address, since only one of them would receive requests."""
+        locations: dict[tuple[object, ...], str] = {}
+        for listener in listeners:
+            other = locations.setdefault(listener.location, listener.name)
+            if other != listener.name:
+                reason = f"{shown(listener.name)} listens on the same address as {shown(other)}; "
+                self._daemon.error(
+                    "listener", f"{reason}use one listener, with second_key_file for a second key"
                 )
-                self._daemon.error("listener", f"{reason}one, with second_key_file for another key")
 
     def _backend(self, name: str, kind: str, block: _Block) -> BackendSettings | None:
         key = {"libvirt": "uri", "cpg": "uri", "qmp": "path"}.get(kind)
         if key is None:
             return BackendSettings(name, kind, (block.text("machines"),))
-        places = block.numbered(key)
-        if not places:
+        locations = block.numbered(key)
+        if not locations:
             block.error(
                 key, f"not set; allowed: {block._row(key).meaning.removesuffix('; required.')}"
             )
             return None
         if kind == "cpg":
             self._has_cpg, kind = True, "libvirt"
-        return BackendSettings(name, kind, places)
+        return BackendSettings(name, kind, locations)
 
     def _cluster(self) -> ClusterSettings | None:
-        """None without the section, unless a backend asks for it."""
+        """Return the cluster settings, or None if there is no `cluster` section or cpg backend."""
         node = self._root.last("cluster")
         if node is None and not self._has_cpg:
             return None
@@ -275,7 +274,7 @@ class _Reader:
     def _listener(self, name: str, kind: str, block: _Block) -> ListenerSettings | None:
         if kind == "serial":
             if self._root.last("groups") is None:
-                text = "without groups every machine with such a device can switch all others"
+                text = "no groups are defined, so any VM with such a device can fence all others"
                 block.warning("", text)
             return SerialSettings(
                 name=name, uri=block.text("uri"), directory=block.text("path"),
@@ -285,42 +284,40 @@ class _Reader:
             HASH_NAMES.index(self._checked_hash(block, key)) for key in ("hash", "auth")
         )
         signed = {
-            "name": name, "key": self._common_key(block), "hash_type_min": hash_type,
+            "name": name, "key": self._shared_key(block), "hash_type_min": hash_type,
             "auth_type": auth_type, "port": block.number("port"),
         }  # fmt: skip
         if kind == "vsock":
-            return VsockSettings(**signed)  # type: ignore[arg-type]  # each is of its field's type
+            return VsockSettings(**signed)  # type: ignore[arg-type]  # mixed dict
         is_ipv6 = block.text("family") == "ipv6"
         if kind == "tcp":
             address = _address(block, "::1" if is_ipv6 else "127.0.0.1", is_multicast=False)
-            return TcpSettings(address=address, **signed)  # type: ignore[arg-type]  # as above
+            return TcpSettings(address=address, **signed)  # type: ignore[arg-type]  # mixed dict
         return MulticastSettings(
             address=_address(block, GROUP_IPV6 if is_ipv6 else GROUP_IPV4, is_multicast=True),
             interface=block.text("interface"),
             callback_networks=tuple(_networks(block)),
             callback_ports=tuple(_ports(block)),
-            **signed,  # type: ignore[arg-type]  # as above
+            **signed,  # type: ignore[arg-type]  # mixed dict
         )
 
     def _checked_hash(self, block: _Block, key: str) -> str:
-        """`none` would let everybody in who can reach the port."""
+        """Return the `hash` or `auth` setting, rejecting `none` unless `insecure` is set."""
         found = block.text(key)
         if found == "none":
-            what = (
-                "requests need no signature" if key == "hash" else "nobody proves to have the key"
-            )
+            subject = "requests are not signed" if key == "hash" else "peers are not authenticated"
             if self._is_insecure:
-                block.warning(key, f"{what}: whoever reaches this host can switch machines")
+                block.warning(key, f"{subject}: anyone who can reach this host can fence its VMs")
             else:
                 block.error(
-                    key, f"found none, with which {what}; allowed: sha1, sha256, sha512, or none "
+                    key, f"found none, so {subject}; allowed: sha1, sha256, sha512, or none "
                     'together with insecure = "yes" in section fence_virtd',
                 )  # fmt: skip
         return found
 
-    # -- keys and groups ---------------------------------------------------------------------------
+    # -- Keys and groups ---------------------------------------------------------------------------
 
-    def _common_key(self, block: _Block) -> KeySettings | None:
+    def _shared_key(self, block: _Block) -> KeySettings | None:
         if block.text("hash") == block.text("auth") == "none":
             return None
         files = _key_files(block)
@@ -330,49 +327,49 @@ class _Reader:
 
     def _keys(self) -> tuple[KeySettings, ...]:
         found = {}
-        around = self._root.last("keys")
-        for node in around.nodes if around else ():
+        parent = self._root.last("keys")
+        for node in parent.nodes if parent else ():
             if node.name != "key":
                 self._report.warning(
-                    node.place, f"keys.{shown(node.name)}", "unknown section is ignored"
+                    node.location, f"keys.{shown(node.name)}", "unknown section is ignored"
                 )
                 continue
             block = self._block("keys.key", node)
             if not node.label or node.label in found:
-                what = "no label" if not node.label else f"the label {shown(node.label)} twice"
-                block.error("", f'found {what}; allowed: key = "name of the machine" {{ ... }}')
+                subject = "no label" if not node.label else f"duplicate label {shown(node.label)}"
+                block.error("", f'found {subject}; allowed: key = "name of the machine" {{ ... }}')
             elif not block.text("key_file"):
                 block.error("key_file", "not set; allowed: the path of a file")
             else:
                 found[node.label] = KeySettings(node.label, _key_files(block))
         if len(found) > FENCING_KEYS_MAX:
-            reason = f"found {len(found)} keys; allowed: {FENCING_KEYS_MAX}"
-            self._report.error(around.place if around else None, "keys", reason)
+            reason = f"found {len(found)} keys; allowed: at most {FENCING_KEYS_MAX}"
+            self._report.error(parent.location if parent else None, "keys", reason)
         return tuple(found.values())
 
     def _groups(self, known_keys: set[str]) -> tuple[GroupSettings, ...] | None:
-        around = self._root.last("groups")
-        if around is None or not around.nodes:
+        parent = self._root.last("groups")
+        if parent is None or not parent.nodes:
             return None
         found = []
-        for node in around.nodes:
+        for node in parent.nodes:
             if node.name != "group":
-                what = f"groups.{shown(node.name)}"
-                self._report.warning(node.place, what, "unknown section is ignored")
+                subject = f"groups.{shown(node.name)}"
+                self._report.warning(node.location, subject, "unknown section is ignored")
                 continue
             found.append(self._group(self._block("groups.group", node), known_keys))
         return tuple(found)
 
     def _group(self, block: _Block, known_keys: set[str]) -> GroupSettings:
         given: dict[str, list[str]] = {"ip": [], "key": [], "uuid": [], "name": []}
-        for name, text, place in block.all:
+        for name, text, location in block.all:
             given[name].append(text)
             if name == "key" and text not in known_keys:
                 reason = f"found {shown(text)}; allowed: the label of a section keys.key"
-                self._report.error(place, "groups.group.key", reason)
+                self._report.error(location, "groups.group.key", reason)
             if name == "ip" and not (text.isdecimal() or _network(text)):
-                reason = f"{shown(text)} is no address or context id: nobody has it"
-                self._report.warning(place, "groups.group.ip", reason)
+                reason = f"{shown(text)} is not an IP address or context ID and will never match"
+                self._report.warning(location, "groups.group.ip", reason)
         networks = []
         for text in given["ip"]:
             if "/" in text and (network := _network(text)) is not None:
@@ -381,18 +378,18 @@ class _Reader:
                 block.error("ip", f"found {shown(text)}; allowed: a network such as 192.0.2.0/24")
         return GroupSettings(
             name=block.text("name") or block.label,
-            sources=frozenset(plain_address(text) for text in given["ip"] if "/" not in text),
+            sources=frozenset(normalize_address(text) for text in given["ip"] if "/" not in text),
             networks=tuple(networks),
             keys=frozenset(given["key"]),
-            machines=frozenset(machine_id(text) for text in given["uuid"]),
+            machines=frozenset(normalize_vm_id(text) for text in given["uuid"]),
         )
 
-    # -- logging -----------------------------------------------------------------------------------
+    # -- Logging -----------------------------------------------------------------------------------
 
     def _logging(self) -> LoggingSettings:
-        """The section `logging` has the keys of unisonod's."""
-        place = Place(self._report.file, 1)
-        parsed = Parsed(Section("", place, []))
+        """Read the `logging` section, which has the same keys as in unisonod's configuration."""
+        location = Place(self._report.file, 1)
+        parsed = Parsed(Section("", location, []))
         node = self._root.last("logging")
         if node is not None:
             parsed.sections += _sections(node, "logging")
@@ -402,13 +399,13 @@ class _Reader:
         return settings
 
 
-def machine_id(text: str) -> str:
-    """A machine's name as it is; a UUID in lower case."""
+def normalize_vm_id(text: str) -> str:
+    """Normalise a VM identifier: lower-case a UUID and leave a name unchanged."""
     return text.lower() if len(text) == _UUID_CHARACTERS and text.count("-") == 4 else text
 
 
-def plain_address(text: str) -> str:
-    """An address in its usual form; other text as it is."""
+def normalize_address(text: str) -> str:
+    """Return an IP address in canonical form, and any other text unchanged."""
     try:
         return str(ipaddress.ip_address(text))
     except ValueError:
@@ -421,22 +418,28 @@ def _key_files(block: _Block) -> tuple[str, ...]:
 
 
 def _sections(node: Node, path: str) -> Iterator[Section]:
-    entries = [Entry(path, value.name, value.text, value.place) for value in node.values]
-    yield Section(path, node.place, entries)
+    entries = [Entry(path, value.name, value.text, value.location) for value in node.values]
+    yield Section(path, node.location, entries)
     for inner in node.nodes:
         yield from _sections(inner, f"{path}.{inner.name}")
 
 
 def _address(block: _Block, default: str, *, is_multicast: bool) -> str:
     text = block.text("address") or default
-    wanted = ipaddress.ip_address(default)
+    default_address = ipaddress.ip_address(default)
     try:
         found = ipaddress.ip_address(text)
     except ValueError:
         found = None
-    if found is None or found.version != wanted.version or found.is_multicast != is_multicast:
-        kind = "a multicast address" if is_multicast else "an address of this host"
-        block.error("address", f"found {shown(text)}; allowed: {kind} of IPv{wanted.version}")
+    if (
+        found is None
+        or found.version != default_address.version
+        or found.is_multicast != is_multicast
+    ):
+        kind = "a multicast address" if is_multicast else "a unicast address"
+        block.error(
+            "address", f"found {shown(text)}; allowed: {kind} (IPv{default_address.version})"
+        )
         return default
     return str(found)
 
@@ -452,7 +455,7 @@ def _networks(block: _Block) -> Iterator[Network]:
     for word in block.words("callback_networks"):
         network = _network(word)
         if network is None:
-            reason = f"found {shown(word)}; allowed: networks such as 192.0.2.0/24, with commas"
+            reason = f"found {shown(word)}; allowed: comma-separated networks such as 192.0.2.0/24"
             block.error("callback_networks", reason)
         else:
             yield network

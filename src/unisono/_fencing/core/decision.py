@@ -1,9 +1,9 @@
-"""Decision: what the hosts do next for a request about a machine, given all that is known of it.
+"""The pure decision function of cluster mode.
 
-Interface:   `decide` for one `Situation`; nothing else decides whether a machine is off.
-Invariants:  "off" is said only when no host can run the machine: each has said so just now, or left
-             empty, or was fenced after it was lost. Without quorum nobody acts.
-Must not:    guess: who does not answer may run it.
+`decide` is the only code that concludes that a VM is off in the cluster. It does so only if every
+host has just reported that the VM is not running, has left with no VMs running, or was fenced after
+it was lost. An unresponsive host is assumed to be able to run the VM, and nothing is done without
+quorum.
 """
 
 from enum import Enum, auto
@@ -13,156 +13,161 @@ from unisono._fencing.core.backend import Outcome
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 
-class Word(Enum):
-    """What a host says about the machine when it is asked."""
+class PowerState(Enum):
+    """A host's reply to a status query. The member names are sent on the wire."""
 
     ON = auto()
     OFF = auto()
-    """It has the machine's definition, and the machine is off."""
+    """The VM is defined on the host but not running."""
     ABSENT = auto()
     NONE = auto()
-    """Its daemon or its hypervisor does not answer."""
+    """The host's daemon or hypervisor did not respond."""
 
 
-class Host(NamedTuple):
-    """A host of the cluster, with respect to one machine. Places are those of the common order."""
+class HostState(NamedTuple):
+    """The state of one host with respect to one VM. Indexes refer to the total order."""
 
     node: int
     name: str
-    word: Word = Word.NONE
-    """Of its present daemon; what a former one has said does not count."""
-    had_it: bool = False
-    """Whether the last list of its machines, perhaps a former daemon's, has this one running."""
-    gone: int = 0
-    """Place at which its daemon was gone, or its node came back without one; 0: it is there."""
+    power_state: PowerState = PowerState.NONE
+    """The reply of the host's current daemon; replies of earlier incarnations are ignored."""
+    was_running: bool = False
+    """Whether the host's last inventory, possibly from an earlier daemon, had the VM running."""
+    lost_at: int = 0
+    """Index at which the daemon left, or the node rejoined without one; 0 while it is present."""
     left_empty: bool = False
-    """Whether that daemon was stopped while nothing ran."""
+    """Whether the daemon shut down cleanly with no VMs running."""
     fenced: int = 0
-    """Place at which the fencing of this host was confirmed last; 0: never."""
+    """Index of the latest fencing confirmation for this host, or 0 if there is none."""
 
     @property
-    def runs_it(self) -> bool:
-        """Whether the host says that the machine runs there now."""
-        return not self.gone and self.word is Word.ON
+    def is_running_vm(self) -> bool:
+        """Whether the host reports that it is running the VM."""
+        return not self.lost_at and self.power_state is PowerState.ON
 
     @property
     def is_clear(self) -> bool:
-        """Whether the machine certainly does not run there."""
-        if self.gone:
-            return self.left_empty or self.fenced > self.gone
-        return self.word in (Word.OFF, Word.ABSENT)
+        """Whether the VM is known not to be running on this host."""
+        if self.lost_at:
+            return self.left_empty or self.fenced > self.lost_at
+        return self.power_state in (PowerState.OFF, PowerState.ABSENT)
 
 
 class Situation(NamedTuple):
-    """All that a decision depends on."""
+    """The input to `decide`."""
 
     action: int
-    hosts: tuple[Host, ...]
+    hosts: tuple[HostState, ...]
     is_quorate: bool = True
     is_known: bool = True
-    """Whether any host has ever had the machine."""
+    """Whether any host has ever reported the VM."""
     is_ambiguous: bool = False
-    """Whether the request can mean several machines."""
-    was_nowhere: bool = False
-    """Whether the hosts were asked before, and none of them had it running then either."""
-    ended: bool = False
-    """Whether a host that had it running has switched it off, or restarted it, for this request."""
+    """Whether the target matches more than one VM."""
+    was_stopped_everywhere: bool = False
+    """Whether the previous query also found the VM running on no host."""
+    was_stopped: bool = False
+    """Whether a host has stopped or restarted the running VM for this request."""
     restarted: frozenset[int] = frozenset()
-    """Hosts that have restarted it for this request."""
+    """Hosts that have restarted the VM for this request."""
     unknown_is_off: bool = False
-    """The option for those who rely on fence_virtd's answer about machines that it never saw."""
+    """Whether to report unknown VMs as off, as fence_virtd does."""
 
 
 class Step(Enum):
-    """What comes next."""
+    """The kind of step that the coordinator takes next."""
 
-    ANSWER = auto()
-    """The host that took the request answers, and no other."""
-    ACT = auto()
-    """Hosts carry out an action; then all are asked again."""
-    ASK = auto()
-    """All are asked again: a machine that moves can be missed once."""
+    RESPOND = auto()
+    """Respond to the agent."""
+    EXECUTE = auto()
+    """Send a power command, then query all hosts again."""
+    QUERY = auto()
+    """Query all hosts again, because one round can miss a migrating VM."""
     WAIT = auto()
-    """Nobody answers, until something changes."""
+    """Withhold the response until the situation changes."""
 
 
 class Decision(NamedTuple):
-    """What comes next, and why, for the log."""
+    """The next step for a request, with a reason for the log."""
 
     step: Step
     reason: str
     outcome: Outcome = Outcome.SILENT
-    """Of ANSWER."""
+    """The outcome to report, for RESPOND."""
     action: int = 0
-    """Of ACT."""
+    """The power action, for EXECUTE."""
     hosts: tuple[int, ...] = ()
-    """Of ACT: node ids."""
+    """Node IDs of the hosts that must execute the action."""
 
 
-UNKNOWN_TEXT: Final = "no host of this cluster has ever had this machine: is the name right?"
-AMBIGUOUS_TEXT: Final = "it means several machines: ask with a UUID, or rename one"
+UNKNOWN_TEXT: Final = "no host in this cluster has ever reported this VM: check the name"
+AMBIGUOUS_TEXT: Final = "the target matches several VMs: use a UUID or rename one"
 
 
 def decide(situation: Situation) -> Decision:
-    """The next step; the order of the questions is part of the rule."""
+    """Return the next step for a request. The order of the checks is significant."""
     if not situation.is_quorate:
-        return Decision(Step.WAIT, "this part of the cluster has no quorum")
+        return Decision(Step.WAIT, "this partition has no quorum")
     if situation.is_ambiguous:
-        return Decision(Step.ANSWER, AMBIGUOUS_TEXT, Outcome.FAILED)
-    running = [host for host in situation.hosts if host.runs_it]
+        return Decision(Step.RESPOND, AMBIGUOUS_TEXT, Outcome.FAILED)
+    running = [host for host in situation.hosts if host.is_running_vm]
     if running:
         return _decide_on(situation, running)
     if not situation.is_known and not situation.unknown_is_off:
-        return Decision(Step.ANSWER, UNKNOWN_TEXT, Outcome.FAILED)
-    doubt = _find_doubt(situation)
-    if doubt is not None:
-        return doubt
-    if not (situation.was_nowhere or situation.ended):
-        return Decision(Step.ASK, "no host has it running")
+        return Decision(Step.RESPOND, UNKNOWN_TEXT, Outcome.FAILED)
+    wait_reason = _wait_for_unknown_host(situation)
+    if wait_reason is not None:
+        return wait_reason
+    if not (situation.was_stopped_everywhere or situation.was_stopped):
+        return Decision(Step.QUERY, "no host reports the VM running")
     return _decide_off(situation)
 
 
-def _decide_on(situation: Situation, running: list[Host]) -> Decision:
-    """It runs, perhaps on two hosts: while it moves, or because something went wrong."""
-    where = f"it runs on {' and '.join(host.name for host in running)}"
+def _decide_on(situation: Situation, running: list[HostState]) -> Decision:
+    """Decide for a running VM, which may be on two hosts during a migration or after a fault."""
+    where = f"the VM is running on {' and '.join(host.name for host in running)}"
     if situation.action in (STATUS, ON):
-        return Decision(Step.ANSWER, where, Outcome.DONE)
+        return Decision(Step.RESPOND, where, Outcome.DONE)
     old = tuple(host.node for host in running if host.node not in situation.restarted)
     if not old:
-        return _find_doubt(situation) or Decision(Step.ANSWER, f"restarted: {where}", Outcome.DONE)
+        return _wait_for_unknown_host(situation) or Decision(
+            Step.RESPOND, f"restarted: {where}", Outcome.DONE
+        )
     is_restart = situation.action == REBOOT and len(running) == 1
-    return Decision(Step.ACT, where, action=REBOOT if is_restart else OFF, hosts=old)
+    return Decision(Step.EXECUTE, where, action=REBOOT if is_restart else OFF, hosts=old)
 
 
-def _find_doubt(situation: Situation) -> Decision | None:
-    """Why to wait for a host that may have it running, if there is one.
+def _wait_for_unknown_host(situation: Situation) -> Decision | None:
+    """Return a WAIT decision if a host in an unknown state may be running the VM.
 
-    Once a host has switched it off, it has not moved to another one: then only those count of which
-    it is known that they had it.
+    Once a host has stopped the VM for this request, the VM cannot have migrated, so only hosts that
+    were last seen running it still matter.
     """
     for host in situation.hosts:
-        if not (host.is_clear or host.runs_it) and (host.had_it or not situation.ended):
-            return Decision(Step.WAIT, f"it may run on {host.name}, {describe(host)}")
+        is_relevant = host.was_running or not situation.was_stopped
+        if is_relevant and not (host.is_clear or host.is_running_vm):
+            return Decision(Step.WAIT, f"the VM may be running on {host.name}, {describe(host)}")
     return None
 
 
 def _decide_off(situation: Situation) -> Decision:
-    """It is certainly off."""
+    """Decide for a VM that is known to be off everywhere."""
     if situation.action == STATUS:
-        return Decision(Step.ANSWER, "it is off on all hosts", Outcome.IS_OFF)
+        return Decision(Step.RESPOND, "the VM is off on all hosts", Outcome.IS_OFF)
     if situation.action != ON:
-        return Decision(Step.ANSWER, "it is off on all hosts", Outcome.DONE)
+        return Decision(Step.RESPOND, "the VM is off on all hosts", Outcome.DONE)
     for host in situation.hosts:
-        if not host.gone and host.word is Word.OFF:
-            return Decision(Step.ACT, "it is off on all hosts", action=ON, hosts=(host.node,))
-    return Decision(Step.ANSWER, "no host that is there has its definition", Outcome.FAILED)
+        if not host.lost_at and host.power_state is PowerState.OFF:
+            return Decision(
+                Step.EXECUTE, "the VM is off on all hosts", action=ON, hosts=(host.node,)
+            )
+    return Decision(Step.RESPOND, "the VM is not defined on any available host", Outcome.FAILED)
 
 
-def describe(host: Host) -> str:
-    """Why nobody knows whether the machine runs there, and what helps."""
-    if not host.gone:
-        return "which does not say: see the log of its unisono-fenced (fence_virtd never says)"
-    confirm = f"`unisono fence confirm {host.name}` if it is off"
+def describe(host: HostState) -> str:
+    """Return a relative clause that explains why the host's state is unknown, with a remedy."""
+    if not host.lost_at:
+        return "which has not replied: check its unisono-fenced log (fence_virtd never replies)"
+    confirm = f"run `unisono fence confirm {host.name}` if it is off"
     if host.fenced:
-        return f"which was fenced before it was lost, not after: {confirm}"
-    return f"which is lost, and its fencing is not confirmed: {confirm}"
+        return f"which has not been fenced since it was last lost: {confirm}"
+    return f"which is lost and not confirmed as fenced: {confirm}"

@@ -1,10 +1,10 @@
-"""The grammar of fence_virt.conf(5): text in, a tree of sections and values with their places out.
+"""Parser for the syntax of fence_virt.conf(5).
 
-Interface:   `NAME { ... }`, `NAME = "label" { ... }`, `NAME = "value";`, and comments after #.
-Corosync:    fence-agents agents/virt/config, config.y and config.l.
-Invariants:  names are in lower case; of sections and values with one name the last one counts, and
-             a section counts as a whole: nothing is taken from those before it.
-Must not:    know a section or a key by name (schema.py does).
+A file consists of `NAME { ... }`, `NAME = "label" { ... }`, `NAME = "value";` and `#` comments.
+Names are converted to lower case. If a name is repeated, the last occurrence wins, and sections are
+not merged. The meaning of sections and keys is defined in `schema`.
+
+Corresponds to config.y and config.l in fence-agents' agents/virt/config.
 """
 
 import re
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.grammar import Place, shown
 from unisono._base.limits import CONFIG_BYTES_MAX
-from unisono._fencing.limits import FENCING_SECTIONS_DEEP_MAX
+from unisono._fencing.limits import FENCING_SECTION_DEPTH_MAX
 
 _TOKEN: Final = re.compile(
     r"""(?P<skipped>[ \t\n]+|\#[^\n]*)|(?P<value>"[^"]+")|(?P<mark>[{};=])"""
@@ -23,26 +23,26 @@ _TOKEN: Final = re.compile(
 
 
 class Value(NamedTuple):
-    """One `name = "text";`."""
+    """A `name = "text";` entry."""
 
     name: str
     text: str
-    place: Place
+    location: Place
 
 
 class Node(NamedTuple):
-    """One section; the file itself is one without a name."""
+    """A section of the file. The root node has an empty name."""
 
     name: str
     label: str
-    """What stands between `=` and `{`; fence_virtd ignores it."""
-    place: Place
+    """The quoted string between `=` and `{`, which fence_virtd ignores."""
+    location: Place
     values: list[Value]
     nodes: list["Node"]
 
     def last(self, name: str) -> "Node | None":
-        """The section of this name that counts."""
-        return next((each for each in reversed(self.nodes) if each.name == name), None)
+        """Return the last subsection called `name`, or None."""
+        return next((child for child in reversed(self.nodes) if child.name == name), None)
 
 
 class _Token(NamedTuple):
@@ -52,9 +52,11 @@ class _Token(NamedTuple):
 
 
 def parse(text: str, file: str) -> Node:
-    """Read a whole file; ConfigErrors at the first fault, since all behind it may be misread."""
+    """Parse a file into a tree; raise ConfigErrors at the first syntax error."""
     if len(text) > CONFIG_BYTES_MAX:
-        raise ConfigErrors([f"{file}: found {len(text)} characters; allowed: {CONFIG_BYTES_MAX}"])
+        raise ConfigErrors(
+            [f"{file}: found {len(text)} characters; allowed: at most {CONFIG_BYTES_MAX}"]
+        )
     return _Parser(text, file).read()
 
 
@@ -65,10 +67,10 @@ class _Parser:
         self._token = next(self._tokens)
 
     def read(self) -> Node:
-        root = Node("", "", self._place(), [], [])
+        root = Node("", "", self._location(), [], [])
         self._read_items(root, depth=0)
         if not (root.values or root.nodes):
-            self._refuse("a section or a value")
+            self._fail("a section or a value")
         return root
 
     def _read_items(self, node: Node, depth: int) -> None:
@@ -76,31 +78,33 @@ class _Parser:
         while self._token.kind == "name":
             self._read_item(node, depth)
         if self._token.text != end:
-            wanted = 'a name or "}"' if depth else "a name"
-            self._refuse(
-                f"{wanted} ({node.name} opens in line {node.place.line})" if depth else wanted
+            expected = 'a name or "}"' if depth else "a name"
+            self._fail(
+                f"{expected} ({node.name} opens on line {node.location.line})"
+                if depth
+                else expected
             )
 
     def _read_item(self, node: Node, depth: int) -> None:
-        place, name = self._place(), self._take().text.lower()
+        location, name = self._location(), self._take().text.lower()
         label = ""
         if self._token.text == "=":
             self._take()
             if self._token.kind != "value":
-                self._refuse(f"a text in double quotes as the value of {shown(name)}")
+                self._fail(f"a double-quoted string as the value of {shown(name)}")
             label = self._take().text[1:-1]
             if self._token.text == ";":
                 self._take()
-                node.values.append(Value(name, label, place))
+                node.values.append(Value(name, label, location))
                 return
             if self._token.text != "{":
-                self._refuse(f'";" behind the value of {shown(name)}')
+                self._fail(f'";" after the value of {shown(name)}')
         elif self._token.text != "{":
-            self._refuse(f'"=" or "{{" behind {shown(name)}')
+            self._fail(f'"=" or "{{" after {shown(name)}')
         self._take()
-        if depth >= FENCING_SECTIONS_DEEP_MAX:
-            self._refuse(f"at most {FENCING_SECTIONS_DEEP_MAX} sections within each other")
-        inner = Node(name, label, place, [], [])
+        if depth >= FENCING_SECTION_DEPTH_MAX:
+            self._fail(f"at most {FENCING_SECTION_DEPTH_MAX} levels of nested sections")
+        inner = Node(name, label, location, [], [])
         self._read_items(inner, depth + 1)
         self._take()
         node.nodes.append(inner)
@@ -109,27 +113,29 @@ class _Parser:
         taken, self._token = self._token, next(self._tokens)
         return taken
 
-    def _place(self) -> Place:
+    def _location(self) -> Place:
         return Place(self._file, self._token.line)
 
-    def _refuse(self, wanted: str) -> None:
+    def _fail(self, expected: str) -> None:
         found = "the end of the file" if self._token.kind == "end" else shown(self._token.text)
-        raise ConfigErrors([f"{self._place()}: found {found}; expected {wanted}"])
+        raise ConfigErrors([f"{self._location()}: found {found}; expected {expected}"])
 
     def _split(self, text: str) -> Iterator[_Token]:
         line, position = 1, 0
         while position < len(text):
             found = _TOKEN.match(text, position)
-            if found is None:  # a quote that nothing closes, or one with nothing in it
+            if found is None:  # an unterminated or empty string
                 empty = text.startswith('""', position)
-                fault = "an empty text" if empty else "a text without its closing quote"
-                wanted = "at least one character between two double quotes"
-                raise ConfigErrors([f"{Place(self._file, line)}: found {fault}; expected {wanted}"])
+                fault = "an empty string" if empty else "an unterminated string"
+                expected = "at least one character between two double quotes"
+                raise ConfigErrors(
+                    [f"{Place(self._file, line)}: found {fault}; expected {expected}"]
+                )
             kind = found.lastgroup or ""
             if kind == "name" and "\r" in found.group():
-                wanted = "Unix line ends: convert the file with dos2unix"
+                expected = "Unix line endings: convert the file with dos2unix"
                 raise ConfigErrors(
-                    [f"{Place(self._file, line)}: found a carriage return; expected {wanted}"]
+                    [f"{Place(self._file, line)}: found a carriage return; expected {expected}"]
                 )
             if kind != "skipped":
                 yield _Token(kind, found.group(), line)

@@ -1,121 +1,128 @@
-"""Inquiry: one request at the host that answers it, from question to question until all is certain.
+"""Tracks one request on its coordinating host through successive rounds of queries.
 
-Interface:   `ask`, then `hear` each answer; when `is_answered`, `decide`; `begin` and `finish` for
-             what the hosts are told to do.
-Invariants:  answers count for the question that they belong to; who has not answered may run it.
+Each round starts with `start_query` and collects replies with `on_reply`; `decide` then chooses the
+next step. A reply counts only for its own query, and a host that has not replied is assumed to be
+able to run the VM.
 """
 
 from collections.abc import Collection, Iterable
 
 from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.decision import Decision, Host, Situation, Step, Word, decide
-from unisono._fencing.core.operations import Act, Ask, Done, Say
+from unisono._fencing.core.decision import Decision, HostState, PowerState, Situation, Step, decide
+from unisono._fencing.core.operations import CommandResult, PowerCommand, StatusQuery, StatusReply
 from unisono._fencing.core.records import Records
 from unisono._fencing.wire.protocol import REBOOT
 
 
 class Inquiry:
-    """What is known of one request."""
+    """The coordinator's state for one request."""
 
     def __init__(self, key: str, action: int, target: str, *, unknown_is_off: bool = False) -> None:
         self.key = key
         self.action = action
         self.target = target
-        self.number = 0
-        """Of the newest question."""
+        self.query_id = 0
+        """ID of the latest status query."""
         self._unknown_is_off = unknown_is_off
-        self._words: dict[int, tuple[Say, int]] = {}
-        """By host; with the incarnation of the daemon that said it."""
+        self._replies: dict[int, tuple[StatusReply, int]] = {}
+        """The reply from each node, with the incarnation of the daemon that sent it."""
         self._last_step: Step | None = None
-        self._was_nowhere = False
-        self._ended = False
+        self._was_stopped_everywhere = False
+        self._was_stopped = False
         self._restarted: set[int] = set()
-        self._awaited: dict[int, Act] = {}
+        self._pending_commands: dict[int, PowerCommand] = {}
         self.failure = ""
-        """Why a host could not do what it was told to."""
-        self.doubt = "the hosts have not been asked yet"
-        """Why the last answers were not enough."""
+        """The error from a failed power command, or ""."""
+        self.wait_reason = "the hosts have not been queried yet"
+        """The reason for the latest decision, which is logged if the request times out."""
 
-    def ask(self, number: int) -> Ask:
-        """The next question; it has to be everybody's last one from this host."""
-        self.number = number
-        self._was_nowhere = self._last_step is Step.ASK
-        self._words.clear()
-        self._awaited.clear()
-        return Ask(number, self.key, self.target)
+    def start_query(self, query_id: int) -> StatusQuery:
+        """Discard the previous round's replies and return a new status query."""
+        self.query_id = query_id
+        self._was_stopped_everywhere = self._last_step is Step.QUERY
+        self._replies.clear()
+        self._pending_commands.clear()
+        return StatusQuery(query_id, self.key, self.target)
 
-    def hear(self, node: int, incarnation: int, operation: Say | Done) -> None:
-        """The answer of a host."""
-        if operation.number != self.number:
+    def on_reply(self, node: int, incarnation: int, operation: StatusReply | CommandResult) -> None:
+        """Record a host's reply or command result, unless it belongs to an earlier query."""
+        if operation.query_id != self.query_id:
             return
-        if isinstance(operation, Say):
-            self._words[node] = operation, incarnation
-        elif node in self._awaited:
-            self._finish(self._awaited.pop(node), operation)
+        if isinstance(operation, StatusReply):
+            self._replies[node] = operation, incarnation
+        elif node in self._pending_commands:
+            self._finish(self._pending_commands.pop(node), operation)
 
     @property
     def is_running(self) -> bool:
-        """Whether a host has said that it runs the machine."""
-        return any(say.word is Word.ON for say, _ in self._words.values())
+        """Whether any host has reported the VM running in this round."""
+        return any(reply.power_state is PowerState.ON for reply, _ in self._replies.values())
 
-    def is_answered(self, nodes: Collection[int]) -> bool:
-        """Whether these hosts have answered the question."""
-        return self._words.keys() >= {*nodes}
+    def has_all_replies(self, nodes: Collection[int]) -> bool:
+        """Return True if all of `nodes` have replied to the latest query."""
+        return self._replies.keys() >= {*nodes}
 
-    def is_carried_out(self, nodes: Collection[int]) -> bool:
-        """Whether none of these hosts still has something to do."""
-        return self._awaited.keys().isdisjoint(nodes)
+    def has_all_results(self, nodes: Collection[int]) -> bool:
+        """Return True if none of `nodes` has a power command outstanding."""
+        return self._pending_commands.keys().isdisjoint(nodes)
 
-    def is_nowhere(self, records: Records, members: Iterable[int]) -> bool:
-        """Whether the machine certainly runs on none of these hosts, nor on one that was lost."""
-        return all(host.is_clear for host in self._situate(records, members))
+    def is_off_everywhere(self, records: Records, members: Iterable[int]) -> bool:
+        """Return True if the VM is known not to run on any host, including lost ones."""
+        return all(host.is_clear for host in self._host_states(records, members))
 
-    def _situate(self, records: Records, members: Iterable[int]) -> tuple[Host, ...]:
-        """What the hosts have said so far; the word of a former daemon does not count."""
-        words = {
-            node: say.word
-            for node, (say, incarnation) in self._words.items()
-            if records.is_newest(node, incarnation)
+    def _host_states(self, records: Records, members: Iterable[int]) -> tuple[HostState, ...]:
+        """Return the state of each host, ignoring replies from earlier incarnations."""
+        states = {
+            node: reply.power_state
+            for node, (reply, incarnation) in self._replies.items()
+            if records.is_current_incarnation(node, incarnation)
         }
-        return records.situate(self.target, words, members)
+        return records.host_states(self.target, states, members)
 
     def decide(self, records: Records, members: Collection[int], *, is_quorate: bool) -> Decision:
-        """The next step, after the answers so far; `members`: nodes that have daemons now."""
-        says = {node: say for node, (say, _) in self._words.items()}
-        known = {say.uuid or say.name for say in says.values() if say.name}
-        meant = known | records.find_lost(self.target, members)
-        nameless = [say for say in says.values() if say.word is Word.ON and not say.uuid]
+        """Return the next step, given the replies so far and the current group `members`."""
+        replies = {node: reply for node, (reply, _) in self._replies.items()}
+        known = {reply.uuid or reply.name for reply in replies.values() if reply.name}
+        candidates = known | records.find_lost(self.target, members)
+        without_uuid = [
+            reply
+            for reply in replies.values()
+            if reply.power_state is PowerState.ON and not reply.uuid
+        ]
         decision = decide(
             Situation(
                 self.action,
-                self._situate(records, members),
+                self._host_states(records, members),
                 is_quorate=is_quorate,
                 is_known=bool(known) or records.is_known(self.target),
-                is_ambiguous=len(meant) > 1
-                or len(nameless) > 1  # with a UUID, it would be one machine that moves
-                or any(say.is_several for say in says.values()),
-                was_nowhere=self._was_nowhere,
-                ended=self._ended,
+                is_ambiguous=len(candidates) > 1
+                or len(without_uuid)
+                > 1  # without UUIDs, two VMs cannot be told from one that migrates
+                or any(reply.is_ambiguous for reply in replies.values()),
+                was_stopped_everywhere=self._was_stopped_everywhere,
+                was_stopped=self._was_stopped,
                 restarted=frozenset(self._restarted),
                 unknown_is_off=self._unknown_is_off,
             )
         )
         self._last_step = decision.step
-        self.doubt = decision.reason
+        self.wait_reason = decision.reason
         return decision
 
-    def begin(self, decision: Decision) -> list[Act]:
-        """What to tell the hosts after ACT."""
+    def start_commands(self, decision: Decision) -> list[PowerCommand]:
+        """Return the power commands for an EXECUTE decision and mark them as outstanding."""
         for node in decision.hosts:
-            say, _ = self._words[node]
-            self._awaited[node] = Act(self.number, node, decision.action, say.uuid or say.name)
-        return list(self._awaited.values())
+            reply, _ = self._replies[node]
+            self._pending_commands[node] = PowerCommand(
+                self.query_id, node, decision.action, reply.uuid or reply.name
+            )
+        return list(self._pending_commands.values())
 
-    def _finish(self, act: Act, done: Done) -> None:
-        """What became of it. A host that does not have the machine any more has not failed."""
-        if done.has_ended_it:
-            self._ended = True
-            if act.action == REBOOT:
-                self._restarted.add(act.node)
-        elif done.outcome in (Outcome.FAILED, Outcome.DENIED):
-            self.failure = done.reason
+    def _finish(self, command: PowerCommand, result: CommandResult) -> None:
+        """Record a command's result. It is not a failure if the host no longer has the VM."""
+        if result.was_stopped:
+            self._was_stopped = True
+            if command.action == REBOOT:
+                self._restarted.add(command.node)
+        elif result.outcome in (Outcome.FAILED, Outcome.DENIED):
+            self.failure = result.reason

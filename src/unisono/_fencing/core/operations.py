@@ -1,8 +1,7 @@
-"""Operations: what the host daemons of a cluster tell each other, each in one ordered message.
+"""Operations that host daemons multicast in total order, and their JSON encoding.
 
-Interface:   one class for each kind; `encode_operation` and `decode_operation`.
-Invariants:  an operation does not name its sender: the group does, and nobody speaks for another.
-Must not:    raise anything but WireError for what another version of the daemon has sent.
+An operation does not name its sender. The process group supplies that, so no daemon can impersonate
+another. Decoding raises only WireError, even for messages from other versions.
 """
 
 import json
@@ -12,138 +11,162 @@ from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
 
 from unisono._base.errors import WireError
 from unisono._fencing.core.backend import Machine, Outcome
-from unisono._fencing.core.decision import Word
+from unisono._fencing.core.decision import PowerState
 
 
-class Here(NamedTuple):
-    """The sender's daemon is there, and these are its machines."""
+class HostInventory(NamedTuple):
+    """Announces the sender's daemon and its VMs."""
 
     incarnation: int
-    """A number that no other start of the daemon has."""
+    """A number that is unique to this run of the daemon."""
     ring: int
-    """The ring that it is in."""
+    """Sequence number of the sender's current ring."""
     name: str
-    """Of the host, as its own cluster manager calls it."""
+    """The host's name in its cluster manager."""
     machines: list[Machine]
     is_complete: bool = True
-    """Whether all hypervisors of the host have answered."""
+    """Whether all of the host's hypervisors responded."""
 
 
-class Alive(NamedTuple):
-    """The sender's daemon is there; nothing has changed."""
+class Heartbeat(NamedTuple):
+    """Shows that the sender's daemon is alive and its inventory is unchanged."""
 
 
-class Leaving(NamedTuple):
-    """The sender's daemon stops."""
+class HostLeaving(NamedTuple):
+    """Announces that the sender's daemon is shutting down."""
 
     incarnation: int
     is_empty: bool
-    """Whether no machine runs there, which all hypervisors have said."""
+    """True if all hypervisors responded and no VM is running."""
 
 
-class Gone(NamedTuple):
-    """A daemon is not in the group, though it did not say goodbye or its node came back without."""
+class HostLost(NamedTuple):
+    """Reports that a daemon left without notice, or that its node rejoined without a daemon."""
 
     node: int
     incarnation: int
     ring: int
-    """The ring in which that is so: who says it twice means one event."""
+    """The ring in which the loss was observed, which makes repeated reports idempotent."""
 
 
-class Fenced(NamedTuple):
-    """The host of a lost daemon was fenced after that daemon's last sign of life."""
+class HostFenced(NamedTuple):
+    """Confirms that a lost host was fenced after its last heartbeat."""
 
     node: int
     incarnation: int
-    gone: int
-    """Place at which it was lost: what comes late does not count for the next time."""
+    lost_at: int
+    """Index of the loss, so that a delayed confirmation cannot apply to a later one."""
     source: str
-    """Who says so."""
+    """The origin of the confirmation, such as Pacemaker or an administrator."""
 
 
-class Ask(NamedTuple):
-    """What does everybody know about this machine? The sender will answer the request `key`."""
+class StatusQuery(NamedTuple):
+    """Asks all hosts for a VM's state, and claims the request `key` for the sender."""
 
-    number: int
-    """Of the sender's questions; no other process had it."""
+    query_id: int
+    """An ID that no other query of any daemon has."""
     key: str
-    """The same on all hosts that have received the same request."""
+    """Identifies the agent's request on all hosts that received it."""
     target: str
 
 
-class Pass(NamedTuple):
-    """The sender cannot reach who has made this request: another host may answer it."""
+class ReleaseRequest(NamedTuple):
+    """Gives up a request whose agent is unreachable, so that another host can claim it."""
 
     key: str
 
 
-class Say(NamedTuple):
-    """The answer to a question."""
+class StatusReply(NamedTuple):
+    """A host's reply to a `StatusQuery`."""
 
     node: int
-    """Who has asked."""
-    number: int
-    word: Word
+    """Node ID of the querying host."""
+    query_id: int
+    power_state: PowerState
     name: str = ""
     uuid: str = ""
-    is_several: bool = False
-    """Whether the text means several machines there."""
+    is_ambiguous: bool = False
+    """Whether the target matches several VMs on the replying host."""
 
 
-class Act(NamedTuple):
-    """A host carries out an action, as long as this question is its sender's newest."""
+class PowerCommand(NamedTuple):
+    """Tells one host to change a VM's power state, based on the query `query_id`."""
 
-    number: int
+    query_id: int
     node: int
     action: int
     target: str
 
 
-class Done(NamedTuple):
-    """What became of an action."""
+class CommandResult(NamedTuple):
+    """Reports the result of a `PowerCommand`."""
 
     node: int
-    """Who has ordered it."""
-    number: int
+    """Node ID of the host that issued the command."""
+    query_id: int
     outcome: Outcome
     reason: str
-    has_ended_it: bool = False
-    """Whether the machine ran there until now, and did not move away."""
+    was_stopped: bool = False
+    """True if the command stopped a VM that was running on the host and had not migrated."""
 
 
-Operation: TypeAlias = Here | Alive | Leaving | Gone | Fenced | Ask | Pass | Say | Act | Done
-_KINDS: Final[dict[str, type[Operation]]] = {
-    kind.__name__: kind for kind in (Here, Alive, Leaving, Gone, Fenced, Ask, Pass, Say, Act, Done)
+Operation: TypeAlias = (
+    HostInventory
+    | Heartbeat
+    | HostLeaving
+    | HostLost
+    | HostFenced
+    | StatusQuery
+    | ReleaseRequest
+    | StatusReply
+    | PowerCommand
+    | CommandResult
+)
+_CLASSES: Final[dict[str, type[Operation]]] = {
+    "Here": HostInventory,
+    "Alive": Heartbeat,
+    "Leaving": HostLeaving,
+    "Gone": HostLost,
+    "Fenced": HostFenced,
+    "Ask": StatusQuery,
+    "Pass": ReleaseRequest,
+    "Say": StatusReply,
+    "Act": PowerCommand,
+    "Done": CommandResult,
 }
-_TYPES: Final = {kind: tuple(get_type_hints(kind).values()) for kind in _KINDS.values()}
+"""Operation classes by wire tag. The tags are part of the protocol and must not change."""
+_TAGS: Final = {cls: tag for tag, cls in _CLASSES.items()}
+_TYPES: Final = {cls: tuple(get_type_hints(cls).values()) for cls in _CLASSES.values()}
 
 
 def encode_operation(operation: Operation) -> bytes:
-    """The operation as a message."""
-    values = [type(operation).__name__, *operation]
+    """Encode an operation as a JSON array that starts with its wire tag."""
+    values = [_TAGS[type(operation)], *operation]
     return json.dumps(values, separators=(",", ":"), default=attrgetter("name")).encode()
 
 
 def decode_operation(data: bytes) -> Operation:
-    """The operation in a message; WireError."""
+    """Decode an operation; raise WireError if it is malformed or unknown."""
     try:
         found = json.loads(data)
-        kind, values = _KINDS[found[0]], found[1:]
+        cls, values = _CLASSES[found[0]], found[1:]
     except (ValueError, TypeError, LookupError, RecursionError) as reason:
-        raise WireError(f"not an operation of this version: {reason!r}") from reason
-    if len(values) != len(_TYPES[kind]):
-        raise WireError(f"{kind.__name__} with {len(values)} values")
-    return kind(*map(_decode_value, _TYPES[kind], values))
+        raise WireError(f"malformed or unknown cluster operation: {reason!r}") from reason
+    if len(values) != len(_TYPES[cls]):
+        raise WireError(
+            f"{cls.__name__} operation has {len(values)} fields, expected {len(_TYPES[cls])}"
+        )
+    return cls(*map(_decode_value, _TYPES[cls], values))
 
 
-def _decode_value(kind: Any, value: Any) -> Any:
-    """A value of this type; WireError."""
-    if kind == list[Machine] and isinstance(value, list):
-        return [_decode_machine(each) for each in value]
-    if isinstance(kind, type) and issubclass(kind, Enum) and isinstance(value, str):
-        value = kind.__members__.get(value, value)
-    if type(value) is not kind:
-        raise WireError(f"{value!r} is no {kind}")
+def _decode_value(cls: Any, value: Any) -> Any:
+    """Convert a JSON value to a field's type; raise WireError if it does not match."""
+    if cls == list[Machine] and isinstance(value, list):
+        return [_decode_machine(item) for item in value]
+    if isinstance(cls, type) and issubclass(cls, Enum) and isinstance(value, str):
+        value = cls.__members__.get(value, value)
+    if type(value) is not cls:
+        raise WireError(f"invalid operation field {value!r}: expected {cls}")
     return value
 
 
@@ -151,4 +174,4 @@ def _decode_machine(value: Any) -> Machine:
     match value:
         case [str(name), str(uuid), bool(is_on)]:
             return Machine(name, uuid, is_on)
-    raise WireError("a machine has a name, a UUID and a state")
+    raise WireError(f"invalid VM entry {value!r}: expected [name, UUID, is_on]")

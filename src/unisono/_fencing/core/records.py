@@ -1,11 +1,12 @@
-"""Records: what all host daemons of a cluster know alike of their hosts and machines.
+"""The replicated state of cluster mode: hosts, VMs and request coordinators.
 
-Interface:   `apply`, `snapshot`, `restore`, `merge` for `unisono.replicated._core`; `situate` adds the
-             answers to a question, for `unisono._fencing.core.decision`.
-Invariants:  equal operations in equal order give equal records. A place is the number of operations
-             so far, the only clock here. What a former daemon of a host did never counts for its
-             present one, and a machine stays known after its host has forgotten it.
-Must not:    forget a host, except when there are too many.
+Applying the same operations in the same order yields the same records. The only clock is the log
+index, which counts the operations applied. An operation about an earlier incarnation of a daemon
+never affects the current one. A VM stays known after its host stops listing it, and a host is
+evicted only when there are too many.
+
+`apply`, `snapshot`, `restore` and `merge` serve the replication layer, and `host_states` provides
+the input for `decide`.
 """
 
 import json
@@ -15,193 +16,211 @@ from typing import Final
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._fencing.core.backend import Machine
-from unisono._fencing.core.decision import Host, Word
-from unisono._fencing.core.operations import Ask, Fenced, Gone, Here, Leaving, Operation, Pass, Say
+from unisono._fencing.core.decision import HostState, PowerState
+from unisono._fencing.core.operations import (
+    HostFenced,
+    HostInventory,
+    HostLeaving,
+    HostLost,
+    Operation,
+    ReleaseRequest,
+    StatusQuery,
+    StatusReply,
+)
 from unisono._fencing.limits import (
     FENCING_HOSTS_MAX,
     FENCING_MACHINES_MAX,
-    FENCING_REQUESTS_REMEMBERED_MAX,
+    FENCING_TRACKED_REQUESTS_MAX,
 )
 
 
 @event
 class HostRecord:
-    """One host, and the newest daemon that was seen there. Places are 0 for what has not been."""
+    """A host and the latest incarnation of its daemon. An index of 0 means "never"."""
 
     node: int
     name: str
     incarnation: int
-    gone: int = 0
+    lost_at: int = 0
     ring: int = 0
-    """The newest ring in which it was there or gone."""
+    """The latest ring in which the daemon was reported present or lost."""
     left_empty: bool = False
     fenced: int = 0
     source: str = ""
-    """Who confirmed the fencing."""
+    """The origin of the fencing confirmation."""
 
     @property
-    def is_there(self) -> bool:
-        """Whether its daemon is there, by what is recorded."""
-        return self.gone == 0
+    def is_present(self) -> bool:
+        """Whether the daemon is recorded as present."""
+        return self.lost_at == 0
 
     @property
     def is_clear(self) -> bool:
-        """Whether nothing can run there, though no daemon says so."""
-        return self.gone > 0 and (self.left_empty or self.fenced > self.gone)
+        """Whether the daemon is absent and the host is known to run no VMs."""
+        return self.lost_at > 0 and (self.left_empty or self.fenced > self.lost_at)
 
 
 @event
 class MachineRecord:
-    """One machine, wherever it is."""
+    """A VM and the hosts that have reported it."""
 
     name: str
     uuid: str
     hosts: list[int]
-    """Hosts whose last list has it, running or not."""
+    """Hosts whose latest inventory lists the VM, in any state."""
     running: list[int]
-    """Hosts whose last list has it running: two while it moves. The newest stands last."""
+    """Hosts that last reported the VM running (two during a migration), most recent last."""
 
-    def is_meant(self, target: str) -> bool:
-        """Whether a request can mean it."""
+    def matches(self, target: str) -> bool:
+        """Return True if `target` is this VM's name or UUID."""
         return self.name == target or self.uuid == target.lower() != ""
 
 
 class Records:
-    """The replicated state."""
+    """The state that all host daemons replicate."""
 
     def __init__(self) -> None:
-        self.place = 0
+        self.index = 0
         self.hosts: dict[int, HostRecord] = {}
-        """By node id."""
+        """Host records by node ID."""
         self.machines: dict[str, MachineRecord] = {}
-        """By UUID, or by name where there is none; who was told of last stands last."""
+        """VM records by UUID, or by name if there is none; most recently reported last."""
         self.requests: dict[str, tuple[int, int]] = {}
-        """Which daemon answers a request: node and incarnation. The newest stands last."""
+        """The (node, incarnation) that coordinates each request, most recent last."""
 
-    # -- operations --------------------------------------------------------------------------------
+    # -- Operations --------------------------------------------------------------------------------
 
     def apply(self, operation: Operation, node: int) -> None:
-        """What the daemon of `node` says."""
-        self.place += 1
+        """Apply an operation sent by the daemon on `node`."""
+        self.index += 1
         match operation:
-            case Here():
-                self._on_here(operation, node)
-            case Leaving(incarnation, is_empty):
+            case HostInventory():
+                self._on_inventory(operation, node)
+            case HostLeaving(incarnation, is_empty):
                 host = self._find(node, incarnation)
-                if host is not None and host.is_there:
-                    host.gone, host.left_empty = self.place, is_empty
-            case Gone(other, incarnation, ring):
+                if host is not None and host.is_present:
+                    host.lost_at, host.left_empty = self.index, is_empty
+            case HostLost(other, incarnation, ring):
                 host = self._find(other, incarnation)
-                if host is not None and (ring > host.ring or (ring == host.ring and host.is_there)):
-                    host.gone, host.ring, host.left_empty = self.place, ring, False
-            case Fenced(other, incarnation, gone, source):
+                if host is not None and (
+                    ring > host.ring or (ring == host.ring and host.is_present)
+                ):
+                    host.lost_at, host.ring, host.left_empty = self.index, ring, False
+            case HostFenced(other, incarnation, lost_at, source):
                 host = self._find(other, incarnation)
-                if host is not None and host.gone == gone > 0:
-                    host.fenced, host.source = self.place, source
-            case Ask(_, key, _):
-                self._on_ask(key, node)
-            case Pass(key) if self.answers(key, node):
+                if host is not None and host.lost_at == lost_at > 0:
+                    host.fenced, host.source = self.index, source
+            case StatusQuery(_, key, _):
+                self._on_query(key, node)
+            case ReleaseRequest(key) if self.is_coordinator(key, node):
                 del self.requests[key]
-            case Say(word=Word.ON, name=name, uuid=uuid):
+            case StatusReply(power_state=PowerState.ON, name=name, uuid=uuid):
                 self._on_machine(uuid or name, Machine(name, uuid, True), node)
 
     def _find(self, node: int, incarnation: int) -> HostRecord | None:
-        """The host, unless another daemon runs there by now."""
+        """Return the host's record, or None if `incarnation` is not its latest daemon."""
         host = self.hosts.get(node)
         return host if host is not None and host.incarnation == incarnation else None
 
-    def _on_here(self, here: Here, node: int) -> None:
-        former = self.hosts.get(node)
-        if former is None and len(self.hosts) >= FENCING_HOSTS_MAX:
-            self._forget_host()
-        fenced, source = (0, "") if former is None else (former.fenced, former.source)
+    def _on_inventory(self, inventory: HostInventory, node: int) -> None:
+        previous = self.hosts.get(node)
+        if previous is None and len(self.hosts) >= FENCING_HOSTS_MAX:
+            self._evict_host()
+        fenced, source = (0, "") if previous is None else (previous.fenced, previous.source)
         self.hosts[node] = HostRecord(
-            node, here.name, here.incarnation, ring=here.ring, fenced=fenced, source=source
+            node,
+            inventory.name,
+            inventory.incarnation,
+            ring=inventory.ring,
+            fenced=fenced,
+            source=source,
         )
-        told = {machine.uuid or machine.name: machine for machine in here.machines}
-        if here.is_complete:
+        reported = {machine.uuid or machine.name: machine for machine in inventory.machines}
+        if inventory.is_complete:
             for key, record in self.machines.items():
-                if key not in told:
-                    for places in (record.hosts, record.running):
-                        if node in places:
-                            places.remove(node)
-        for key, machine in told.items():
+                if key not in reported:
+                    for nodes in (record.hosts, record.running):
+                        if node in nodes:
+                            nodes.remove(node)
+        for key, machine in reported.items():
             self._on_machine(key, machine, node)
 
     def _on_machine(self, key: str, machine: Machine, node: int) -> None:
         record = self.machines.pop(key, None)
         hosts, running = ([], []) if record is None else (record.hosts, record.running)
-        hosts = [*(each for each in hosts if each != node), node]
-        running = [each for each in running if each != node] + [node] * machine.is_on
+        hosts = [*(node_id for node_id in hosts if node_id != node), node]
+        running = [node_id for node_id in running if node_id != node] + [node] * machine.is_on
         self.machines[key] = MachineRecord(machine.name, machine.uuid, hosts, running)
         if len(self.machines) > FENCING_MACHINES_MAX:
-            idle = (each for each, known in self.machines.items() if not known.running)
+            idle = (vm_key for vm_key, known in self.machines.items() if not known.running)
             del self.machines[next(idle, next(iter(self.machines)))]
 
-    def _on_ask(self, key: str, node: int) -> None:
-        """Who asks first answers; somebody else may when that daemon is gone."""
-        asker = self.hosts.get(node)
-        if asker is None or self._answers(key) is not None:
+    def _on_query(self, key: str, node: int) -> None:
+        """Make `node` the request's coordinator, unless a present daemon has already claimed it."""
+        coordinator = self.hosts.get(node)
+        if coordinator is None or self._coordinator_of(key) is not None:
             return
         self.requests.pop(key, None)
-        self.requests[key] = node, asker.incarnation
-        if len(self.requests) > FENCING_REQUESTS_REMEMBERED_MAX:
+        self.requests[key] = node, coordinator.incarnation
+        if len(self.requests) > FENCING_TRACKED_REQUESTS_MAX:
             del self.requests[next(iter(self.requests))]
 
-    def _answers(self, key: str) -> int | None:
-        """The node that answers this request, as long as its daemon is there."""
+    def _coordinator_of(self, key: str) -> int | None:
+        """Return the node that coordinates the request, or None if its daemon is not present."""
         node, incarnation = self.requests.get(key, (0, 0))
         host = self._find(node, incarnation)
-        return node if host is not None and host.is_there else None
+        return node if host is not None and host.is_present else None
 
-    def _forget_host(self) -> None:
-        """One that can run nothing, if there is one: the others are what makes a request wait."""
+    def _evict_host(self) -> None:
+        """Evict a host record, preferring one that is known to run no VMs and so blocks nothing."""
         clear = (node for node, host in self.hosts.items() if host.is_clear)
         del self.hosts[next(clear, next(iter(self.hosts)))]
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- Queries -----------------------------------------------------------------------------------
 
-    def answers(self, key: str, node: int) -> bool:
-        """Whether the daemon of `node` is the one that answers this request."""
-        return self._answers(key) == node
+    def is_coordinator(self, key: str, node: int) -> bool:
+        """Return True if the daemon on `node` coordinates the request `key`."""
+        return self._coordinator_of(key) == node
 
     def is_known(self, target: str) -> bool:
-        """Whether any host has ever had a machine of this name or UUID."""
-        return any(record.is_meant(target) for record in self.machines.values())
+        """Return True if any host has ever reported a VM with this name or UUID."""
+        return any(record.matches(target) for record in self.machines.values())
 
     def find_lost(self, target: str, members: Collection[int]) -> set[str]:
-        """The machines that it can mean and that ran on hosts that are no members now."""
+        """Return the keys of matching VMs that were last seen running on a non-member."""
         return {
             key
             for key, record in self.machines.items()
-            if record.is_meant(target) and not {*record.running} <= {*members}
+            if record.matches(target) and not {*record.running} <= {*members}
         }
 
-    def is_newest(self, node: int, incarnation: int) -> bool:
-        """Whether this daemon is the newest of its host."""
+    def is_current_incarnation(self, node: int, incarnation: int) -> bool:
+        """Return True if `incarnation` is the latest daemon on `node`."""
         return self._find(node, incarnation) is not None
 
-    def situate(
-        self, target: str, words: Mapping[int, Word], members: Iterable[int]
-    ) -> tuple[Host, ...]:
-        """The hosts with respect to this machine; `words` are the answers to the last question.
+    def host_states(
+        self, target: str, replies: Mapping[int, PowerState], members: Iterable[int]
+    ) -> tuple[HostState, ...]:
+        """Return the state of every host with respect to `target`, given the latest replies.
 
-        `members` are the nodes that have daemons now: one may not have told of itself yet.
+        Group members that have not yet announced themselves are included with an unknown state.
         """
-        had_it = {
+        was_running = {
             node
             for record in self.machines.values()
-            if record.is_meant(target)
+            if record.matches(target)
             for node in record.running
         }
-        unknown = tuple(Host(node, f"node {node}") for node in members if node not in self.hosts)
+        unknown = tuple(
+            HostState(node, f"node {node}") for node in members if node not in self.hosts
+        )
         return unknown + tuple(
-            Host(
+            HostState(
                 node,
                 host.name,
-                words.get(node, Word.NONE),
-                node in had_it,
-                host.gone,
+                replies.get(node, PowerState.NONE),
+                node in was_running,
+                host.lost_at,
                 host.left_empty,
                 host.fenced,
             )
@@ -209,61 +228,67 @@ class Records:
         )
 
     def list_machines(self) -> tuple[Machine, ...]:
-        """All machines; one is on unless it is certain that it is not.
+        """Return all VMs, reporting each as on unless it is known to be off.
 
-        One that no host lists any more is left out when another one has its name by now.
+        A VM that no host lists any longer is omitted if another VM has taken its name.
         """
         uncertain = {node for node, host in self.hosts.items() if not host.is_clear}
-        taken = {record.name for record in self.machines.values() if record.hosts}
+        listed_names = {record.name for record in self.machines.values() if record.hosts}
         found = []
-        for record in reversed(self.machines.values()):  # the newest first
-            if record.hosts or record.name not in taken:
-                taken.add(record.name)
+        for record in reversed(self.machines.values()):  # most recent first
+            if record.hosts or record.name not in listed_names:
+                listed_names.add(record.name)
                 is_on = not uncertain.isdisjoint(record.running)
                 found.append(Machine(record.name, record.uuid, is_on))
         return tuple(reversed(found))
 
-    # -- copies ------------------------------------------------------------------------------------
+    # -- State transfer ----------------------------------------------------------------------------
 
     def snapshot(self) -> Iterator[bytes]:
-        """The records of these records."""
-        yield _dump(PLACE, self.place)
+        """Serialise the state as a sequence of JSON records."""
+        yield _dump(INDEX_TAG, self.index)
         for host in self.hosts.values():
-            yield _dump(HOST, *(getattr(host, name) for name in HostRecord.__match_args__))
+            yield _dump(HOST_TAG, *(getattr(host, name) for name in HostRecord.__match_args__))
         for key, machine in self.machines.items():
-            yield _dump(MACHINE, key, machine.name, machine.uuid, machine.hosts, machine.running)
+            yield _dump(
+                MACHINE_TAG, key, machine.name, machine.uuid, machine.hosts, machine.running
+            )
         for key, (node, incarnation) in self.requests.items():
-            yield _dump(REQUEST, key, node, incarnation)
+            yield _dump(REQUEST_TAG, key, node, incarnation)
 
     def restore(self, records: Iterable[bytes]) -> None:
-        """Take what `snapshot` gave elsewhere."""
+        """Replace the state with a snapshot; raise WireError if its format is unknown."""
         self.hosts, self.machines, self.requests = {}, {}, {}
         for record in records:
             match json.loads(record):
-                case [kind, place] if kind == PLACE:
-                    self.place = place
-                case [kind, node, *rest] if kind == HOST:
+                case [kind, index] if kind == INDEX_TAG:
+                    self.index = index
+                case [kind, node, *rest] if kind == HOST_TAG:
                     self.hosts[node] = HostRecord(node, *rest)
-                case [kind, key, *rest] if kind == MACHINE:
+                case [kind, key, *rest] if kind == MACHINE_TAG:
                     self.machines[key] = MachineRecord(*rest)
-                case [kind, key, node, incarnation] if kind == REQUEST:
+                case [kind, key, node, incarnation] if kind == REQUEST_TAG:
                     self.requests[key] = node, incarnation
                 case _:
-                    raise WireError("the records of another version: start all daemons anew")
+                    raise WireError(
+                        "snapshot format is from another version: restart all daemons with "
+                        "the same version"
+                    )
 
     def merge(self, records: Iterable[bytes]) -> None:
-        """Add what another part of the cluster knows that went on without this one.
+        """Merge in the snapshot of a partition that made progress independently.
 
-        Places of two parts cannot be compared. So a host is clear only if both say so, and whoever
-        is there will say so itself.
+        Log indexes of different partitions are not comparable. A host in the snapshot is therefore
+        marked as lost unless both sides know that it runs no VMs. Live daemons will announce
+        themselves again.
         """
         other = Records()
         other.restore(records)
-        self.place = max(self.place, other.place) + 1
+        self.index = max(self.index, other.index) + 1
         for node, host in other.hosts.items():
             known = self.hosts.setdefault(node, host)
             if not (known.is_clear and host.is_clear and known.incarnation == host.incarnation):
-                known.gone, known.left_empty = self.place, False
+                known.lost_at, known.left_empty = self.index, False
         for key, machine in other.machines.items():
             record = self.machines.setdefault(key, machine)
             record.running += [node for node in machine.running if node not in record.running]
@@ -271,11 +296,11 @@ class Records:
         self.requests = other.requests | self.requests
 
 
-PLACE: Final = "place"
-HOST: Final = "host"
-MACHINE: Final = "machine, hosts"
-"""Another one whenever its fields are others."""
-REQUEST: Final = "request"
+INDEX_TAG: Final = "place"
+HOST_TAG: Final = "host"
+MACHINE_TAG: Final = "machine, hosts"
+"""Snapshot tag of a VM record. Change it whenever the record's fields change."""
+REQUEST_TAG: Final = "request"
 
 
 def _dump(*values: object) -> bytes:

@@ -1,9 +1,11 @@
-"""Replays: a signed request is served once, and a repeated one not while the first is worked on.
+"""Replay protection and duplicate suppression.
 
-Interface:   `ServedRequests` by the signature, `CurrentRequests` by what agents keep when they
-             repeat a request: action, sequence number and machine.
-Corosync:    fence-agents agents/virt/server/history.c, which knows the second rule only.
-Invariants:  memory is bounded, by the oldest entries; questions cannot displace orders.
+`ReplayCache` rejects a signature that has been seen before. `ActiveRequests` recognises
+retransmissions by action, sequence number and VM, like agents/virt/server/history.c in
+fence-agents, which has no replay cache.
+
+Both evict their oldest entries to bound memory. Read-only requests cannot evict power requests from
+the replay cache.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -13,70 +15,77 @@ from typing import Final, TypeAlias
 from unisono._base.ids import SECOND
 from unisono._fencing.limits import (
     FENCING_ADDRESSES_MAX,
-    FENCING_QUESTIONS_REMEMBERED_MAX,
-    FENCING_REPEATED_SECONDS,
-    FENCING_SWITCHINGS_REMEMBERED_MAX,
+    FENCING_DUPLICATE_WINDOW_SECONDS,
+    FENCING_POWER_REPLAY_CACHE_MAX,
+    FENCING_QUERY_REPLAY_CACHE_MAX,
 )
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 
-SWITCHING: Final = frozenset((OFF, REBOOT, ON))
-"""The actions that change something."""
-MARK_BYTES: Final = 20
-"""Of a signature; the shortest hash has no more."""
-Repeated: TypeAlias = tuple[int, int, str]
-Way: TypeAlias = Callable[[], Awaitable[bool | None]]
-"""Calls an agent back and serves it; whether it has its answer, None if it cannot be reached."""
-_LOOKS_MAX: Final = 4
-"""Entries looked at for each request: more than one is forgotten for each that comes."""
+POWER_ACTIONS: Final = frozenset((OFF, REBOOT, ON))
+"""The actions that change a VM's power state."""
+FINGERPRINT_BYTES: Final = 20
+"""Length of the signature prefix that is stored: the size of a SHA-1 digest."""
+RequestKey: TypeAlias = tuple[int, int, str]
+Callback: TypeAlias = Callable[[], Awaitable[bool | None]]
+"""Calls an agent back and serves it. Returns whether it got a response, or None if unreachable."""
+_EXPIRY_CHECKS_MAX: Final = 4
+"""Expired entries to check per request. Any value above 1 lets expiry keep up with arrivals."""
 
 
-class ServedRequests:
-    """The signatures of requests that were accepted."""
+class ReplayCache:
+    """The signatures of accepted requests."""
 
-    __slots__ = ("_on_order", "_orders", "_questions")
+    __slots__ = ("_on_power_request", "_power_requests", "_queries")
 
     def __init__(
-        self, marks: Iterable[bytes] = (), on_order: Callable[[bytes], None] = lambda _mark: None
+        self,
+        fingerprints: Iterable[bytes] = (),
+        on_power_request: Callable[[bytes], None] = lambda _fingerprint: None,
     ) -> None:
-        """`marks` of orders are from an earlier life, the oldest first; `on_order` stores more."""
-        self._on_order = on_order
-        self._orders = dict.fromkeys(marks)
-        self._questions: dict[bytes, None] = {}
+        """Start with the stored fingerprints of power requests, oldest first.
+
+        `on_power_request` is called with each new one, so that it can be persisted.
+        """
+        self._on_power_request = on_power_request
+        self._power_requests = dict.fromkeys(fingerprints)
+        self._queries: dict[bytes, None] = {}
 
     def add(self, action: int, digest: bytes) -> bool:
-        """Remember a request; False when it was there."""
-        is_order = action in SWITCHING
-        known = self._orders if is_order else self._questions
-        mark = digest[:MARK_BYTES]
-        if mark in known:
+        """Record a request's signature; return False if it was already recorded."""
+        is_power_request = action in POWER_ACTIONS
+        cache = self._power_requests if is_power_request else self._queries
+        fingerprint = digest[:FINGERPRINT_BYTES]
+        if fingerprint in cache:
             return False
-        known[mark] = None
-        if is_order:
-            self._on_order(mark)
-        most = FENCING_SWITCHINGS_REMEMBERED_MAX if is_order else FENCING_QUESTIONS_REMEMBERED_MAX
-        if len(known) > most:
-            del known[next(iter(known))]
+        cache[fingerprint] = None
+        if is_power_request:
+            self._on_power_request(fingerprint)
+        limit = (
+            FENCING_POWER_REPLAY_CACHE_MAX if is_power_request else FENCING_QUERY_REPLAY_CACHE_MAX
+        )
+        if len(cache) > limit:
+            del cache[next(iter(cache))]
         return True
 
 
-class CurrentRequests:
-    """What is worked on, or was answered a moment ago.
+class ActiveRequests:
+    """Requests that are in progress or were answered recently.
 
-    An agent sends its request from each of its addresses, and can perhaps not be reached at all of
-    them. So whoever serves the first one goes on with the next when that fails.
+    An agent sends its request from each of its addresses, not all of which may be reachable. The
+    task that serves the first copy falls back to the addresses of the others.
     """
 
     __slots__ = ("_answered", "_running")
 
     def __init__(self) -> None:
-        self._running: dict[Repeated, dict[str, Way | None]] = {}
-        """With the other addresses that the agent has sent it from; None: tried already."""
-        self._answered: dict[Repeated, int] = {}
-        """Until when each is remembered, the oldest first."""
+        self._running: dict[RequestKey, dict[str, Callback | None]] = {}
+        """For each request, a callback per source address; None once it has been tried."""
+        self._answered: dict[RequestKey, int] = {}
+        """Expiry time of each answered request, oldest first."""
 
-    def begin(self, request: Repeated, source: str, now: int) -> bool:
-        """Whether it is a new one."""
-        for oldest in list(islice(self._answered, _LOOKS_MAX)):
+    def begin(self, request: RequestKey, source: str, now: int) -> bool:
+        """Mark a request as active; return False if it is a duplicate."""
+        for oldest in list(islice(self._answered, _EXPIRY_CHECKS_MAX)):
             if self._answered[oldest] <= now:
                 del self._answered[oldest]
         if request in self._running or self._answered.get(request, 0) > now:
@@ -84,25 +93,25 @@ class CurrentRequests:
         self._running[request] = {source: None}
         return True
 
-    def add_way(self, request: Repeated, source: str, way: Way) -> None:
-        """It has come from this address, too."""
-        ways = self._running.get(request, {})
-        if 0 < len(ways) < FENCING_ADDRESSES_MAX:
-            ways.setdefault(source, way)
+    def add_callback(self, request: RequestKey, source: str, callback: Callback) -> None:
+        """Register another address at which an active request's agent can be called back."""
+        callbacks = self._running.get(request, {})
+        if 0 < len(callbacks) < FENCING_ADDRESSES_MAX:
+            callbacks.setdefault(source, callback)
 
-    def next_way(self, request: Repeated) -> Way | None:
-        """The next one that was not tried."""
-        ways = self._running.get(request, {})
-        for source, way in ways.items():
-            if way is not None:
-                ways[source] = None
-                return way
+    def next_callback(self, request: RequestKey) -> Callback | None:
+        """Return the next untried callback for a request, or None."""
+        callbacks = self._running.get(request, {})
+        for source, callback in callbacks.items():
+            if callback is not None:
+                callbacks[source] = None
+                return callback
         return None
 
-    def end(self, request: Repeated, now: int, *, is_answered: bool) -> None:
-        """It is over; one that was not answered may come again."""
+    def end(self, request: RequestKey, now: int, *, is_answered: bool) -> None:
+        """Mark a request as finished. An unanswered one may be retransmitted."""
         self._running.pop(request, None)
         if is_answered:
-            self._answered[request] = now + FENCING_REPEATED_SECONDS * SECOND
-            if len(self._answered) > FENCING_QUESTIONS_REMEMBERED_MAX:
+            self._answered[request] = now + FENCING_DUPLICATE_WINDOW_SECONDS * SECOND
+            if len(self._answered) > FENCING_QUERY_REPLAY_CACHE_MAX:
                 del self._answered[next(iter(self._answered))]

@@ -1,9 +1,7 @@
-"""The schema of fence_virt.conf(5): every section and key, one row each.
+"""Schema of fence_virt.conf(5), based on fence-agents 4.12.1.
 
-Interface:   `SECTIONS`; `find_row` looks a key up. The manual page and the reference page are
-             written from it.
-Corosync:    fence_virt.conf(5) of fence-agents 4.12.1.
-Invariants:  the only place that knows a default, a bound, a unit or a choice.
+`SECTIONS` defines every key with its default, bounds, unit and choices. The manual page and the
+configuration reference are generated from it.
 """
 
 from typing import Final
@@ -31,12 +29,12 @@ _HASHES: Final = "none sha1 sha256 sha512"
 
 
 def _numbered(name: str, meaning: str) -> tuple[Directive, Directive]:
-    """A key, and the same with a number behind it for one more of the same."""
+    """Return the directives for `name` and for its numbered variants `name1`, `name2` and so on."""
 
     def matches(key: str) -> bool:
         return key.startswith(name) and key.removeprefix(name).isdecimal() and key.isascii()
 
-    return text(name, meaning), text(f"{name}N", f"The same for one more: {name}1, {name}2 ...",
+    return text(name, meaning), text(f"{name}N", f"Additional values: {name}1, {name}2 and so on.",
         matches=matches)  # fmt: skip
 
 
@@ -45,12 +43,12 @@ def _port(meaning: str) -> Directive:
 
 
 _KEYS: Final = (
-    text("key_file", "Path of the key that agents share with this host.",
-        derived=f"{DEFAULT_KEY_FILE}; none if there are keys of single machines"),
-    text("second_key_file", "Path of another key that is accepted while keys are changed."),
-    word("hash", "sha256", _HASHES, "Weakest signature of a request that is accepted.",
+    text("key_file", "Path of the key shared with the agents.",
+        derived=f"{DEFAULT_KEY_FILE}; none if per-VM keys are configured"),
+    text("second_key_file", "Path of a second key that is also accepted, for key rotation."),
+    word("hash", "sha256", _HASHES, "Weakest hash accepted for request signatures.",
         any_case=True),
-    word("auth", "sha256", _HASHES, "Hash with which both sides prove that they have the key.",
+    word("auth", "sha256", _HASHES, "Hash for mutual challenge-response authentication.",
         any_case=True),
 )  # fmt: skip
 _FAMILY: Final = word("family", "ipv4", "ipv4 ipv6", "Address family.", any_case=True)
@@ -58,131 +56,148 @@ _FAMILY: Final = word("family", "ipv4", "ipv4 ipv6", "Address family.", any_case
 # fmt: off
 SECTIONS: Final[dict[str, SectionRow]] = {row.path: row for row in (
     section(
-        "fence_virtd", "The daemon. The first two keys are required.",
-        text("listener", "Listeners, separated by commas: names of sections in listeners, or the "
-            "labels of such sections."),
-        text("backend", "Backends, the same with sections in backends."),
-        word("unknown", "fail", "fail off silent", "Answer for a machine that no backend knows: "
-            "fail; off, as fence_virtd (its status is off, all else fails); silent: none, for "
-            "several hosts with one multicast address."),
-        word("start_on_reboot", "no", "yes no", "Whether a reboot starts a machine that is off."),
-        word("insecure", "no", "yes no", "Accept `none` for hash and auth."),
-        text("state_dir", "Directory where served requests are remembered.",
+        "fence_virtd", "General daemon settings. `listener` and `backend` are required.",
+        text("listener", "Comma-separated names or labels of the sections in listeners to use."),
+        text("backend", "Comma-separated names or labels of the sections in backends to use."),
+        word("unknown", "fail", "fail off silent",
+            "Response for an unknown VM. fail: report failure. off: report the status as off "
+            "and fail other actions, as fence_virtd does. silent: do not respond, for hosts "
+            "that share a multicast address."),
+        word("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
+        word("insecure", "no", "yes no", "Allow `none` for hash and auth."),
+        text("state_dir", "Directory in which the replay cache is stored.",
             default="/var/lib/unisono-fenced"),
-        number("requests_max", 2048, "Requests that are served at once; more are not answered, and "
-            "agents repeat them.", low=1, high=FENCING_REQUESTS_MAX),
-        number("source_requests_max", 64, "The same for one agent.", low=1,
+        number("requests_max", 2048,
+            "Maximum number of concurrent requests. Further requests are dropped, and agents "
+            "retransmit them.", low=1, high=FENCING_REQUESTS_MAX),
+        number("source_requests_max", 64,
+            "Maximum number of concurrent requests per source address.", low=1,
             high=FENCING_REQUESTS_MAX),
-        number("source_rate", 50, "Requests of one agent for each second, and four times as many "
-            "at once; more are dropped.", low=1, high=100_000),
-        number("foreground", 0, "1: stay in the foreground.", high=1),
-        number("debug", 0, "Other than 0: log more.", high=99),
-        number("wait_for_init", 0, "Backends that are not there yet are always waited for.",
+        number("source_rate", 50,
+            "Maximum requests per second per source address, with bursts of four times as many. "
+            "Further requests are dropped.", low=1, high=100_000),
+        number("foreground", 0, "Set to 1 to stay in the foreground.", high=1),
+        number("debug", 0, "Any value other than 0 enables debug logging.", high=99),
+        number("wait_for_init", 0, "The daemon always waits for unavailable backends.", _OBSOLETE),
+        number("wait_for_backend", 0, "The daemon always waits for unavailable backends.",
             _OBSOLETE),
-        number("wait_for_backend", 0, "The same.", _OBSOLETE),
-        text("module_path", "Directory of plug-ins.", _OBSOLETE),
-        text("name_mode", "Names and UUIDs are both understood.", _OBSOLETE),
+        text("module_path", "Plug-ins are not used.", _OBSOLETE),
+        text("name_mode", "Both names and UUIDs are always accepted.", _OBSOLETE),
     ),
-    section("listeners", "How requests come in: one section for each listener."),
+    section("listeners",
+            "Transports on which requests are accepted, with one section per listener."),
     section(
-        "listeners.multicast", "Requests by multicast; the host connects back to the agent.",
+        "listeners.multicast",
+            "Accepts multicast requests and connects back to the agent over TCP.",
         *_KEYS, _FAMILY,
         text("address", "Multicast address.", derived=f"{GROUP_IPV4}, {GROUP_IPV6}"),
         _port("UDP port."),
         text("interface", "Network interface.", derived="all"),
-        text("callback_networks", "Networks of the agents, such as 192.0.2.0/24, separated by "
-            "commas.", derived="those of the interface, loopback excepted"),
-        text("callback_ports", "Ports at which agents may wait for the answer, such as "
-            "1229,32768-60999.", default="1-65535"),
+        text("callback_networks",
+            "Comma-separated networks in which agents may be called back, such as 192.0.2.0/24.",
+            derived="the interface's networks, excluding loopback"),
+        text("callback_ports",
+            "Ports on which agents may be called back, such as 1229,32768-60999.",
+            default="1-65535"),
         repeated=True,
     ),
     section(
-        "listeners.tcp", "Requests over TCP.",
+        "listeners.tcp", "Accepts requests over TCP.",
         *_KEYS, _FAMILY,
-        text("address", "Address of this host.", derived="127.0.0.1, ::1"),
+        text("address", "Local address to listen on.", derived="127.0.0.1, ::1"),
         _port("TCP port."),
         repeated=True,
     ),
     section(
-        "listeners.vsock", "Requests over sockets between a machine and its host.",
+        "listeners.vsock", "Accepts requests from this host's VMs over vsock.",
         *_KEYS, _port("Port."),
         repeated=True,
     ),
     section(
-        "listeners.serial", "Requests over serial ports or channels of libvirt's machines, which "
-        "need no key: the hypervisor says whose port it is.",
-        text("uri", "Hypervisor whose machines are served.", derived="libvirt's"),
-        text("path", "Directory that holds the sockets.", derived="any"),
-        word("mode", "serial", "serial vmchannel", "Kind of device.", any_case=True),
-        text("key_file", "Not needed.", _OBSOLETE),
+        "listeners.serial",
+            "Accepts requests on the serial ports or channels of libvirt VMs. No key is needed, "
+            "because the hypervisor identifies the VM.",
+        text("uri", "URI of the hypervisor whose VMs are served.", derived="libvirt's"),
+        text("path", "Directory that contains the device sockets.", derived="any"),
+        word("mode", "serial", "serial vmchannel", "Device type.", any_case=True),
+        text("key_file", "Serial listeners use no key.", _OBSOLETE),
         repeated=True,
     ),
-    section("backends", "What switches machines: one section for each backend."),
+    section("backends", "Hypervisors that control the VMs, with one section per backend."),
     section(
-        "backends.libvirt", "Machines of libvirt.",
-        *_numbered("uri", "Hypervisor, such as qemu:///system; required."),
-        repeated=True,
-    ),
-    section(
-        "backends.cpg", "Machines of libvirt, and cluster mode, as in fence_virtd: the same as "
-        "backend libvirt with a section cluster.",
-        *_numbered("uri", "Hypervisor, such as qemu:///system; required."),
-        text("name_mode", "Names and UUIDs are both understood.", _OBSOLETE),
+        "backends.libvirt", "VMs managed by libvirt.",
+        *_numbered("uri", "Hypervisor URI, such as qemu:///system; required."),
         repeated=True,
     ),
     section(
-        "backends.qmp", "Machines of QEMU without libvirt, through its QMP sockets. They can be "
-        "switched off and rebooted, but not started.",
-        *_numbered("path", "Socket, or a directory of them; required."),
+        "backends.cpg",
+            "For compatibility with fence_virtd: equivalent to the libvirt backend with a "
+            "cluster section.",
+        *_numbered("uri", "Hypervisor URI, such as qemu:///system; required."),
+        text("name_mode", "Both names and UUIDs are always accepted.", _OBSOLETE),
         repeated=True,
     ),
     section(
-        "backends.null", "Machines that exist only in this daemon, for tests.",
-        text("machines", "Their names, separated by commas."),
+        "backends.qmp",
+            "QEMU VMs without libvirt, controlled through QMP sockets. They can be powered off "
+            "and rebooted, but not started.",
+        *_numbered("path", "Path of a QMP socket or of a directory of sockets; required."),
         repeated=True,
     ),
     section(
-        "cluster", "Cluster mode: the hosts answer as one, and a machine whose host is lost counts "
-        "as off once the fencing of that host is confirmed. It needs unisonod or Corosync on the "
-        "hosts, with quorum.",
+        "backends.null", "Simulated VMs, for testing.",
+        text("machines", "Comma-separated VM names."),
+        repeated=True,
+    ),
+    section(
+        "cluster",
+            "Enables cluster mode, in which the hosts respond jointly. A VM on a lost host is "
+            "reported as off once that host is confirmed as fenced. Requires unisonod or "
+            "Corosync with quorum on the hosts.",
         text("host_name", "Name of this host in its cluster manager.", derived="uname -n"),
-        number("hosts", 0, "Hosts that run unisono-fenced: all of them have to come before the "
-            "first answer. 0: all nodes of the cluster's configuration.", high=NODES_MAX),
-        word("pacemaker", "yes", "yes no", "Whether Pacemaker's fencing history, if there is one, "
-            "confirms that a lost host was fenced."),
-        text("confirm_command", "Program that does so: it gets name and node id of a host, and "
-            "prints when it was last fenced, in seconds since 1970, or nothing."),
-        text("instance", "Directory of the unisonod to use.", derived="the daemon of this machine"),
-        text("group", "Process group of the hosts.", default="unisono-fenced"),
-        text("fence_virtd_group", "Process group of hosts that still run fence_virtd with its "
-            "backend cpg, such as fence-agents. As long as there are any, nobody answers for the "
-            "machines of a lost host."),
+        number("hosts", 0,
+            "Number of hosts that run unisono-fenced. All must have joined before the first "
+            "request is answered. 0 means all configured cluster nodes.", high=NODES_MAX),
+        word("pacemaker", "yes", "yes no",
+            "Whether to use Pacemaker's fencing history, if available, to confirm that a lost "
+            "host was fenced."),
+        text("confirm_command",
+            "Program that confirms fencing. It is called with a host's name and node ID, and "
+            "prints the Unix time at which the host was last fenced, or nothing."),
+        text("instance", "Instance directory of the unisonod to connect to.",
+            derived="the system-wide daemon"),
+        text("group", "Name of the hosts' process group.", default="unisono-fenced"),
+        text("fence_virtd_group",
+            "Process group of hosts that still run fence_virtd with the cpg backend, such as "
+            "fence-agents. While any are present, requests for the VMs of a lost host are not "
+            "answered."),
     ),
-    section("keys", "Keys of single machines."),
+    section("keys", "Per-VM keys."),
     section(
-        "keys.key", "One key; its label is the name of the machine: `key = \"web1\" { ... }`.",
+        "keys.key", 'A per-VM key, labelled with the name of the VM: `key = "web1" { ... }`.',
         text("key_file", "Path of the key; required."),
-        text("second_key_file", "Path of another key that is accepted while keys are changed."),
+        text("second_key_file", "Path of a second key that is also accepted, for key rotation."),
         repeated=True,
     ),
-    section("groups", "Who may switch which machines. Without groups everybody with a key may "
-        "switch all."),
+    section("groups",
+            "Access control. Without groups, any agent with a valid key may fence any VM."),
     section(
-        "groups.group", "Members may switch each other. All keys but the name can be repeated.",
-        text("name", "Name, for the log."),
-        text("ip", "Address or network of agents; the context id of a machine for vsock."),
-        text("key", "Label of a key: requests that it signs."),
-        text("uuid", "Machine that can be switched, by its name or UUID; over serial ports also "
-            "who may ask."),
+        "groups.group",
+            "A group whose members may fence each other. Every key except name can be repeated.",
+        text("name", "Name of the group, used in log messages."),
+        text("ip", "IP address or network of member agents, or a VM's context ID for vsock."),
+        text("key", "Label of a per-VM key whose requests belong to this group."),
+        text("uuid", "Name or UUID of a VM that members may fence. On serial listeners, it also "
+            "identifies a member."),
         repeated=True,
     ),
 )}
-"""The table."""
+"""All sections, by dotted path."""
 # fmt: on
 
 
 def find_row(path: str, name: str) -> Directive | None:
-    """The row of a key as it is written in a file (`uri3` finds `uriN`), or None."""
+    """Return the directive for a key as written in a file (`uri3` matches `uriN`), or None."""
     keys = SECTIONS[path].keys
     found = keys.get(name)
     if found is not None and found.matches is None:

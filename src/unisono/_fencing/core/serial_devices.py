@@ -1,6 +1,6 @@
-"""Serial devices: which sockets of a machine are meant for requests, by its libvirt description.
+"""Finds the serial ports and channels that carry fencing requests in libvirt domain XML.
 
-Corosync:    fence-agents agents/virt/server/virt-serial.c, domain_info.c.
+Corresponds to virt-serial.c and domain_info.c in fence-agents' agents/virt/server.
 """
 
 from collections.abc import Iterator
@@ -9,11 +9,11 @@ from xml.etree import ElementTree as Xml
 
 _TAGS: Final = {"serial": "serial", "vmchannel": "channel"}
 _GUEST_AGENT: Final = "org.qemu.guest_agent."
-"""Channels that belong to libvirt: it could not talk to the guest any more."""
+"""Name prefix of guest agent channels. Connecting to one would cut libvirt off from the guest."""
 
 
 def find_name(description: str) -> str:
-    """What the machine is called; empty if the description does not say."""
+    """Return the VM name from domain XML, or "" if it is missing or the XML is invalid."""
     try:
         return Xml.fromstring(description).findtext("./name", "")
     except Xml.ParseError:
@@ -21,7 +21,7 @@ def find_name(description: str) -> str:
 
 
 def find_devices(description: str, mode: str, directory: str) -> Iterator[str]:
-    """Paths of the sockets that the hypervisor listens on; `directory` empty: any."""
+    """Yield the paths of the VM's listening device sockets, restricted to `directory` if given."""
     try:
         root = Xml.fromstring(description)
     except Xml.ParseError:

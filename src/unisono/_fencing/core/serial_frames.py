@@ -1,7 +1,7 @@
-"""Serial frames: requests out of the bytes of a serial port, which may begin and end anywhere.
+"""Extracts requests from the byte stream of a serial port, skipping unrelated data.
 
-Corosync:    fence-agents agents/virt/server/serial.c.
-Invariants:  at most one request is held; what came before a pause is no part of what comes after.
+At most one partial request is buffered, and it is discarded after a pause. Corresponds to
+agents/virt/server/serial.c in fence-agents.
 """
 
 from collections.abc import Iterator
@@ -12,34 +12,34 @@ from unisono._fencing.wire.protocol import SERIAL_MAGIC, SERIAL_REQUEST_BYTES
 
 
 class SerialFrames:
-    """The bytes of one port that are not a whole request yet."""
+    """Reassembles the requests that arrive on one serial port."""
 
-    __slots__ = ("_held", "_last", "skipped")
+    __slots__ = ("_buffer", "_last_received_at", "skipped")
 
     def __init__(self) -> None:
-        self._held = b""
-        self._last = 0
+        self._buffer = b""
+        self._last_received_at = 0
         self.skipped = 0
-        """Bytes that belonged to no request."""
+        """Number of discarded bytes that were not part of a request."""
 
     def feed(self, data: bytes, now: int) -> Iterator[bytes]:
-        """The requests that are whole now."""
-        if now - self._last > FENCING_SERIAL_GAP_SECONDS_MAX * SECOND:
-            self._drop(len(self._held))
-        self._last = now
-        self._held += data
-        while (start := self._held.find(SERIAL_MAGIC)) >= 0:
+        """Add received bytes and yield each request that they complete."""
+        if now - self._last_received_at > FENCING_SERIAL_GAP_SECONDS_MAX * SECOND:
+            self._drop(len(self._buffer))
+        self._last_received_at = now
+        self._buffer += data
+        while (start := self._buffer.find(SERIAL_MAGIC)) >= 0:
             self._drop(start)
-            if len(self._held) < SERIAL_REQUEST_BYTES:
+            if len(self._buffer) < SERIAL_REQUEST_BYTES:
                 return
-            frame, self._held = (
-                self._held[:SERIAL_REQUEST_BYTES],
-                self._held[SERIAL_REQUEST_BYTES:],
+            frame, self._buffer = (
+                self._buffer[:SERIAL_REQUEST_BYTES],
+                self._buffer[SERIAL_REQUEST_BYTES:],
             )
             yield frame
-        self._drop(len(self._held) - len(SERIAL_MAGIC) + 1)  # it may end with half of the magic
+        self._drop(len(self._buffer) - len(SERIAL_MAGIC) + 1)  # keep a possible partial magic
 
     def _drop(self, count: int) -> None:
         if count > 0:
-            self._held = self._held[count:]
+            self._buffer = self._buffer[count:]
             self.skipped += count

@@ -1,4 +1,4 @@
-"""Settings of the host daemon: what fence_virt.conf says, with defaults applied and text read."""
+"""Typed settings of the host daemon, as read from fence_virt.conf with defaults applied."""
 
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
@@ -7,12 +7,12 @@ from typing import Final, TypeAlias
 from unisono._base.config.settings import LoggingSettings
 
 Network: TypeAlias = IPv4Network | IPv6Network
-_PLACE: Final = ("address", "port", "interface", "uri", "directory", "mode")
+_LOCATION_FIELDS: Final = ("address", "port", "interface", "uri", "directory", "mode")
 
 
 @dataclass(frozen=True, slots=True)
 class KeySettings:
-    """One key, and another one while they are changed; `name` is empty for that of all agents."""
+    """The files of one key (two during rotation). `name` is empty for the shared key."""
 
     name: str
     files: tuple[str, ...]
@@ -20,22 +20,24 @@ class KeySettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListenerSettings:
-    """What all listeners have; `name` is as in fence_virtd.listener."""
+    """Base class of listener settings. `name` is the entry in fence_virtd.listener."""
 
     name: str
 
     @property
-    def place(self) -> tuple[object, ...]:
-        """Where it listens: two with the same place are the same listener, changed."""
-        return type(self), *(getattr(self, name) for name in _PLACE if hasattr(self, name))
+    def location(self) -> tuple[object, ...]:
+        """The listener's type and address, which identify it across configuration reloads."""
+        return type(self), *(
+            getattr(self, name) for name in _LOCATION_FIELDS if hasattr(self, name)
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignedSettings(ListenerSettings):
-    """A listener whose agents prove that they have a key; hashes by their number in requests."""
+    """Settings of a listener that authenticates agents. Hashes are given by their wire codes."""
 
     key: KeySettings | None
-    """None: only keys of single machines are accepted."""
+    """The shared key, or None if only per-VM keys are accepted."""
     hash_type_min: int
     auth_type: int
     port: int
@@ -43,88 +45,88 @@ class SignedSettings(ListenerSettings):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MulticastSettings(SignedSettings):
-    """UDP in, TCP out."""
+    """Settings of a listener that receives UDP multicast and calls back over TCP."""
 
     address: str
     interface: str
-    """Empty: all."""
+    """The interface to listen on; empty for all."""
     callback_networks: tuple[Network, ...]
-    """Empty: those of the interface."""
+    """Networks in which agents may be called back; empty for the interface's own networks."""
     callback_ports: tuple[range, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TcpSettings(SignedSettings):
-    """A TCP port."""
+    """Settings of a TCP listener."""
 
     address: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VsockSettings(SignedSettings):
-    """A port for this host's own machines."""
+    """Settings of a vsock listener for this host's VMs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SerialSettings(ListenerSettings):
-    """Devices of libvirt's machines."""
+    """Settings of a listener on the serial ports or channels of libvirt VMs."""
 
     uri: str
-    """Empty: libvirt's default."""
+    """The hypervisor URI; empty for libvirt's default."""
     directory: str
-    """Empty: any."""
+    """The directory that must contain the device sockets; empty for any."""
     mode: str
 
 
 @dataclass(frozen=True, slots=True)
 class BackendSettings:
-    """One section of `backends`: the kind, and its URIs, paths or names of machines."""
+    """Settings of one backend. `locations` holds its URIs, socket paths or VM names."""
 
     name: str
     kind: str
-    places: tuple[str, ...]
+    locations: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class GroupSettings:
-    """Members that may switch each other."""
+    """An access control group, whose members may fence each other."""
 
     name: str
     sources: frozenset[str] = frozenset()
-    """Addresses and context ids as text."""
+    """IP addresses and vsock context IDs of members, as strings."""
     networks: tuple[Network, ...] = ()
     keys: frozenset[str] = frozenset()
     machines: frozenset[str] = frozenset()
-    """Names, and UUIDs in lower case."""
+    """VM names and lower-case UUIDs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSettings:
-    """Section `cluster`: several hosts that answer as one."""
+    """Settings of cluster mode, from the `cluster` section."""
 
     host_name: str
     hosts: int = 0
-    """0: all nodes of the cluster's configuration."""
+    """Number of hosts that run the daemon; 0 for all configured cluster nodes."""
     group: str = "unisono-fenced"
     instance: str = ""
-    """Empty: the daemon of this machine."""
+    """Instance directory of unisonod; empty for the system-wide daemon."""
     uses_pacemaker: bool = False
     confirm_command: str = ""
     fence_virtd_group: str = ""
-    """Empty: no host with fence_virtd is asked."""
+    """Process group of fence_virtd hosts; empty to disable interoperation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FencingSettings:
-    """All of fence_virt.conf."""
+    """The complete contents of fence_virt.conf."""
 
     listeners: tuple[ListenerSettings, ...]
     backends: tuple[BackendSettings, ...]
     keys: tuple[KeySettings, ...] = ()
     groups: tuple[GroupSettings, ...] | None = None
-    """None: everybody may switch everything."""
+    """Access control groups, or None to allow every request."""
     cluster: ClusterSettings | None = None
-    """None: this host answers alone."""
+    """Cluster mode settings, or None for a standalone host."""
     unknown: str = "fail"
     start_on_reboot: bool = False
     state_dir: str = "/var/lib/unisono-fenced"

@@ -1,11 +1,13 @@
-"""fence_virtd's hosts: their backend cpg, to reach machines while hosts are replaced one by one.
+"""Sans-I/O implementation of fence_virtd's cpg backend protocol, for rolling migrations.
 
-Interface:   `on_view` and `receive` for what their process group delivers, `drain` for what is to
-             send; `find_owner` and `order` for requests of this host; `jobs` for those of theirs.
-Corosync:    fence-agents agents/virt/server/cpg-virt.c, cpg.c.
-Invariants:  who has sent a message is its owner, whatever it says; a reply counts only if it comes
-             from the host that was asked. Nobody hears from here that an unknown machine is off.
-Must not:    vouch for their machines: they do not say whether a lost host was fenced.
+Group events enter through `on_view` and `receive`, and `drain` returns the messages to send. Local
+requests use `find_owner` and `forward`; requests from other hosts appear in `jobs`.
+
+A VM's owner is the sender of its announcement, whatever the message claims, and a reply is accepted
+only from the host that was asked. An unknown VM is never reported as off. fence_virtd does not
+report whether a lost host was fenced, so nothing is concluded about such a host's VMs.
+
+Corresponds to cpg-virt.c and cpg.c in fence-agents' agents/virt/server.
 """
 
 from collections import deque
@@ -15,8 +17,13 @@ from itertools import count
 from typing import NamedTuple
 
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
-from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX, FENCING_QUESTIONS_MAX
-from unisono._fencing.wire.cpg_messages import Order, Store, decode_message, encode_message
+from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX, FENCING_PENDING_QUERIES_MAX
+from unisono._fencing.wire.cpg_messages import (
+    CpgRequest,
+    VmAnnouncement,
+    decode_message,
+    encode_message,
+)
 from unisono._fencing.wire.protocol import DENIED, FAIL, ON, STATUS_OFF, SUCCESS
 
 RUNNING = 1
@@ -25,51 +32,51 @@ RESULTS = {outcome: result for result, outcome in OUTCOMES.items()}
 
 
 class Job(NamedTuple):
-    """Another host wants a machine of this one switched; then call `reply`."""
+    """A request from another host for a local VM. Pass the result to `VirtdHosts.reply`."""
 
     node: int
-    order: Order
+    request: CpgRequest
 
 
 class VirtdHosts:
-    """What this host hears in their group, and says there."""
+    """This host's state in fence_virtd's process group."""
 
     def __init__(self, node: int) -> None:
         self.node = node
         self.members: frozenset[int] = frozenset()
-        """All nodes of the group, this one included."""
+        """All nodes in the group, including this one."""
         self.jobs: deque[Job] = deque()
         self.results: dict[int, Result] = {}
-        """What became of orders that were given here, by number."""
+        """Results of forwarded requests, by sequence number."""
         self.malformed = 0
         self._local = Inventory(())
         self._machines: dict[int, dict[str, Machine]] = {}
-        """By node; then by UUID, or by name without one."""
+        """Announced VMs by node, then by UUID (or by name if there is none)."""
         self._lost: set[int] = set()
-        """Nodes that are gone: nobody says whether machines run there."""
-        self._awaited: dict[int, int] = {}
-        """Who was asked, by number."""
+        """Nodes that have left the group and may still be running VMs."""
+        self._pending: dict[int, int] = {}
+        """The owner of each outstanding request, by sequence number."""
         self._numbers = count(1)
         self._output: deque[bytes] = deque()
 
-    # -- what the group delivers -------------------------------------------------------------------
+    # -- Group events ------------------------------------------------------------------------------
 
     def on_view(self, nodes: Iterable[int]) -> None:
-        """These nodes are in the group. Everybody tells of its machines then, for the newcomers."""
-        former, self.members = self.members, frozenset(nodes)
-        self._lost = (self._lost | former) - self.members
+        """Install a new view and announce the local VMs again for the benefit of new members."""
+        previous, self.members = self.members, frozenset(nodes)
+        self._lost = (self._lost | previous) - self.members
         self._machines = {
-            node: {key: each._replace(is_on=False) for key, each in known.items()}
+            node: {key: vm._replace(is_on=False) for key, vm in known.items()}
             for node, known in self._machines.items()
             if node in self.members
         }
-        for number, node in list(self._awaited.items()):
+        for sequence, node in list(self._pending.items()):
             if node not in self.members:
-                self._finish(number, Result(Outcome.SILENT, f"node {node} is gone"))
-        self._store()
+                self._finish(sequence, Result(Outcome.SILENT, f"node {node} left the group"))
+        self._announce()
 
     def receive(self, data: bytes, node: int) -> None:
-        """A message of this node."""
+        """Process a message from `node`."""
         try:
             message = decode_message(data)
         except ValueError:
@@ -77,74 +84,78 @@ class VirtdHosts:
             return
         if node == self.node:
             return
-        if isinstance(message, Store):
+        if isinstance(message, VmAnnouncement):
             known = self._machines.setdefault(node, {})
             if len(known) < FENCING_HOST_MACHINES_MAX or message.uuid in known:
                 machine = Machine(message.name, message.uuid.lower(), message.state == RUNNING)
                 known[machine.uuid or machine.name] = machine
         elif not message.is_reply:
-            self._on_order(message, node)
-        elif message.requester == self.node and self._awaited.get(message.number) == node:
+            self._on_request(message, node)
+        elif message.requester == self.node and self._pending.get(message.sequence) == node:
             outcome = OUTCOMES.get(message.result, Outcome.FAILED)
-            self._finish(message.number, Result(outcome, f"node {node} says so"))
+            self._finish(message.sequence, Result(outcome, f"reported by node {node}"))
 
-    def _on_order(self, order: Order, node: int) -> None:
-        """Who has the machine serves it; of one that nobody has, the highest node has to speak."""
-        self._store()
-        machine = find(self._local, order.machine)
+    def _on_request(self, request: CpgRequest, node: int) -> None:
+        """Queue a request for a local VM. If no host has the VM, the highest node replies FAIL."""
+        self._announce()
+        machine = find(self._local, request.machine)
         if isinstance(machine, Machine):
-            if self._may_serve(machine, order) and len(self.jobs) < FENCING_QUESTIONS_MAX:
-                self.jobs.append(Job(node, order))
-        elif self.node == max(self.members, default=0) and not self._find(order.machine):
-            self.reply(Job(node, order), Result(Outcome.FAILED))
+            if self._may_serve(machine, request) and len(self.jobs) < FENCING_PENDING_QUERIES_MAX:
+                self.jobs.append(Job(node, request))
+        elif self.node == max(self.members, default=0) and not self._find(request.machine):
+            self.reply(Job(node, request), Result(Outcome.FAILED))
 
-    def _may_serve(self, machine: Machine, order: Order) -> bool:
-        """Whether this host speaks for it: where it is only defined, it can run at another one.
+    def _may_serve(self, machine: Machine, request: CpgRequest) -> bool:
+        """Return True if this host should serve a request for a VM that is defined here.
 
-        All that have its definition would start it.
+        A VM that is off here may be running elsewhere, and an ON request must not start it on every
+        host that has its definition.
         """
-        others = self._find(order.machine)
-        is_elsewhere = any(is_on for is_on, _ in others) or (others and order.action == ON)
-        return machine.is_on or not (self._lost or is_elsewhere)
+        others = self._find(request.machine)
+        is_owned_elsewhere = any(is_on for is_on, _ in others) or (others and request.action == ON)
+        return machine.is_on or not (self._lost or is_owned_elsewhere)
 
-    # -- what is to be sent ------------------------------------------------------------------------
+    # -- Outgoing messages -------------------------------------------------------------------------
 
     def drain(self) -> list[bytes]:
-        """Messages for the group."""
+        """Remove and return the messages that are waiting to be sent."""
         output, self._output = list(self._output), deque()
         return output
 
     def set_machines(self, inventory: Inventory) -> None:
-        """The machines of this host; the others hear of it when they have changed."""
+        """Update the local inventory and announce it if it has changed."""
         if inventory != self._local:
             self._local = inventory
-            self._store()
+            self._announce()
 
     def reply(self, job: Job, result: Result) -> None:
-        """What became of a job."""
-        number = RESULTS.get(result.outcome, FAIL)
-        self._output.append(encode_message(job.order._replace(result=number, requester=job.node)))
+        """Queue the reply to a job."""
+        sequence = RESULTS.get(result.outcome, FAIL)
+        self._output.append(
+            encode_message(job.request._replace(result=sequence, requester=job.node))
+        )
 
-    def _store(self) -> None:
+    def _announce(self) -> None:
         for name, uuid, is_on in self._local.machines:
-            with suppress(ValueError):  # a name that is too long for them
-                store = Store(name, uuid, self.node, RUNNING if is_on else 0)
-                self._output.append(encode_message(store))
+            with suppress(ValueError):  # the name does not fit in fence_virtd's message
+                announcement = VmAnnouncement(name, uuid, self.node, RUNNING if is_on else 0)
+                self._output.append(encode_message(announcement))
 
-    # -- requests of this host ---------------------------------------------------------------------
+    # -- Local requests ----------------------------------------------------------------------------
 
     def find_owner(self, target: str, clear: Collection[int] | None = ()) -> int | None:
-        """The other host that runs this machine; else one that has it, if that means anything.
+        """Return the other host that runs the VM or can reliably report it as off, or None.
 
-        To them a machine is off where it is defined and does not run. That says nothing while it
-        may run on a host that is gone, or on one of ours. `clear` are ours, the lost ones too, if
-        it certainly runs on none of them.
+        fence_virtd reports a VM as off if it is defined but not running on that host. This is
+        reliable only if the VM cannot be running on a lost host or on one of ours. `clear` lists
+        our hosts, including lost ones, if the VM is known to run on none of them, and is None
+        otherwise.
         """
         is_on, node = max(self._find(target), default=(False, None))
         return node if is_on or (clear is not None and self._lost <= {*clear}) else None
 
     def _find(self, target: str) -> list[tuple[bool, int]]:
-        """Which other hosts have it, and whether it runs there."""
+        """Return (is running, node) for each other host that has announced the VM."""
         return [
             (machine.is_on, node)
             for node, known in self._machines.items()
@@ -152,18 +163,18 @@ class VirtdHosts:
             if machine.name == target or machine.uuid == target.lower() != ""
         ]
 
-    def order(self, owner: int, action: int, target: str) -> int:
-        """Have a machine switched there; the number under which `results` will have the outcome."""
-        number = next(self._numbers)
-        self._awaited[number] = owner
-        self._output.append(encode_message(Order(number, target, action, 0)))
-        return number
+    def forward(self, owner: int, action: int, target: str) -> int:
+        """Forward a request to `owner` and return the key under which `results` will report it."""
+        sequence = next(self._numbers)
+        self._pending[sequence] = owner
+        self._output.append(encode_message(CpgRequest(sequence, target, action, 0)))
+        return sequence
 
-    def forget(self, number: int) -> None:
-        """Nobody waits for it any more."""
-        self._awaited.pop(number, None)
-        self.results.pop(number, None)
+    def forget(self, sequence: int) -> None:
+        """Stop tracking a forwarded request and discard its result."""
+        self._pending.pop(sequence, None)
+        self.results.pop(sequence, None)
 
-    def _finish(self, number: int, result: Result) -> None:
-        del self._awaited[number]
-        self.results[number] = result
+    def _finish(self, sequence: int, result: Result) -> None:
+        del self._pending[sequence]
+        self.results[sequence] = result

@@ -1,7 +1,6 @@
-"""unisono-fenced: the host daemon that switches virtual machines when their cluster asks for it.
+"""unisono-fenced, the host daemon that executes fence agents' requests.
 
-Interface:   fence_virtd(8)'s options that matter today, signals, the sockets of its listeners.
-Corosync:    fence-agents agents/virt/server.
-Invariants:  one task for each request, and none waits for another; nothing remote stops the daemon.
-Must not:    decide who may ask and what is certain (`unisono._fencing.core`).
+It replaces fence_virtd(8) (fence-agents, agents/virt/server). Each request runs in its own task,
+and no remote input can stop the daemon. This package does the I/O; access control and cluster
+decisions are made in `unisono._fencing.core`.
 """

@@ -1,4 +1,4 @@
-"""The program `unisono-fenced`, and `python -m unisono._fencing.daemon`."""
+"""Entry point of `unisono-fenced` and `python -m unisono._fencing.daemon`."""
 
 import sys
 
@@ -6,7 +6,7 @@ from unisono._runtime.program import run_program
 
 
 def run() -> int:
-    """Load and run the daemon; its exit status."""
+    """Import and run the daemon, and return its exit status."""
     return run_program("unisono._fencing.daemon.main")
 
 

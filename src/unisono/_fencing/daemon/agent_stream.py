@@ -1,9 +1,9 @@
-"""Agent stream: the connection with one agent, from the proof of both keys to the result.
+"""The daemon's side of a connection to an agent: handshake and response.
 
-Corosync:    fence-agents agents/virt/common/simple_auth.c, server/mcast.c, tcp.c, vsock.c.
-Invariants:  the whole handshake has one deadline, however slowly the agent sends; nothing is done
-             before it has proved its key, in answer to a challenge of this connection, nor for one
-             that has given up.
+One deadline covers the whole handshake, however slowly the agent sends. No request is executed
+until the agent has answered this connection's challenge, or after it has disconnected.
+
+Corresponds to common/simple_auth.c and server/{mcast,tcp,vsock}.c in fence-agents' agents/virt.
 """
 
 import asyncio
@@ -12,74 +12,78 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hmac import compare_digest
 
-from unisono._fencing.core.proof import Challenges, Key
-from unisono._fencing.daemon.responder import Answer
+from unisono._fencing.core.auth import Challenges, Key
+from unisono._fencing.daemon.responder import Response
 from unisono._fencing.limits import FENCING_HANDSHAKE_SECONDS_MAX, FENCING_SEND_SECONDS_MAX
 from unisono._fencing.wire.protocol import BLOCK_BYTES, SUCCESS, answer_challenge
 
 
-class NotProved(Exception):
-    """The agent has not proved its key; the text says what it did."""
+class HandshakeError(Exception):
+    """The agent failed to authenticate or closed the connection too early."""
 
 
 async def read_exactly(stream: socket.socket, size: int) -> bytes:
-    """So many bytes; NotProved when fewer come. To be called under a deadline."""
+    """Read `size` bytes, raising HandshakeError at end of file. The caller must set a timeout."""
     loop = asyncio.get_running_loop()
     data = b""
     while len(data) < size:
         chunk = await loop.sock_recv(stream, size - len(data))
         if not chunk:
-            raise NotProved(f"it closed the connection after {len(data)} of {size} bytes")
+            raise HandshakeError(f"agent closed the connection after {len(data)} of {size} bytes")
         data += chunk
     return data
 
 
-async def prove(stream: socket.socket, auth_type: int, key: Key, challenges: Challenges) -> None:
-    """Let both sides prove that they have the key. NotProved, OSError."""
+async def authenticate(
+    stream: socket.socket, auth_type: int, key: Key, challenges: Challenges
+) -> None:
+    """Perform mutual authentication; raise HandshakeError or OSError on failure."""
     if not auth_type:
         return
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(FENCING_HANDSHAKE_SECONDS_MAX):
-            theirs = await read_exactly(stream, BLOCK_BYTES)
-            answer = challenges.answer(auth_type, key, theirs)
+            peer_challenge = await read_exactly(stream, BLOCK_BYTES)
+            answer = challenges.answer(auth_type, key, peer_challenge)
             if answer is None:
-                raise NotProved("it sent a challenge of ours back")
-            ours = challenges.issue()
-            await loop.sock_sendall(stream, answer + ours)
+                raise HandshakeError("agent reflected one of our challenges")
+            own_challenge = challenges.issue()
+            await loop.sock_sendall(stream, answer + own_challenge)
             proof = await read_exactly(stream, BLOCK_BYTES)
     except TimeoutError:
-        raise NotProved(f"it took more than {FENCING_HANDSHAKE_SECONDS_MAX} s") from None
-    if not compare_digest(proof, answer_challenge(auth_type, key.secret, ours)):
-        raise NotProved("its answer to our challenge is wrong")
+        raise HandshakeError(
+            f"handshake timed out after {FENCING_HANDSHAKE_SECONDS_MAX} s"
+        ) from None
+    if not compare_digest(proof, answer_challenge(auth_type, key.secret, own_challenge)):
+        raise HandshakeError("agent sent an invalid challenge response")
 
 
 @asynccontextmanager
 async def while_connected(stream: socket.socket) -> AsyncIterator[None]:
-    """Cancel what the block does, with a TimeoutError, once the agent has closed the connection."""
+    """Cancel the block and raise TimeoutError if the agent closes the connection."""
     loop = asyncio.get_running_loop()
 
-    def look() -> None:
+    def on_readable() -> None:
         try:
-            is_closed = not stream.recv(BLOCK_BYTES)  # what else it says has no meaning
+            is_closed = not stream.recv(BLOCK_BYTES)  # any further data is discarded
         except BlockingIOError:
             return
         except OSError:
             is_closed = True
         if is_closed:
             loop.remove_reader(stream)
-            patience.reschedule(loop.time())
+            timeout.reschedule(loop.time())
 
-    async with asyncio.timeout(None) as patience:
-        loop.add_reader(stream, look)
+    async with asyncio.timeout(None) as timeout:
+        loop.add_reader(stream, on_readable)
         try:
             yield
         finally:
             loop.remove_reader(stream)
 
 
-async def send_answer(stream: socket.socket, answer: Answer) -> bool:
-    """Send a result, if there is one; whether somebody took it."""
+async def send_response(stream: socket.socket, answer: Response) -> bool:
+    """Send a response; return False if it has no result code or cannot be sent."""
     if answer.result is None:
         return False
     data = bytes((answer.result,))
@@ -88,6 +92,6 @@ async def send_answer(stream: socket.socket, answer: Answer) -> bool:
     try:
         async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
             await asyncio.get_running_loop().sock_sendall(stream, data)
-    except (OSError, TimeoutError):  # it has given up: what was done is in the log
+    except (OSError, TimeoutError):  # the agent has gone; the outcome is already logged
         return False
     return True

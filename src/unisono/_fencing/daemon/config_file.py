@@ -1,8 +1,8 @@
-"""The configuration file and the key files that it names.
+"""Reads the configuration file and the key files that it refers to.
 
-Corosync:    fence_virtd(8), -f; fence-agents agents/virt/server/config.c, simple_auth.c.
-Invariants:  a key that others can read is refused with the command that mends it; relative paths
-             are seen from the directory in which the daemon was started.
+A key file that other users can read is rejected, with the command that fixes it. Relative paths are
+resolved against the directory in which the daemon was started. Corresponds to config.c and
+simple_auth.c in fence-agents' agents/virt.
 """
 
 from collections.abc import Iterable
@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._fencing.core.auth import Key
 from unisono._fencing.core.configuration import load
-from unisono._fencing.core.proof import Key
 from unisono._fencing.core.settings import (
     FencingSettings,
     KeySettings,
@@ -25,16 +25,16 @@ from unisono._fencing.wire.protocol import KEY_BYTES_MAX
 from unisono._linux.key_file import MissingKeyFile, read_key_file
 
 LIBVIRT_MISSING: Final = (
-    "libvirt needs one more package: pip install 'unisono[libvirt]', with Debian's libvirt-dev, "
-    "pkg-config and gcc"
+    "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' (on Debian, this "
+    "needs libvirt-dev, pkg-config and gcc)"
 )
 DEFAULT_FILE: Final = "/etc/fence_virt.conf"
 NO_KEY: Final = Key("", b"")
-"""For a listener that wants none."""
+"""Placeholder key for a listener that requires no authentication."""
 
 
 class Configuration(NamedTuple):
-    """What the daemon goes by; keys by the name of their listener, or of their machine."""
+    """The daemon's settings, the keys of each listener by name, and any warnings."""
 
     settings: FencingSettings
     keys: dict[str, list[Key]]
@@ -42,23 +42,31 @@ class Configuration(NamedTuple):
 
 
 def read_configuration(path: Path, directory: Path) -> Configuration:
-    """Read and check everything that a start needs. ConfigErrors."""
+    """Read and validate the configuration and its keys; raise ConfigErrors on failure."""
     try:
         with path.open("rb") as stream:
             text = stream.read(CONFIG_BYTES_MAX + 1).decode("utf-8", "surrogateescape")
     except OSError as error:
-        hint = "; `unisono-fenced -c` writes one" if isinstance(error, FileNotFoundError) else ""
+        hint = (
+            "; run `unisono-fenced -c` to create it" if isinstance(error, FileNotFoundError) else ""
+        )
         raise ConfigErrors([f"cannot read {path}: {error.strerror}{hint}"]) from error
     settings, warnings = load(text, str(path))
     errors: list[str] = []
     machines = [
-        key for each in settings.keys for key in _read_keys(each, directory, errors, warnings)
+        key
+        for key_settings in settings.keys
+        for key in _read_keys(key_settings, directory, errors, warnings)
     ]
     keys: dict[str, list[Key]] = {}
     for listener in settings.listeners:
         if isinstance(listener, SignedSettings):
             common = [listener.key] if listener.key else []
-            own = [key for each in common for key in _read_keys(each, directory, errors, warnings)]
+            own = [
+                key
+                for key_settings in common
+                for key in _read_keys(key_settings, directory, errors, warnings)
+            ]
             keys[listener.name] = [*own, *machines] or [NO_KEY]
     errors += _missing_packages(settings)
     if errors:
@@ -75,25 +83,25 @@ def _read_keys(
             secret = read_key_file(path, KEY_BYTES_MAX)
         except MissingKeyFile as error:
             command = f"unisono-fenced -c --key-file {path}"
-            errors.append(f"{error}: copy it from another host, or make one with `{command}`")
+            errors.append(f"{error}: copy it from another host, or create it with `{command}`")
             continue
         except ConfigError as error:
             errors.append(str(error))
             continue
         if not secret:
-            errors.append(f"the key file {path} is empty")
+            errors.append(f"key file {path} is empty: expected {KEY_BYTES_MAX} random bytes")
             continue
         if len(secret) != KEY_BYTES_MAX:
             size = len(secret) if len(secret) < KEY_BYTES_MAX else "more"
             warnings.append(
-                f"the key file {path} has {size} bytes; a safe key has {KEY_BYTES_MAX} random ones"
+                f"key file {path} has {size} bytes; a strong key has {KEY_BYTES_MAX} random bytes"
             )
         yield Key(settings.name, secret[:KEY_BYTES_MAX])
 
 
 def _missing_packages(settings: FencingSettings) -> list[str]:
-    needs_libvirt = any(each.kind == "libvirt" for each in settings.backends) or any(
-        isinstance(each, SerialSettings) for each in settings.listeners
+    needs_libvirt = any(backend.kind == "libvirt" for backend in settings.backends) or any(
+        isinstance(listener_settings, SerialSettings) for listener_settings in settings.listeners
     )
     if needs_libvirt and find_spec("libvirt") is None:
         return [LIBVIRT_MISSING]

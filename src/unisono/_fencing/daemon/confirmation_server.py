@@ -1,9 +1,8 @@
-"""Confirmation server: an administrator of this host says that a lost host is off.
+"""Unix socket server behind `unisono fence confirm`.
 
-Interface:   a Unix socket; one JSON object in, one out, and the connection is closed:
-             {"host": NAME} asks what a confirmation would mean, with "is_sure": true it is one.
-             The answer has "text", or "error".
-Invariants:  the kernel says who is connected, and only root and the daemon's own user are heard.
+Each connection carries one JSON request and one JSON response. {"host": NAME} asks for the
+consequences of a confirmation, and adding "is_sure": true confirms. The response contains either
+"text" or "error". Only root and the daemon's own user are served, based on the peer credentials.
 """
 
 import asyncio
@@ -24,10 +23,10 @@ MODE: Final = 0o600
 
 
 class ConfirmationServer:
-    """Answers one after the other until it is closed."""
+    """Serves confirmation requests one at a time."""
 
     def __init__(self, path: Path, confirmer: Confirmer) -> None:
-        """ListenError."""
+        """Listen on `path`; raise ListenError on failure."""
         self._confirmer = confirmer
         self._listener = Listener(f"unix:{path}")
         path.chmod(MODE)
@@ -37,14 +36,14 @@ class ConfirmationServer:
         )
 
     def close(self) -> None:
-        """Remove the socket."""
+        """Close pending connections and remove the socket."""
         self._acceptor.stop()
         while not self._accepted.empty():
             self._accepted.get_nowait().close()
         self._listener.close()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Serve requests until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             self._acceptor.start(limit=1)
@@ -54,7 +53,7 @@ class ConfirmationServer:
                     async with asyncio.timeout(1):
                         await loop.sock_sendall(stream, json.dumps(answer).encode())
                 except (OSError, TimeoutError):
-                    continue  # who has asked is gone
+                    continue  # the client has disconnected
 
     async def _answer(self, stream: socket.socket) -> dict[str, Any]:
         uid = peer_credentials(stream).uid
@@ -64,17 +63,19 @@ class ConfirmationServer:
                     stream, FENCING_CONFIRMATION_BYTES_MAX
                 )
                 if uid not in (0, os.geteuid()):
-                    return {"error": f"user {uid} may not confirm anything: do it as root"}
+                    return {"error": f"permission denied for user {uid}: run the command as root"}
                 match json.loads(data):
                     case {"host": str(host), "is_sure": True}:
                         await self._confirmer.confirm(host)
-                        return {"text": f"{host} counts as off now"}
+                        return {"text": f"{host} is confirmed as off"}
                     case {"host": str(host)}:
                         return {"text": self._confirmer.explain(host)}
         except (UsageError, CommitUnknown) as reason:
             return {"error": str(reason)}
         except TimeoutError:
-            return {"error": "the hosts do not agree in time: see the log of unisono-fenced"}
+            return {"error": "the confirmation timed out: check the log of unisono-fenced"}
         except (OSError, ValueError):
             pass
-        return {"error": "unisono and unisono-fenced are of different versions"}
+        return {
+            "error": "malformed request: check that unisono and unisono-fenced are the same version"
+        }

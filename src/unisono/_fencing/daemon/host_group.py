@@ -1,9 +1,10 @@
-"""The group of host daemons: one replica of what all know, and this host's share of the work.
+"""This host's membership in the process group of host daemons.
 
-Interface:   `run` it; `commit` says something to all; `next_change` waits for news.
-Invariants:  whoever is there says so every second, and says what runs there whenever that changes;
-             who is gone is told of by all who have seen it.
-Corosync:    runs on unisonod and on Corosync alike; the latter tells of quorum in another service.
+`HostGroup` keeps a replica of the cluster records and executes the jobs addressed to this host. It
+sends a heartbeat every second, announces the inventory whenever it changes, and reports every lost
+host that it observes.
+
+It works with both unisonod and Corosync. Corosync reports quorum through a separate service.
 """
 
 import asyncio
@@ -19,15 +20,15 @@ from unisono._base.ids import SECOND, Nanos
 from unisono._base.values import Reason
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import Backend, Inventory, Outcome, Result, find
-from unisono._fencing.core.cluster import Cluster, Job, Look
-from unisono._fencing.core.decision import Word
+from unisono._fencing.core.cluster import Cluster, Job, QueryJob
+from unisono._fencing.core.decision import PowerState
 from unisono._fencing.core.operations import (
-    Alive,
-    Done,
-    Here,
-    Leaving,
+    CommandResult,
+    Heartbeat,
+    HostInventory,
+    HostLeaving,
     Operation,
-    Say,
+    StatusReply,
     encode_operation,
 )
 from unisono._fencing.core.records import Records
@@ -35,46 +36,49 @@ from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono._fencing.wire.protocol import OFF, ON, REBOOT
 
-ALIVE_SECONDS: Final = 1.0
-"""Between two signs of life: see `unisono._fencing.core.life_signs`."""
-LOOK_SECONDS: Final = 2.0
-"""Between two looks at this host's machines without a reason: not every hypervisor tells of new
-ones, and a machine that nobody has told of is unknown when its host is lost."""
+HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
+"""Interval between heartbeats; see `unisono._fencing.core.heartbeats`."""
+POLL_INTERVAL_SECONDS: Final = 2.0
+"""Interval between inventory polls.
+
+Not every hypervisor reports new VMs, and a VM that was never announced is unknown once its host is
+lost.
+"""
 INVENTORY_SECONDS_MAX: Final = 2.0
-"""A hypervisor that takes longer does not answer."""
+"""Time after which a hypervisor is reported as unresponsive."""
 CONNECT_SECONDS: Final = 1.0
-"""Between two attempts to reach the cluster's daemon."""
+"""Delay between attempts to connect to the cluster daemon."""
 SILENT_SECONDS: Final = 5.0
-"""Without any message, not even this host's own: the cluster's daemon is gone or hangs."""
+"""Time without any message, even our own, after which the cluster daemon is presumed hung."""
 LEAVE_SECONDS_MAX: Final = 3.0
-COMPARING: Final = "the hosts are comparing what they know"
-NO_QUORUM: Final = "this part of the cluster has no quorum"
+SYNCHRONIZING: Final = "the hosts are synchronising their state"
+NO_QUORUM: Final = "this partition has no quorum"
 NO_PROVIDER: Final = (
-    "the hosts' cluster has no quorum provider, so that each part of a broken network answers: see "
-    "quorum.provider in corosync.conf(5)"
+    "the cluster has no quorum provider, so every partition will answer requests: set "
+    "quorum.provider (see corosync.conf(5))"
 )
 ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on"}
 
 
 class HostGroup:
-    """This host in the group."""
+    """The local member of the host daemons' process group."""
 
     def __init__(
         self,
         local: Backend,
         settings: ClusterSettings,
-        tell: Callable[[str], None],
+        log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
     ) -> None:
-        """`tell` takes lines for the log; `clock` is the one that people read."""
+        """Create the member. `log` takes log lines; `clock` returns wall-clock nanoseconds."""
         self.cluster = Cluster(secrets.randbits(62), Nanos(clock()))
-        self.tell = tell
-        self._trouble = COMPARING
-        """Why nobody has a common state; empty when there is one."""
-        self._told = COMPARING
+        self.log = log
+        self._error = SYNCHRONIZING
+        """The reason why there is no replicated state, or "" if there is."""
+        self._last_logged = SYNCHRONIZING
         self._quorate: bool | None = False
         self._quorum: QuorumWatch | None = None
-        """For a daemon whose groups do not tell of quorum."""
+        """Quorum tracker for Corosync, whose group views do not include quorum."""
         self._has_provider = True
         self._local = local
         self._settings = settings
@@ -83,87 +87,95 @@ class HostGroup:
         self._tasks: asyncio.TaskGroup | None = None
         self._message = asyncio.Event()
         self._change = asyncio.Event()
-        self._must_look = asyncio.Event()
+        self._inventory_stale = asyncio.Event()
         self._is_stopping = asyncio.Event()
         self._watchers: list[Callable[[], None]] = []
-        self._heard_at = float("-inf")
-        local.watch(self._must_look.set)
+        self._last_message_at = float("-inf")
+        local.watch(self._inventory_stale.set)
 
     @property
-    def lack(self) -> str:
-        """Why nothing is certain at present; empty when this host knows what all know."""
-        if self._trouble or self._replica is None:
-            return self._trouble
+    def unavailable_reason(self) -> str:
+        """The reason why this host cannot answer requests, or "" if it is in sync and quorate."""
+        if self._error or self._replica is None:
+            return self._error
         if self._quorate is False:
             return NO_QUORUM
         if self._quorate is None:
             ring = self.cluster.ring
             if self._quorum is None or not self._quorum.is_known(ring):
-                return COMPARING
+                return SYNCHRONIZING
             if not self._quorum.is_quorate(ring):
                 return NO_QUORUM
-        return "" if self._replica.is_synced else COMPARING
+        return "" if self._replica.is_synced else SYNCHRONIZING
 
     @property
-    def answers(self) -> bool:
-        """Whether this host can answer requests now."""
-        silence = asyncio.get_running_loop().time() - self._heard_at
-        return not self.lack and silence < SILENT_SECONDS
+    def is_available(self) -> bool:
+        """Whether this host is in sync, quorate and still receiving messages."""
+        silence = asyncio.get_running_loop().time() - self._last_message_at
+        return not self.unavailable_reason and silence < SILENT_SECONDS
 
-    # -- for requests ------------------------------------------------------------------------------
+    # -- Interface for request handlers ------------------------------------------------------------
 
     async def commit(self, *operations: Operation) -> None:
-        """Say this to all; without an operation: find out whether this host has missed anything.
+        """Multicast operations and wait until they are committed with quorum.
 
-        Returns when all have heard it, with quorum. CommitUnknown, UsageError when the daemon ends.
+        Without operations, this is a barrier that ensures that this host has missed nothing.
+
+        Raises:
+            CommitUnknown: If the outcome is unknown.
+            UsageError: If the daemon is shutting down.
         """
         while self._replica is None:
             await self.next_change()
         await self._replica.commit(*map(encode_operation, operations))
 
     async def next_message(self, seconds: float) -> None:
-        """Until somebody has said anything, or so long."""
+        """Wait for the next message or group event, for at most `seconds`."""
         await _wait(self._message, seconds)
 
     async def next_change(self, seconds: float | None = None) -> None:
-        """Until something is new about hosts or what runs there, or so long."""
+        """Wait for a change of membership, host state or inventory, for at most `seconds`."""
         await _wait(self._change, seconds)
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` when the machines may have changed."""
+        """Register a callback for changes to the cluster's inventory."""
         self._watchers.append(changed)
 
     def stop(self) -> None:
-        """Say goodbye; `run` ends."""
+        """Make `run` announce the shutdown to the other hosts and return."""
         self._is_stopping.set()
 
-    def _announce(self, *, is_news: bool) -> None:
-        lack = self.lack
-        if lack not in (COMPARING, self._told):
-            self.tell(f"no request is answered: {lack}" if lack else "requests are answered")
-            self._told = lack
+    def _notify(self, *, is_change: bool) -> None:
+        unavailable_reason = self.unavailable_reason
+        if unavailable_reason not in (SYNCHRONIZING, self._last_logged):
+            self.log(
+                f"not answering requests: {unavailable_reason}"
+                if unavailable_reason
+                else "ready to answer requests"
+            )
+            self._last_logged = unavailable_reason
         self._message.set()
         self._message = asyncio.Event()
-        if is_news:
+        if is_change:
             self._change.set()
             self._change = asyncio.Event()
             for changed in self._watchers:
                 changed()
 
-    # -- the group ---------------------------------------------------------------------------------
+    # -- Group membership --------------------------------------------------------------------------
 
     async def run(self, instance: Any = None) -> None:
-        """Take part until `stop`; connects again whenever the cluster's daemon returns."""
+        """Participate in the group until `stop` is called, reconnecting when necessary."""
         while not self._is_stopping.is_set():
             try:
                 async with unisono.connect(instance, reconnect=True) as node:
-                    await self._take_part(node, instance)
+                    await self._participate(node, instance)
             except ClusterError as reason:
-                self._trouble = f"the cluster's daemon cannot be reached: {reason}"
-                self._announce(is_news=True)
+                self._error = f"cannot connect to the cluster daemon: {reason}"
+                self._notify(is_change=True)
                 await _wait(self._is_stopping, CONNECT_SECONDS)
 
-    async def _take_part(self, node: unisono.Node, instance: Any) -> None:
+    async def _participate(self, node: unisono.Node, instance: Any) -> None:
         cluster, settings = self.cluster, self._settings
         cluster.node = node.node_id
         cluster.records = Records()
@@ -174,166 +186,184 @@ class HostGroup:
             node, settings.group, self, merge=merge, nodes=hosts, watch=self._watch
         ) as replica:
             self._replica = replica
-            self._announce(is_news=True)
+            self._notify(is_change=True)
             try:
                 async with asyncio.TaskGroup() as tasks:
                     self._tasks = tasks
-                    running = [self._report(), self._tell_losses()]
+                    running = [self._report(), self._announce_losses()]
                     if node.protocol == "qb":
-                        self._quorum = QuorumWatch(instance, self._on_verdict)
+                        self._quorum = QuorumWatch(instance, self._on_quorum_change)
                         running.append(self._quorum.run())
-                    started = [tasks.create_task(each) for each in running]
+                    started = [tasks.create_task(coroutine) for coroutine in running]
                     await self._is_stopping.wait()
-                    await self._say_goodbye()
+                    await self._announce_leaving()
                     for task in started:
                         task.cancel()
             finally:
                 self._replica = self._tasks = self._quorum = None
 
-    def _on_verdict(self) -> None:
-        """Corosync has said something about quorum."""
+    def _on_quorum_change(self) -> None:
+        """Handle a quorum notification from Corosync."""
         if self._quorum is not None:
             self._check_provider(self._quorum.has_provider)
-        self._announce(is_news=True)
+        self._notify(is_change=True)
 
     def _check_provider(self, has_provider: bool) -> None:
         if self._has_provider and not has_provider:
-            self.tell(NO_PROVIDER)
+            self.log(NO_PROVIDER)
         self._has_provider = has_provider
 
-    # -- what all know -----------------------------------------------------------------------------
+    # -- Replicated state --------------------------------------------------------------------------
 
     def apply(self, operation: bytes) -> None:
-        """Somebody has said this to all."""
+        """Apply a delivered operation and start the jobs that it creates."""
         assert self._replica is not None
         assert self._replica.writer is not None
-        self._heard_at = asyncio.get_running_loop().time()
-        now = Nanos(int(self._heard_at * SECOND))
-        is_news = self.cluster.apply(operation, self._replica.writer.node_id, now, self._wall())
+        self._last_message_at = asyncio.get_running_loop().time()
+        now = Nanos(int(self._last_message_at * SECOND))
+        is_change = self.cluster.apply(operation, self._replica.writer.node_id, now, self._wall())
         while self.cluster.jobs:
-            self._spawn(self._do(self.cluster.jobs.popleft()))
-        self._announce(is_news=is_news)
+            self._spawn(self._run_job(self.cluster.jobs.popleft()))
+        self._notify(is_change=is_change)
 
     def snapshot(self) -> Iterable[bytes]:
-        """For a host that comes."""
+        """Serialise the records for a state transfer."""
         return self.cluster.records.snapshot()
 
     def restore(self, records: Iterator[bytes]) -> None:
-        """What another host has."""
+        """Replace the records with another host's snapshot."""
         try:
             self.cluster.records.restore(records)
-        except WireError as reason:  # which ends the comparison for good
-            self.tell(f"no request is answered: the other hosts have {reason}")
+        except WireError as reason:  # fatal for the state transfer
+            self.log(f"not answering requests: {reason}")
             raise
 
     def _watch(self, event: object) -> None:
-        """What the group tells besides messages."""
+        """Handle a membership or replication event."""
         match event:
             case unisono.View(members=members, left=left, quorate=quorate):
-                fallen = [each.node_id for each, why in left.items() if why is Reason.NODEDOWN]
-                self.cluster.on_view({each.node_id for each in members}, fallen, self._wall())
+                failed = [
+                    member.node_id for member, reason in left.items() if reason is Reason.NODEDOWN
+                ]
+                self.cluster.on_view({member.node_id for member in members}, failed, self._wall())
                 self._quorate = quorate
-                self._trouble = ""
+                self._error = ""
             case unisono.Ring(ring_id=ring_id, members=nodes):
                 self.cluster.on_ring(ring_id.seq, nodes, self._wall())
             case unisono.Gap():
                 self.cluster.on_gap(self._wall())
-                self._trouble = "the cluster's daemon was lost"
+                self._error = "the connection to the cluster daemon was lost"
             case unisono.Waiting(nodes=nodes):
-                self._trouble = f"there is no common state before {nodes} more hosts have come"
+                self._error = f"waiting for {nodes} more hosts to join"
             case unisono.Synced():
-                self._trouble = ""
-        self._announce(is_news=True)
+                self._error = ""
+        self._notify(is_change=True)
 
     def _wall(self) -> Nanos:
         return Nanos(self._clock())
 
-    # -- this host's share -------------------------------------------------------------------------
+    # -- Local work --------------------------------------------------------------------------------
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do it beside all else. What is not done when the daemon ends, nobody waits for."""
+        """Run a job in the background, or discard it if the group is not running."""
 
-        async def do() -> None:
+        async def run_quietly() -> None:
             with suppress(CommitUnknown, UsageError):
                 await work
 
         if self._tasks is None:
             work.close()
         else:
-            self._tasks.create_task(do())
+            self._tasks.create_task(run_quietly())
 
-    async def _do(self, job: Job) -> None:
-        """What another host has asked for, or this one."""
-        if isinstance(job, Look):
+    async def _run_job(self, job: Job) -> None:
+        """Execute a job and commit its result."""
+        if isinstance(job, QueryJob):
             await self.commit(await self._find(job))
             return
-        result = await self._local.act(job.action, job.target)
-        self.tell(f"{ACTIONS[job.action]} {job.target} for host {job.node}: {result.outcome.value}")
-        self._must_look.set()
-        await self.commit(Done(job.node, job.number, *result))
+        result = await self._local.execute(job.action, job.target)
+        self.log(
+            f"{ACTIONS[job.action]} {job.target} requested by node {job.node}: "
+            f"{result.outcome.value}"
+        )
+        self._inventory_stale.set()
+        await self.commit(CommandResult(job.node, job.query_id, *result))
 
-    async def _find(self, look: Look) -> Say:
-        """What is known here of this machine."""
-        inventory = await self._look()
-        found = find(inventory, look.target)
+    async def _find(self, query: QueryJob) -> StatusReply:
+        """Build the reply to a status query from a fresh inventory."""
+        inventory = await self._read_inventory()
+        found = find(inventory, query.target)
         if isinstance(found, Result):
             is_absent = found.outcome is Outcome.UNKNOWN
-            word = Word.ABSENT if is_absent else Word.NONE
-            return Say(look.node, look.number, word, is_several=not (is_absent or inventory.gaps))
-        off = Word.NONE if inventory.gaps else Word.OFF
-        word = Word.ON if found.is_on else off
-        return Say(look.node, look.number, word, found.name, found.uuid)
+            power_state = PowerState.ABSENT if is_absent else PowerState.NONE
+            return StatusReply(
+                query.node,
+                query.query_id,
+                power_state,
+                is_ambiguous=not (is_absent or inventory.errors),
+            )
+        off = PowerState.NONE if inventory.errors else PowerState.OFF
+        power_state = PowerState.ON if found.is_on else off
+        return StatusReply(query.node, query.query_id, power_state, found.name, found.uuid)
 
-    async def _look(self) -> Inventory:
-        """The machines of this host, as they are now."""
+    async def _read_inventory(self) -> Inventory:
+        """Return the local inventory, marked as incomplete if it timed out or was truncated."""
         try:
             async with asyncio.timeout(INVENTORY_SECONDS_MAX):
                 inventory = await self._local.inventory()
         except TimeoutError:
-            return Inventory((), ("the hypervisor does not answer",))
+            return Inventory(
+                (), (f"the hypervisor did not respond within {INVENTORY_SECONDS_MAX:g} s",)
+            )
         if len(inventory.machines) <= FENCING_HOST_MACHINES_MAX:
             return inventory
-        gap = f"there are more than {FENCING_HOST_MACHINES_MAX} machines"
-        return Inventory(inventory.machines[:FENCING_HOST_MACHINES_MAX], (gap,))
+        error_text = (
+            f"too many VMs: {len(inventory.machines)} (maximum {FENCING_HOST_MACHINES_MAX})"
+        )
+        return Inventory(inventory.machines[:FENCING_HOST_MACHINES_MAX], (error_text,))
 
     async def _report(self) -> None:
-        """Say what runs here when it changes, and that this host is there otherwise."""
+        """Announce the inventory whenever it changes, and send heartbeats in between."""
         loop = asyncio.get_running_loop()
-        told = found = Inventory(())
-        look_at = 0.0
+        announced = inventory = Inventory(())
+        next_poll = 0.0
         while True:
-            if self._must_look.is_set() or loop.time() >= look_at:
-                self._must_look.clear()
-                look_at = loop.time() + LOOK_SECONDS
-                found = await self._look()
-            if found != told or not self.cluster.is_recorded:
-                await self.commit(self._make_list(found))
-                told = found
+            if self._inventory_stale.is_set() or loop.time() >= next_poll:
+                self._inventory_stale.clear()
+                next_poll = loop.time() + POLL_INTERVAL_SECONDS
+                inventory = await self._read_inventory()
+            if inventory != announced or not self.cluster.is_recorded:
+                await self.commit(self._make_announcement(inventory))
+                announced = inventory
             else:
-                await self.commit(Alive())
-            await _wait(self._must_look, ALIVE_SECONDS)
+                await self.commit(Heartbeat())
+            await _wait(self._inventory_stale, HEARTBEAT_INTERVAL_SECONDS)
 
-    def _make_list(self, inventory: Inventory) -> Here:
+    def _make_announcement(self, inventory: Inventory) -> HostInventory:
         cluster = self.cluster
         machines = list(inventory.machines)
         name = self._settings.host_name
-        return Here(cluster.incarnation, cluster.ring, name, machines, not inventory.gaps)
+        return HostInventory(
+            cluster.incarnation, cluster.ring, name, machines, not inventory.errors
+        )
 
-    async def _tell_losses(self) -> None:
-        """Say who is gone; everybody who has seen it does."""
+    async def _announce_losses(self) -> None:
+        """Announce lost hosts. Every host that observes a loss does so."""
         while True:
-            if not self.lack and (losses := [*self.cluster.find_losses()]):
+            if not self.unavailable_reason and (losses := [*self.cluster.find_losses()]):
                 await self.commit(*losses)
             else:
                 await self.next_change()
 
-    async def _say_goodbye(self) -> None:
-        """So that the others know whether anything is left here."""
+    async def _announce_leaving(self) -> None:
+        """Announce the shutdown, and whether any VM may still be running here."""
         with suppress(TimeoutError, CommitUnknown, UsageError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
-                left = await self._look()
-                is_empty = not (left.gaps or any(machine.is_on for machine in left.machines))
-                await self.commit(Leaving(self.cluster.incarnation, is_empty))
+                inventory = await self._read_inventory()
+                is_empty = not (
+                    inventory.errors or any(machine.is_on for machine in inventory.machines)
+                )
+                await self.commit(HostLeaving(self.cluster.incarnation, is_empty))
 
 
 async def _wait(event: asyncio.Event, seconds: float | None) -> None:

@@ -1,6 +1,6 @@
-"""Interfaces: where multicast requests come in, and in which networks their agents are.
+"""Tracks the network interfaces and subnets on which multicast requests are accepted.
 
-Invariants:  an interface may come, go and come again: nothing has to be restarted for it.
+Interfaces may appear and disappear without a restart of the daemon.
 """
 
 import ipaddress
@@ -11,15 +11,15 @@ from typing import Final
 from unisono._fencing.core.settings import Network
 from unisono._linux.interfaces import LocalAddress, local_addresses
 
-FRESH_SECONDS: Final = 1.0
-"""So long the kernel is not asked again."""
+CACHE_SECONDS: Final = 1.0
+"""How long the kernel's address list is cached."""
 
 
 class Interfaces:
-    """The addresses of one interface, or of all but loopback, of one family."""
+    """The IPv4 or IPv6 addresses of one interface, or of all interfaces except loopback."""
 
     def __init__(self, interface: str, version: int) -> None:
-        """`interface` is a name, empty for all; `version` 4 or 6."""
+        """Track `interface` (all if empty) for IP `version` 4 or 6."""
         self._interface = interface
         self._version = version
         self._read_at = float("-inf")
@@ -27,32 +27,35 @@ class Interfaces:
         self._networks: tuple[Network, ...] = ()
 
     def indexes(self) -> set[int]:
-        """The kernel's numbers of the interfaces that are up."""
+        """Return the indexes of the matching interfaces that are up."""
         self._read()
-        return {each.interface_index for each in self._addresses}
+        return {address.interface_index for address in self._addresses}
 
     def networks(self) -> Sequence[Network]:
-        """The networks that they are in."""
+        """Return the subnets of the matching interfaces."""
         self._read()
         return self._networks
 
     def _read(self) -> None:
         now = time.monotonic()
-        if now - self._read_at < FRESH_SECONDS:
+        if now - self._read_at < CACHE_SECONDS:
             return
         self._read_at = now
         self._addresses = [
-            each
-            for each in local_addresses()
-            if (self._version == 6) == (":" in each.address)
-            and (_name(each) == self._interface or not (self._interface or each.is_loopback))
+            address
+            for address in local_addresses()
+            if (self._version == 6) == (":" in address.address)
+            and (
+                _interface_name(address) == self._interface
+                or not (self._interface or address.is_loopback)
+            )
         ]
         self._networks = tuple(
-            ipaddress.ip_network(f"{each.address}/{each.prefix_length}", strict=False)
-            for each in self._addresses
+            ipaddress.ip_network(f"{address.address}/{address.prefix_length}", strict=False)
+            for address in self._addresses
         )
 
 
-def _name(address: LocalAddress) -> str:
-    """Of the interface; an address may have a label of its own, such as `virbr0:1`."""
+def _interface_name(address: LocalAddress) -> str:
+    """Return the interface name without an address label, such as the `:1` of `virbr0:1`."""
     return address.interface.partition(":")[0]

@@ -1,4 +1,4 @@
-"""What the listeners have in common: what they share, and how a request goes on once it is here."""
+"""The listener interface, and the request handling that all listeners share."""
 
 import socket
 from collections.abc import Callable
@@ -6,17 +6,22 @@ from typing import Any, Protocol
 
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._fencing.core.admission import Admission, Admitted, Refused, Rules, Why
-from unisono._fencing.core.proof import Challenges, KeyRing
+from unisono._fencing.core.admission import Admission, Admitted, DropReason, Refused, Rules
+from unisono._fencing.core.auth import Challenges, KeyRing
 from unisono._fencing.core.settings import SignedSettings
-from unisono._fencing.daemon.agent_stream import NotProved, prove, send_answer, while_connected
+from unisono._fencing.daemon.agent_stream import (
+    HandshakeError,
+    authenticate,
+    send_response,
+    while_connected,
+)
 from unisono._fencing.daemon.responder import Responder
 from unisono._fencing.daemon.sessions import Sessions
 from unisono._fencing.daemon.statistics import Statistics
 
 
-class Shared:
-    """What all listeners of the daemon use; `responder` changes with the configuration."""
+class ListenerContext:
+    """The components shared by all listeners. `responder` is replaced on reload."""
 
     def __init__(
         self,
@@ -36,77 +41,78 @@ class Shared:
         self.on_log = on_log
         self.clock = clock
 
-    def drop(self, listener: str, source: str, why: Why, text: str) -> None:
-        """Count a request that is not answered, and say why unless that is usual."""
-        self.statistics.drop(why)
-        if why is not Why.REPEATED:
-            line = f"Request from {source} over {listener} dropped: {text}"
+    def drop(self, listener: str, source: str, reason: DropReason, text: str) -> None:
+        """Count a dropped request and log the reason, unless it is an ordinary retransmission."""
+        self.statistics.drop(reason)
+        if reason is not DropReason.REPEATED:
+            line = f"Dropped request from {source} on {listener}: {text}"
             self.on_log(Log(LogEvent.FENCING_REQUEST_DROPPED, text=line))
 
 
 class Listener(Protocol):
-    """One section of `listeners`."""
+    """A transport that accepts requests, configured by one section of `listeners`."""
 
     settings: Any
 
     def open(self) -> None:
-        """Begin to take requests. OSError when the address cannot be had."""
+        """Start accepting requests; raise OSError if the address is unavailable."""
 
-    def change(self, settings: Any, keys: KeyRing) -> None:
-        """Go on with other settings of the same place."""
+    def reconfigure(self, settings: Any, keys: KeyRing) -> None:
+        """Apply new settings and keys for the same address."""
 
     def close(self) -> None:
-        """Take no more."""
+        """Stop accepting requests."""
 
-    async def closed(self) -> None:
-        """Return when nothing of it is left."""
+    async def wait_closed(self) -> None:
+        """Wait until the listener's own tasks have finished."""
 
 
 class SignedListener:
-    """A listener whose agents have keys."""
+    """Base class of the listeners that authenticate agents with a key."""
 
     _signed: SignedSettings
     _rules: Rules
 
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
+    def __init__(self, context: ListenerContext) -> None:
+        self._context = context
 
-    async def closed(self) -> None:
-        """Who is being served belongs to the sessions."""
+    async def wait_closed(self) -> None:
+        """Return immediately, because requests in progress are owned by `Sessions`."""
 
     def _admit(self, data: bytes, source: str) -> Admitted | None:
-        """Judge a request; None when it was dropped."""
-        shared = self._shared
-        verdict = shared.admission.admit(data, source, self._rules, shared.clock())
+        """Run admission control; log the reason and return None if the request is dropped."""
+        context = self._context
+        verdict = context.admission.admit(data, source, self._rules, context.clock())
         if isinstance(verdict, Refused):
-            shared.drop(self._signed.name, source, verdict.why, verdict.text)
-            if verdict.repeated is not None:
-                self._repeated(verdict.repeated)
+            context.drop(self._signed.name, source, verdict.reason, verdict.text)
+            if verdict.duplicate is not None:
+                self._on_duplicate(verdict.duplicate)
             return None
         return verdict
 
-    def _repeated(self, admitted: Admitted) -> None:
-        """The request is being served, and has come again."""
+    def _on_duplicate(self, admitted: Admitted) -> None:
+        """Handle a duplicate of an active request. The default is to ignore it."""
 
-    async def _converse(self, stream: socket.socket, admitted: Admitted) -> bool | None:
-        """Prove, carry out, answer; whether the agent has its answer.
+    async def _serve_connection(self, stream: socket.socket, admitted: Admitted) -> bool | None:
+        """Authenticate the agent, execute its request and send the response.
 
-        None, or OSError, when it has not proved its key, so that nothing was done.
+        Return whether the response was sent, or None if authentication failed. OSError also means
+        that nothing was executed.
         """
-        shared, source, name = self._shared, admitted.source, self._signed.name
+        context, source, name = self._context, admitted.source, self._signed.name
         try:
-            await prove(stream, self._signed.auth_type, admitted.key, shared.challenges)
-        except NotProved as error:
-            shared.admission.punish(source.address, self._rules, shared.clock())
-            text = f"{error}: compare the key files, and auth on both sides"
-            shared.drop(name, str(source), Why.PROOF, text)
+            await authenticate(stream, self._signed.auth_type, admitted.key, context.challenges)
+        except HandshakeError as error:
+            context.admission.penalize(source.address, self._rules, context.clock())
+            text = f"{error}: compare the key files and the auth setting on both sides"
+            context.drop(name, str(source), DropReason.PROOF, text)
             return None
-        shared.sessions.proved()
+        context.sessions.mark_authenticated()
         try:
             async with while_connected(stream):
-                answer = await shared.responder.answer(
+                response = await context.responder.respond(
                     admitted.request, source, name, admitted.time
                 )
         except TimeoutError:
             return False
-        return await send_answer(stream, answer)
+        return await send_response(stream, response)

@@ -1,10 +1,10 @@
-"""The local backend: the machines of this host, whichever of its hypervisors they belong to.
+"""The backend that controls this host's VMs across all configured hypervisors.
 
-Interface:   `unisono._fencing.core.backend.Backend`.
-Corosync:    fence-agents agents/virt/server/libvirt.c, virt.c.
-Invariants:  success means that the machine was looked at again afterwards; one machine is switched
-             by one request at a time; what nobody waits for any more goes on if it has begun, and
-             is not begun otherwise.
+An operation succeeds only after the new power state has been observed. Operations on the same VM
+are serialised. If the caller is cancelled, an operation that has started runs to completion and one
+that has not is abandoned.
+
+Corresponds to libvirt.c and virt.c in fence-agents' agents/virt/server.
 """
 
 import asyncio
@@ -15,319 +15,337 @@ from weakref import WeakValueDictionary
 from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono._fencing.daemon.hypervisors.hypervisor import Hypervisor, HypervisorError, Stopped
 from unisono._fencing.limits import (
-    FENCING_ANSWER_SECONDS_MAX,
+    FENCING_INVENTORY_SECONDS_MAX,
     FENCING_MACHINES_MAX,
-    FENCING_OFF_SECONDS_MAX,
+    FENCING_POWER_SECONDS_MAX,
 )
 from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
-MOVED: Final = "it has moved to another host: only that one can answer"
-LOOK_SECONDS_MIN: Final = 0.01
-LOOK_SECONDS_MAX: Final = 0.5
-"""Between two looks at a machine that was switched; doubled from the first on."""
+MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
+POLL_SECONDS_MIN: Final = 0.01
+POLL_SECONDS_MAX: Final = 0.5
+"""Bounds of the polling interval after a power operation. The interval doubles on each poll."""
 
 
-class _Reading(NamedTuple):
-    """What one hypervisor has said."""
+class _Scan(NamedTuple):
+    """The inventory of one hypervisor."""
 
     hypervisor: Hypervisor
     machines: Sequence[Machine]
-    gaps: tuple[str, ...] = ()
+    errors: tuple[str, ...] = ()
 
 
-class _Found(NamedTuple):
-    """A machine, and the hypervisors that have it."""
+class _LocatedVm(NamedTuple):
+    """A VM and the hypervisors that list it."""
 
     machine: Machine
     owners: tuple[Hypervisor, ...]
     running: tuple[Hypervisor, ...]
-    """Those that run it: while it migrates that can be two."""
-    gaps: tuple[str, ...]
+    """The hypervisors that run the VM; there can be two during a migration."""
+    errors: tuple[str, ...]
 
 
 class LocalBackend:
-    """All hypervisors of the configuration as one."""
+    """A `Backend` that combines all local hypervisors."""
 
     def __init__(self, hypervisors: Sequence[Hypervisor], *, start_on_reboot: bool = False) -> None:
         self.start_on_reboot = start_on_reboot
-        self.is_alone = True
-        """Whether no cluster of hosts knows if a machine that has moved away runs elsewhere."""
+        self.is_standalone = True
+        """True outside cluster mode, where nothing else checks whether a migrated VM runs
+        elsewhere.
+        """
         self._hypervisors = tuple(hypervisors)
         self._changed: Callable[[], None] = lambda: None
-        self._reading: asyncio.Task[list[_Reading]] | None = None
-        """What runs, or will run in a moment, for all who ask before it begins."""
-        self._has_begun = False
+        self._scan_task: asyncio.Task[list[_Scan]] | None = None
+        """The scheduled or running inventory scan, shared by all callers that arrive before it
+        starts.
+        """
+        self._scan_started = False
         self._locks: WeakValueDictionary[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
-        """By machine, as long as somebody switches it or waits for that."""
+        """One lock per VM, kept only while it is held or awaited."""
         self._tasks: set[asyncio.Task[Result]] = set()
-        self._actions: dict[int, Callable[[_Found], Awaitable[Result]]] = {
+        self._actions: dict[int, Callable[[_LocatedVm], Awaitable[Result]]] = {
             OFF: self._off, ON: self._on, REBOOT: self._reboot,
         }  # fmt: skip
 
-    # -- Backend -----------------------------------------------------------------------------------
+    # -- Backend interface -------------------------------------------------------------------------
 
     async def inventory(self) -> Inventory:
-        """All machines; one that several hypervisors have is on when one of them runs it."""
+        """Return all VMs. A VM is on if any hypervisor that lists it is running it."""
         return _merge(await self._read())
 
     async def preview(self, action: int, target: str, request: str = "") -> Result:
-        """Every host answers for its own machines."""
+        """Look up the VM, and return SILENT if it has migrated to another host."""
         if not target:
             return Result(Outcome.DONE)
-        found = await self._find(target)
-        if isinstance(found, Result):
-            return found
-        has_left = not found.machine.is_on and await _find_doubt(found) == MOVED
-        return Result(Outcome.SILENT, MOVED) if has_left else Result(Outcome.DONE)
+        vm = await self._find(target)
+        if isinstance(vm, Result):
+            return vm
+        has_migrated = not vm.machine.is_on and await _uncertainty(vm) == MIGRATED
+        return Result(Outcome.SILENT, MIGRATED) if has_migrated else Result(Outcome.DONE)
 
-    async def act(self, action: int, target: str, request: str = "") -> Result:
-        """Look for the machine, switch it, look again."""
+    async def execute(self, action: int, target: str, request: str = "") -> Result:
+        """Locate the VM, execute the action and verify the resulting state."""
         if action == DEVSTATUS:
-            gaps = (await self.inventory()).gaps
-            return Result(Outcome.FAILED, "; ".join(gaps)) if gaps else Result(Outcome.DONE)
+            errors = (await self.inventory()).errors
+            return Result(Outcome.FAILED, "; ".join(errors)) if errors else Result(Outcome.DONE)
         if action == STATUS:
-            found = await self._find(target)
-            return found if isinstance(found, Result) else await _status(found)
+            vm = await self._find(target)
+            return vm if isinstance(vm, Result) else await _status(vm)
         if action not in self._actions:
-            return Result(Outcome.FAILED, f"there is no action {action}")
-        has_begun = asyncio.Event()
-        task = asyncio.create_task(self._switch(action, target, has_begun))
+            return Result(Outcome.FAILED, f"unsupported action {action}")
+        started = asyncio.Event()
+        task = asyncio.create_task(self._run_power_action(action, target, started))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
-            if not has_begun.is_set():
+            if not started.is_set():
                 task.cancel()
             raise
 
-    async def pass_on(self, request: str) -> None:
-        """Others have not waited for this host."""
+    async def release(self, request: str) -> None:
+        """Do nothing, because standalone hosts do not coordinate their responses."""
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """As every hypervisor tells."""
+        """Register a callback for changes on any hypervisor."""
         self._changed = changed
-        for each in self._hypervisors:
-            each.watch(changed)
+        for hypervisor in self._hypervisors:
+            hypervisor.watch(changed)
 
     async def replace(self, hypervisors: Sequence[Hypervisor]) -> None:
-        """Go on with these; let go of the others when what has begun with them has ended."""
-        dropped = [each for each in self._hypervisors if each not in hypervisors]
-        for each in set(hypervisors) - set(self._hypervisors):
-            each.watch(self._changed)
+        """Switch to a new set of hypervisors, closing removed ones once they are idle."""
+        dropped = [hypervisor for hypervisor in self._hypervisors if hypervisor not in hypervisors]
+        for hypervisor in set(hypervisors) - set(self._hypervisors):
+            hypervisor.watch(self._changed)
         self._hypervisors = tuple(hypervisors)
         self._changed()
         if dropped:
             await self._finish()
-        for each in dropped:
-            await each.close()
+        for hypervisor in dropped:
+            await hypervisor.close()
 
     async def close(self) -> None:
-        """Bring to an end what has begun, within the time that one machine may take."""
+        """Wait for pending operations, up to one power timeout, and close the hypervisors."""
         await self._finish()
-        for task in [*self._tasks, *([self._reading] if self._reading else [])]:
+        for task in [*self._tasks, *([self._scan_task] if self._scan_task else [])]:
             task.cancel()
-        for each in self._hypervisors:
-            await each.close()
+        for hypervisor in self._hypervisors:
+            await hypervisor.close()
 
     async def _finish(self) -> None:
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=FENCING_OFF_SECONDS_MAX)
+            await asyncio.wait(self._tasks, timeout=FENCING_POWER_SECONDS_MAX)
 
-    # -- looking -----------------------------------------------------------------------------------
+    # -- Inventory ---------------------------------------------------------------------------------
 
-    async def _read(self) -> list[_Reading]:
-        """What all hypervisors say from now on: one reading serves all who wait for it to begin."""
-        while self._reading is not None and self._has_begun:
-            await asyncio.wait([self._reading])
-        if self._reading is None:
-            self._reading = asyncio.create_task(self._ask_all())
-        return await asyncio.shield(self._reading)
+    async def _read(self) -> list[_Scan]:
+        """Return a scan that started after this call; concurrent callers share one."""
+        while self._scan_task is not None and self._scan_started:
+            await asyncio.wait([self._scan_task])
+        if self._scan_task is None:
+            self._scan_task = asyncio.create_task(self._scan_all())
+        return await asyncio.shield(self._scan_task)
 
-    async def _ask_all(self) -> list[_Reading]:
-        self._has_begun = True
+    async def _scan_all(self) -> list[_Scan]:
+        self._scan_started = True
         try:
             if len(self._hypervisors) == 1:
-                return [await _ask(self._hypervisors[0])]
-            return list(await asyncio.gather(*map(_ask, self._hypervisors)))
+                return [await _scan_hypervisor(self._hypervisors[0])]
+            return list(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
         finally:
-            self._reading, self._has_begun = None, False
+            self._scan_task, self._scan_started = None, False
 
-    async def _find(self, target: str) -> _Found | Result:
-        readings = await self._read()
-        inventory = _merge(readings)
+    async def _find(self, target: str) -> _LocatedVm | Result:
+        scans = await self._read()
+        inventory = _merge(scans)
         machine = find(inventory, target)
         if isinstance(machine, Result):
             return machine
-        same = [
-            (reading.hypervisor, each.is_on)
-            for reading in readings
-            for each in reading.machines
-            if _identity(each) == _identity(machine)
+        copies = [
+            (scan.hypervisor, listed.is_on)
+            for scan in scans
+            for listed in scan.machines
+            if _identity(listed) == _identity(machine)
         ]
-        owners = tuple(owner for owner, _ in same)
-        running = tuple(owner for owner, is_on in same if is_on)
-        if len(running) > 1 and not machine.uuid:  # with one, it is a machine that moves
-            text = f"{len(running)} machines without a UUID have this name: give them one"
+        owners = tuple(owner for owner, _ in copies)
+        running = tuple(owner for owner, is_on in copies if is_on)
+        if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
+            text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
             return Result(Outcome.FAILED, text)
-        return _Found(machine, owners, running, inventory.gaps)
+        return _LocatedVm(machine, owners, running, inventory.errors)
 
-    async def _await_state(self, found: _Found, *, is_on: bool) -> Result | None:
-        """Look until the machine is on or off; why it is not, when that takes too long."""
-        pause = LOOK_SECONDS_MIN
-        problem = f"it is still {'off' if is_on else 'on'} after {FENCING_OFF_SECONDS_MAX} s"
+    async def _await_state(self, vm: _LocatedVm, *, is_on: bool) -> Result | None:
+        """Poll until the VM reaches the power state; return None, or a failure on timeout."""
+        delay = POLL_SECONDS_MIN
+        error_message = (
+            f"the VM is still {'off' if is_on else 'on'} after {FENCING_POWER_SECONDS_MAX} s"
+        )
         try:
-            async with asyncio.timeout(FENCING_OFF_SECONDS_MAX):
+            async with asyncio.timeout(FENCING_POWER_SECONDS_MAX):
                 while True:
-                    readings = [await _ask(each) for each in found.owners]
-                    states = [_state(reading, found.machine) for reading in readings]
-                    # It is on if one of them runs it, and off only if all of them say so.
+                    scans = [await _scan_hypervisor(hypervisor) for hypervisor in vm.owners]
+                    states = [_state(scan, vm.machine) for scan in scans]
+                    # The VM is on if any hypervisor runs it, and off only if all of them confirm
+                    # it.
                     if (True in states) == is_on and (is_on or None not in states):
                         return None
                     if None in states:
-                        gaps = (gap for reading in readings for gap in reading.gaps)
-                        problem = f"its state is not known: {'; '.join(gaps)}"
-                    await asyncio.sleep(pause)
-                    pause = min(2 * pause, LOOK_SECONDS_MAX)
+                        errors = (error_text for scan in scans for error_text in scan.errors)
+                        error_message = f"the VM's state is unknown: {'; '.join(errors)}"
+                    await asyncio.sleep(delay)
+                    delay = min(2 * delay, POLL_SECONDS_MAX)
         except TimeoutError:
-            return Result(Outcome.FAILED, problem)
+            return Result(Outcome.FAILED, error_message)
 
-    # -- switching ---------------------------------------------------------------------------------
+    # -- Power operations --------------------------------------------------------------------------
 
-    async def _switch(self, action: int, target: str, has_begun: asyncio.Event) -> Result:
-        found = await self._find(target)
-        if isinstance(found, Result):
-            return found
-        lock = self._locks.setdefault(_identity(found.machine), asyncio.Lock())
+    async def _run_power_action(self, action: int, target: str, started: asyncio.Event) -> Result:
+        vm = await self._find(target)
+        if isinstance(vm, Result):
+            return vm
+        lock = self._locks.setdefault(_identity(vm.machine), asyncio.Lock())
         async with lock:
-            found = await self._find(target)  # who held the lock may have changed it
-            if isinstance(found, Result):
-                return found
-            has_begun.set()
+            vm = await self._find(target)  # the previous lock holder may have changed it
+            if isinstance(vm, Result):
+                return vm
+            started.set()
             try:
-                return await self._actions[action](found)
+                return await self._actions[action](vm)
             except HypervisorError as error:
                 return Result(Outcome.FAILED, str(error))
 
-    async def _off(self, found: _Found) -> Result:
-        if not found.machine.is_on:
-            return await _done(found, Stopped(has_ended=False))
-        _, stopped = await _stop(found)
-        return await self._await_state(found, is_on=False) or await _done(found, stopped)
+    async def _off(self, vm: _LocatedVm) -> Result:
+        if not vm.machine.is_on:
+            return await _stopped_result(vm, Stopped(was_stopped=False))
+        _, stopped = await _stop(vm)
+        return await self._await_state(vm, is_on=False) or await _stopped_result(vm, stopped)
 
-    async def _on(self, found: _Found) -> Result:
-        if found.machine.is_on:
-            return Result(Outcome.DONE, "it was on")
-        if found.gaps or self.is_alone:
-            result = await _unless_elsewhere(found, Result(Outcome.DONE))
+    async def _on(self, vm: _LocatedVm) -> Result:
+        if vm.machine.is_on:
+            return Result(Outcome.DONE, "the VM was already on")
+        if vm.errors or self.is_standalone:
+            result = await _verify_not_running_elsewhere(vm, Result(Outcome.DONE))
             if result.outcome is not Outcome.DONE:
                 return result
-        await found.owners[0].start(found.machine)
-        return await self._await_state(found, is_on=True) or Result(Outcome.DONE)
+        await vm.owners[0].start(vm.machine)
+        return await self._await_state(vm, is_on=True) or Result(Outcome.DONE)
 
-    async def _reboot(self, found: _Found) -> Result:
-        if not found.machine.is_on:
-            return await self._leave_off(found, Stopped(has_ended=False))
-        if len(found.owners) == 1 and await found.owners[0].reset(found.machine):
-            return await self._await_state(found, is_on=True) or await _done(found, Stopped())
-        owner, stopped = await _stop(found)
-        if failure := await self._await_state(found, is_on=False):
+    async def _reboot(self, vm: _LocatedVm) -> Result:
+        if not vm.machine.is_on:
+            return await self._reboot_stopped_vm(vm, Stopped(was_stopped=False))
+        if len(vm.owners) == 1 and await vm.owners[0].reset(vm.machine):
+            return await self._await_state(vm, is_on=True) or await _stopped_result(vm, Stopped())
+        owner, stopped = await _stop(vm)
+        if failure := await self._await_state(vm, is_on=False):
             return failure
-        if not stopped.has_ended:
-            return await self._leave_off(found, stopped)
+        if not stopped.was_stopped:
+            return await self._reboot_stopped_vm(vm, stopped)
         try:
-            await owner.start(found.machine, stopped)
+            await owner.start(vm.machine, stopped)
         except HypervisorError as error:
-            return Result(Outcome.FAILED, f"it is off, and does not start again: {error}")
-        return await self._await_state(found, is_on=True) or await _done(found, stopped)
+            return Result(Outcome.FAILED, f"the VM was powered off but failed to restart: {error}")
+        return await self._await_state(vm, is_on=True) or await _stopped_result(vm, stopped)
 
-    async def _leave_off(self, found: _Found, stopped: Stopped) -> Result:
-        """A reboot of a machine that did not run here: started, it could run at two places."""
-        result = await _done(found, stopped)
+    async def _reboot_stopped_vm(self, vm: _LocatedVm, stopped: Stopped) -> Result:
+        """Finish the reboot of a VM that was not running here; starting it could duplicate it."""
+        result = await _stopped_result(vm, stopped)
         if result.outcome is not Outcome.DONE:
             return result
         if self.start_on_reboot:
-            return await self._on(found._replace(machine=found.machine._replace(is_on=False)))
-        return result._replace(reason="it was off and stays off")
+            return await self._on(vm._replace(machine=vm.machine._replace(is_on=False)))
+        return result._replace(reason="the VM was off and stays off")
 
 
 def _identity(machine: Machine) -> tuple[str, str]:
     return machine.name, machine.uuid
 
 
-def _state(reading: _Reading, machine: Machine) -> bool | None:
-    """Whether a hypervisor runs a machine; None when it does not say."""
-    for each in reading.machines:
-        if _identity(each) == _identity(machine):
-            return each.is_on
-    # One without permanent definition is gone when it is off.
-    return None if reading.gaps else False
+def _state(scan: _Scan, machine: Machine) -> bool | None:
+    """Return whether a hypervisor runs the VM, or None if that is unknown."""
+    for listed in scan.machines:
+        if _identity(listed) == _identity(machine):
+            return listed.is_on
+    # A transient VM disappears from the inventory when it is powered off.
+    return None if scan.errors else False
 
 
-def _merge(readings: Sequence[_Reading]) -> Inventory:
-    found: dict[tuple[str, str], Machine] = {}
-    for reading in readings:
-        for each in reading.machines:
-            before = found.get(_identity(each))
-            if before is None or each.is_on:
-                found[_identity(each)] = each
-    gaps = tuple(gap for reading in readings for gap in reading.gaps)
-    return Inventory(tuple(found.values()), gaps)
+def _merge(scans: Sequence[_Scan]) -> Inventory:
+    vm: dict[tuple[str, str], Machine] = {}
+    for scan in scans:
+        for listed in scan.machines:
+            before = vm.get(_identity(listed))
+            if before is None or listed.is_on:
+                vm[_identity(listed)] = listed
+    errors = tuple(error_text for scan in scans for error_text in scan.errors)
+    return Inventory(tuple(vm.values()), errors)
 
 
-async def _ask(hypervisor: Hypervisor) -> _Reading:
+async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
     try:
-        async with asyncio.timeout(FENCING_ANSWER_SECONDS_MAX):
-            machines, gaps = await hypervisor.inventory()
+        async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
+            machines, errors = await hypervisor.inventory()
     except HypervisorError as error:
-        return _Reading(hypervisor, (), (str(error),))
+        return _Scan(hypervisor, (), (str(error),))
     except TimeoutError:
-        problem = f"{hypervisor.place} has not answered within {FENCING_ANSWER_SECONDS_MAX} s"
-        return _Reading(hypervisor, (), (problem,))
-    if len(machines) > FENCING_MACHINES_MAX:
-        problem = (
-            f"{hypervisor.place} has {len(machines)} machines; allowed: {FENCING_MACHINES_MAX}"
+        error_message = (
+            f"{hypervisor.location} did not respond within {FENCING_INVENTORY_SECONDS_MAX} s"
         )
-        return _Reading(hypervisor, (), (problem,))
-    return _Reading(hypervisor, machines, gaps)
+        return _Scan(hypervisor, (), (error_message,))
+    if len(machines) > FENCING_MACHINES_MAX:
+        error_message = (
+            f"{hypervisor.location} has too many VMs: {len(machines)} "
+            f"(maximum {FENCING_MACHINES_MAX})"
+        )
+        return _Scan(hypervisor, (), (error_message,))
+    return _Scan(hypervisor, machines, errors)
 
 
-async def _stop(found: _Found) -> tuple[Hypervisor, Stopped]:
-    """Stop it wherever it runs; where it has ended, or else has left, and what became of it."""
-    stopped = [(owner, await owner.stop(found.machine)) for owner in found.running]
-    return max(reversed(stopped), key=lambda each: (each[1].has_ended, each[1].has_left))
+async def _stop(vm: _LocatedVm) -> tuple[Hypervisor, Stopped]:
+    """Stop the VM on every hypervisor that runs it, and return the most conclusive result."""
+    stopped = [(owner, await owner.stop(vm.machine)) for owner in vm.running]
+    return max(reversed(stopped), key=lambda entry: (entry[1].was_stopped, entry[1].has_migrated))
 
 
-async def _done(found: _Found, stopped: Stopped) -> Result:
-    """What has become of a machine that is off here by now."""
-    if stopped.has_ended:
-        return Result(Outcome.DONE, has_ended_it=True)
-    if stopped.has_left:
-        return Result(Outcome.UNKNOWN, MOVED)
-    return await _unless_elsewhere(found, Result(Outcome.DONE, "it was off"))
+async def _stopped_result(vm: _LocatedVm, stopped: Stopped) -> Result:
+    """Return the result for a VM that is now off on this host."""
+    if stopped.was_stopped:
+        return Result(Outcome.DONE, was_stopped=True)
+    if stopped.has_migrated:
+        return Result(Outcome.UNKNOWN, MIGRATED)
+    return await _verify_not_running_elsewhere(vm, Result(Outcome.DONE, "the VM was already off"))
 
 
-async def _status(found: _Found) -> Result:
-    if found.machine.is_on:
+async def _status(vm: _LocatedVm) -> Result:
+    if vm.machine.is_on:
         return Result(Outcome.DONE)
-    result = await _unless_elsewhere(found, Result(Outcome.IS_OFF))
-    # With `unknown = "off"` an unknown machine is said to be off: this one is not unknown.
-    return result._replace(outcome=Outcome.FAILED) if result.reason == MOVED else result
+    result = await _verify_not_running_elsewhere(vm, Result(Outcome.IS_OFF))
+    # Avoid UNKNOWN, which `unknown = "off"` would turn into "off" for a VM that has migrated.
+    return result._replace(outcome=Outcome.FAILED) if result.reason == MIGRATED else result
 
 
-async def _unless_elsewhere(found: _Found, result: Result) -> Result:
-    """What is off here may run where nobody answers, or on another host."""
-    doubt = await _find_doubt(found)
-    if doubt == MOVED:
-        return Result(Outcome.UNKNOWN, MOVED)
-    return Result(Outcome.FAILED, f"it is off here, but {doubt}") if doubt else result
+async def _verify_not_running_elsewhere(vm: _LocatedVm, result: Result) -> Result:
+    """Return `result`, unless the VM may be running on another hypervisor or host."""
+    uncertainty = await _uncertainty(vm)
+    if uncertainty == MIGRATED:
+        return Result(Outcome.UNKNOWN, MIGRATED)
+    return (
+        Result(Outcome.FAILED, f"the VM is off here but may be running elsewhere: {uncertainty}")
+        if uncertainty
+        else result
+    )
 
 
-async def _find_doubt(found: _Found) -> str:
-    """Why a machine that is off here may run all the same."""
-    if found.gaps:
-        return "; ".join(found.gaps)
+async def _uncertainty(vm: _LocatedVm) -> str:
+    """Return the reason why a VM that is off here may be running elsewhere, or ""."""
+    if vm.errors:
+        return "; ".join(vm.errors)
     try:
-        return MOVED if any([await each.has_left(found.machine) for each in found.owners]) else ""
+        return (
+            MIGRATED
+            if any([await hypervisor.has_migrated(vm.machine) for hypervisor in vm.owners])
+            else ""
+        )
     except HypervisorError as error:
         return str(error)

@@ -1,8 +1,8 @@
-"""unisono-fenced: its command line, and what its process serves.
+"""Command line and start-up of unisono-fenced.
 
-Interface:   fence_virtd(8)'s options; SIGHUP reads the configuration again, SIGTERM ends it.
-Corosync:    fence-agents agents/virt/server/main.c, options.c.
-Invariants:  `-t` only reads; every refusal is a line and an exit status.
+The options follow fence_virtd(8) (main.c and options.c in fence-agents' agents/virt/server). SIGHUP
+reloads the configuration and SIGTERM stops the daemon. `-t` has no side effects, and start-up
+errors are reported as messages with an exit status.
 """
 
 import argparse
@@ -17,54 +17,58 @@ from unisono._base.version import VERSION
 from unisono._client.discovery import fenced_endpoint
 from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
-from unisono._fencing.daemon.first_configuration import add_questions, write_first_configuration
+from unisono._fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono._fencing.daemon.service import FencingService
 from unisono._linux.listen_socket import ListenError
 from unisono._linux.memory import disable_core_dumps
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.arguments import DaemonParser, exit_statuses
-from unisono._runtime.daemon import (
-    STATUS_TRY_AGAIN,
-    Daemon,
-    Refused,
-    Running,
-)
+from unisono._runtime.daemon import STATUS_TRY_AGAIN, Daemon, Refused, Running
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.status_server import StatusServer
 
 NAME: Final = "unisono-fenced"
 EXIT_STATUSES: Final = exit_statuses(
     NAME,
-    {STATUS_TRY_AGAIN: "an address or a port is not available; the same start may succeed later"},
+    {STATUS_TRY_AGAIN: "an address or port is unavailable; retrying later may succeed"},
 )
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """The command line."""
+    """Build the argument parser."""
     parser = DaemonParser(
         NAME,
-        "The host daemon for fencing: switches virtual machines when their cluster asks for it.\n"
-        "It takes the place of fence_virtd.",
+        "Host daemon that powers virtual machines off and on at the request of fence agents.\nIt "
+        "replaces fence_virtd.",
         EXIT_STATUSES,
     )
     add = parser.add_argument
     add("-F", dest="foreground", action="store_true", help="stay in the foreground")
     add("-f", dest="config", metavar="FILE", help=f"configuration file (default {DEFAULT_FILE})")
-    add("-d", dest="debug", type=int, metavar="LEVEL", help="other than 0: log more")
+    add(
+        "-d", dest="debug", type=int, metavar="LEVEL", help="enable debug logging if LEVEL is not 0"
+    )
     add("-p", dest="pid_file", metavar="PATH", help=f"pid file (default /run/{NAME}.pid)")
-    add("-w", dest="wait", action="store_true", help="accepted: hypervisors are always waited for")
-    add("-l", dest="list", action="store_true", help="list the kinds of listeners and backends")
+    add(
+        "-w",
+        dest="wait",
+        action="store_true",
+        help="ignored: the daemon always waits for hypervisors",
+    )
+    add(
+        "-l", dest="list", action="store_true", help="list the available listener and backend types"
+    )
     add("-t", dest="test", action="store_true", help="check the configuration and exit")
     add("-v", dest="version", action="store_true", help="print the version and exit")
     add("-c", dest="write", action="store_true", help="write a configuration file and a key")
     add("--instance", metavar="DIR",
-        help="directory for state and sockets, to run several daemons on one machine")  # fmt: skip
-    add_questions(parser)
+        help="directory for state and sockets, to run several daemons on one host")  # fmt: skip
+    add_config_options(parser)
     return parser
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `unisono-fenced`; the exit status."""
+    """Run `unisono-fenced` and return its exit status."""
     options = build_parser().parse_args(arguments)
     if options.version:
         print(f"{NAME} {VERSION}")
@@ -79,7 +83,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.write:
-        print(write_first_configuration(options))
+        print(write_initial_config(options))
         return 0
     path = daemon.started_in / (options.config or DEFAULT_FILE)
     read = partial(_read, path, daemon.started_in, options.debug)
@@ -87,7 +91,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     if options.test:
         for warning in configuration.warnings:
             print(f"{warning} (warning)", file=sys.stderr)
-        print(f"{path}: good")
+        print(f"{path}: configuration is valid")
         return 0
     settings = configuration.settings
     daemon.in_front = daemon.in_front or settings.foreground
@@ -113,18 +117,20 @@ async def _serve(
     instance: Path | None,
     running: Running,
 ) -> int:
-    """Serve until a signal comes; the exit status. ConfigError, Refused at start."""
+    """Serve until stopped and return the exit status; start-up may raise ConfigError or Refused."""
     log = running.log
     if refused := disable_core_dumps():
-        log.write(Level.WARNING, "MAIN", f"Core files may show keys: {refused}")
+        log.write(
+            Level.WARNING, "MAIN", f"Failed to disable core dumps, which may expose keys: {refused}"
+        )
     log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
     try:
         service = FencingService(configuration, state_dir, log, read, instance)
     except OSError as error:
-        raise Refused(f"cannot read the requests served before: {error}") from error
+        raise Refused(f"cannot read the replay cache: {error}") from error
     status = None
     try:
-        with running.signals(service.stop, service.hang_up):
+        with running.signals(service.stop, service.reload):
             service.start()
             status = _open_status(fenced_endpoint(instance), service, running)
             running.started(service.ready, service.work)
@@ -138,12 +144,16 @@ async def _serve(
 def _open_status(
     endpoint: Endpoint, service: FencingService, running: Running
 ) -> StatusServer | None:
-    """The daemon is of use without it, too."""
+    """Start the status server, or log a warning and return None if that fails."""
     path = endpoint.path
     assert path is not None
     try:
         path.parent.mkdir(mode=0o755, exist_ok=True)
         return StatusServer(path, service.status)
     except (OSError, ListenError) as error:
-        running.log.write(Level.WARNING, "MAIN", f"No metrics: {error}")
+        running.log.write(
+            Level.WARNING,
+            "MAIN",
+            f"Failed to open the status socket; metrics are unavailable: {error}",
+        )
         return None

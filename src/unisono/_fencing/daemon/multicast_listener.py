@@ -1,11 +1,12 @@
-"""Multicast listener: requests come as datagrams, and the host connects back to their agents.
+"""Listener that receives multicast requests and connects back to their agents.
 
-Corosync:    fence-agents agents/virt/server/mcast.c.
-Invariants:  a datagram that is dropped costs no connection; the host connects only to the address
-             that the datagram came from, in the networks of the configuration.
-             fence_xvm uses one port for all its requests, and an answer does not say which one it
-             is for: so nobody is called back for a request after which the same port has made
-             another one.
+A dropped datagram never causes a connection. The daemon calls back only the datagram's source
+address, and only within the allowed networks.
+
+fence_xvm uses the same port for all requests, and a response does not identify its request. A
+request is therefore abandoned once a newer one has arrived from the same address and port.
+
+Corresponds to agents/virt/server/mcast.c in fence-agents.
 """
 
 import asyncio
@@ -19,28 +20,28 @@ from typing import Any, Final, TypeAlias
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._fencing.core.admission import Admitted, Rules, Why, callback_fault
-from unisono._fencing.core.proof import KeyRing
-from unisono._fencing.core.replays import Repeated
+from unisono._fencing.core.admission import Admitted, DropReason, Rules, callback_validator
+from unisono._fencing.core.auth import KeyRing
+from unisono._fencing.core.replays import RequestKey
 from unisono._fencing.core.settings import MulticastSettings
 from unisono._fencing.daemon.interfaces import Interfaces
-from unisono._fencing.daemon.listener import Shared, SignedListener
+from unisono._fencing.daemon.listener import ListenerContext, SignedListener
 from unisono._fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX
 from unisono._fencing.wire.protocol import REQUEST_BYTES
 from unisono._linux.sockets import family_of, grow_buffers, join_group, open_udp
 
 JOIN_SECONDS: Final = 2.0
-"""Between two looks for interfaces that have come since."""
-_HINT: Final = "; name the machines' interface in its section, or see sysctl igmp_max_memberships"
-_ANY: Final = {4: "0.0.0.0", 6: "::"}  # the requests go to the group's address
+"""Interval between checks for new interfaces."""
+_HINT: Final = "; set the listener's interface or raise sysctl net.ipv4.igmp_max_memberships"
+_ANY: Final = {4: "0.0.0.0", 6: "::"}  # wildcard addresses, to receive the group's datagrams
 
 
 Connect: TypeAlias = Callable[[str, int], Coroutine[Any, Any, socket.socket]]
-"""Connects to an address and a port. OSError."""
+"""Opens a connection to an address and port, or raises OSError."""
 
 
 async def connect_tcp(address: str, port: int) -> socket.socket:
-    """A non-blocking connection."""
+    """Open a non-blocking TCP connection."""
     stream = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         await asyncio.get_running_loop().sock_connect(stream, (address, port))
@@ -51,17 +52,17 @@ async def connect_tcp(address: str, port: int) -> socket.socket:
 
 
 class MulticastListener(SignedListener):
-    """One multicast address on one interface, or on all."""
+    """Listens on one multicast address, on one interface or on all."""
 
     def __init__(
         self,
         settings: MulticastSettings,
         keys: KeyRing,
-        shared: Shared,
+        context: ListenerContext,
         *,
         connect: Connect = connect_tcp,
     ) -> None:
-        super().__init__(shared)
+        super().__init__(context)
         self._connect = connect
         version = ipaddress.ip_address(settings.address).version
         self._interfaces = Interfaces(settings.interface, version)
@@ -69,29 +70,29 @@ class MulticastListener(SignedListener):
         self._loop = asyncio.get_running_loop()
         self._socket: socket.socket | None = None
         self._joined: set[int] = set()
-        self._newest: dict[tuple[str, int], Repeated] = {}
-        """What was asked for last from each address and port; the newest stands last."""
+        self._latest: dict[tuple[str, int], RequestKey] = {}
+        """The latest request from each (address, callback port), in LRU order."""
         self._timer: asyncio.TimerHandle | None = None
         self._is_waiting = False
-        self.change(settings, keys)
+        self.reconfigure(settings, keys)
 
-    def change(self, settings: MulticastSettings, keys: KeyRing) -> None:
-        """Another name, other keys, other rules."""
+    def reconfigure(self, settings: MulticastSettings, keys: KeyRing) -> None:
+        """Apply new settings and keys for the same address."""
         self.settings = self._signed = settings
         allowed = settings.callback_networks
         networks = (lambda: allowed) if allowed else self._interfaces.networks
-        fault = callback_fault(networks, settings.callback_ports)
-        self._rules = Rules(keys, settings.hash_type_min, fault, "udp ")
+        validate = callback_validator(networks, settings.callback_ports)
+        self._rules = Rules(keys, settings.hash_type_min, validate, "udp ")
 
     def open(self) -> None:
-        """Bind the port; interfaces may come later, and other interfaces have other listeners."""
+        """Bind the shared port and join the group on available interfaces."""
         self._socket = open_udp((self._any, self.settings.port), shared=True)
         grow_buffers(self._socket, SOCKET_BUFFER_BYTES)
         self._loop.add_reader(self._socket, self._on_readable, self._socket)
         self._join()
 
     def close(self) -> None:
-        """Leave the group."""
+        """Close the socket, which leaves the multicast group."""
         if self._timer is not None:
             self._timer.cancel()
         if self._socket is not None:
@@ -100,97 +101,102 @@ class MulticastListener(SignedListener):
             self._socket = None
 
     def _join(self) -> None:
-        """Join the group on each interface that has come since."""
+        """Join the multicast group on any new interfaces and schedule the next check."""
         self._timer = self._loop.call_later(JOIN_SECONDS, self._join)
         assert self._socket is not None
-        there = self._interfaces.indexes()
-        self._joined &= there
-        for index in there - self._joined:
+        available = self._interfaces.indexes()
+        self._joined &= available
+        for index in available - self._joined:
             try:
                 join_group(self._socket, self.settings.address, interface_index=index)
             except OSError as error:
-                if error.errno != errno.EADDRINUSE:  # joined before it was away
-                    self._tell(f"hears nothing from interface {index}: {error.strerror}{_HINT}")
+                if error.errno != errno.EADDRINUSE:  # still joined from before it went down
+                    self._log_message(
+                        f"cannot join the multicast group on interface {index}: "
+                        f"{error.strerror}{_HINT}"
+                    )
             self._joined.add(index)
-        if bool(there) == self._is_waiting:
-            self._is_waiting = not there
-            which = self.settings.interface or "network"
-            state = "waits until interface {} is up" if not there else "listens on {}"
-            self._tell(state.format(which))
+        if bool(available) == self._is_waiting:
+            self._is_waiting = not available
+            interface_name = self.settings.interface or "network"
+            state = (
+                "is waiting for interface {} to come up" if not available else "is listening on {}"
+            )
+            self._log_message(state.format(interface_name))
 
-    def _tell(self, text: str) -> None:
+    def _log_message(self, text: str) -> None:
         text = f"Listener {self.settings.name} {text}"
-        self._shared.on_log(Log(LogEvent.HYPERVISOR_TOLD, text=text))
+        self._context.on_log(Log(LogEvent.HYPERVISOR_TOLD, text=text))
 
-    # -- requests ----------------------------------------------------------------------------------
+    # -- Requests ----------------------------------------------------------------------------------
 
     def _on_readable(self, source: socket.socket) -> None:
         for _ in range(READS_PER_WAKE_UP_MAX):
             try:
                 data, address = source.recvfrom(REQUEST_BYTES + 1)
-            except OSError:  # nothing more, or an error that a former answer has met
+            except OSError:  # no more data, or a pending socket error
                 return
             self.received(data, address[0])
 
     def received(self, data: bytes, source: str) -> None:
-        """A datagram from this address."""
+        """Admit a datagram from `source` and start a session for it."""
         admitted = self._admit(data, source)
         if admitted is None:
             return
         self._remember(admitted)
-        sessions, at_end = self._shared.sessions, partial(self._end, admitted)
-        if not sessions.start(source, partial(self._serve, admitted), at_end):
-            at_end(False)
-            text = "too many are served (requests_max)"
-            self._shared.drop(self.settings.name, source, Why.BUSY, text)
+        sessions, on_done = self._context.sessions, partial(self._end, admitted)
+        if not sessions.start(source, partial(self._serve, admitted), on_done):
+            on_done(False)
+            text = "too many concurrent requests (see requests_max)"
+            self._context.drop(self.settings.name, source, DropReason.BUSY, text)
 
     def _end(self, admitted: Admitted, is_answered: bool) -> None:
-        now = self._shared.clock()
-        self._shared.admission.current.end(admitted.repeated, now, is_answered=is_answered)
+        now = self._context.clock()
+        self._context.admission.active.end(admitted.dedup_key, now, is_answered=is_answered)
 
     def _remember(self, admitted: Admitted) -> None:
         port = admitted.source.address, admitted.request.port
-        self._newest.pop(port, None)
-        self._newest[port] = admitted.repeated
-        if len(self._newest) > FENCING_SOURCES_MAX:
-            del self._newest[next(iter(self._newest))]
+        self._latest.pop(port, None)
+        self._latest[port] = admitted.dedup_key
+        if len(self._latest) > FENCING_SOURCES_MAX:
+            del self._latest[next(iter(self._latest))]
 
-    def _check_newest(self, admitted: Admitted) -> None:
-        """OSError when another request has come from there: the agent of this one has given up."""
+    def _check_not_superseded(self, admitted: Admitted) -> None:
+        """Raise OSError if a newer request has arrived from the same address and port."""
         port = admitted.source.address, admitted.request.port
-        if self._newest.get(port, admitted.repeated) != admitted.repeated:
-            raise OSError(errno.ESTALE, "another request has come from there since")
+        if self._latest.get(port, admitted.dedup_key) != admitted.dedup_key:
+            raise OSError(errno.ESTALE, "superseded by a newer request from the same port")
 
-    def _repeated(self, admitted: Admitted) -> None:
+    def _on_duplicate(self, admitted: Admitted) -> None:
         self._remember(admitted)
-        current, way = self._shared.admission.current, partial(self._call_back, admitted)
-        current.add_way(admitted.repeated, admitted.source.address, way)
+        active, callback = self._context.admission.active, partial(self._call_back, admitted)
+        active.add_callback(admitted.dedup_key, admitted.source.address, callback)
 
     async def _serve(self, admitted: Admitted) -> bool:
-        shared = self._shared
-        if not await shared.responder.is_for_us(admitted.request):
+        context = self._context
+        if not await context.responder.should_respond(admitted.request):
             return False
         is_answered = await self._call_back(admitted)
         while is_answered is None:
-            way = shared.admission.current.next_way(admitted.repeated)
-            if way is None:
-                await shared.responder.pass_on(admitted.request)
+            callback = context.admission.active.next_callback(admitted.dedup_key)
+            if callback is None:
+                await context.responder.release(admitted.request)
                 return False
-            is_answered = await way()
+            is_answered = await callback()
         return is_answered
 
     async def _call_back(self, admitted: Admitted) -> bool | None:
-        """Serve the agent at the address that it has asked from; None if it cannot be reached."""
+        """Serve the agent by callback; return None if the connection or handshake fails."""
         port = admitted.request.port
         try:
-            self._check_newest(admitted)
+            self._check_not_superseded(admitted)
             async with asyncio.timeout(FENCING_CONNECT_SECONDS_MAX):
                 stream = await self._connect(admitted.source.address, port)
             with stream:
-                self._check_newest(admitted)
-                return await self._converse(stream, admitted)
+                self._check_not_superseded(admitted)
+                return await self._serve_connection(stream, admitted)
         except (OSError, TimeoutError) as error:
-            reason = getattr(error, "strerror", None) or "no answer in time"
+            reason = getattr(error, "strerror", None) or "connection timed out"
             text = f"cannot connect back to port {port}: {reason}"
-            self._shared.drop(self.settings.name, str(admitted.source), Why.CALLBACK, text)
+            self._context.drop(self.settings.name, str(admitted.source), DropReason.CALLBACK, text)
             return None

@@ -1,8 +1,8 @@
-"""The replay file: which requests have switched machines, also for the daemon's next life.
+"""Persists the fingerprints of power requests, so that replays are rejected after a restart.
 
-Invariants:  the loop never waits for the disk, nor does a machine that has to be switched off now;
-             what cannot be stored is told once, and remembered as long as this process lives; what
-             a full disk has cut does not displace what comes after it.
+Writes happen in a thread and never delay the event loop or a fencing operation. A write failure is
+logged once, and the fingerprints stay in memory. A partial write is truncated, so that later
+entries remain aligned.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from unisono._fencing.core.replays import MARK_BYTES
-from unisono._fencing.limits import FENCING_SWITCHINGS_REMEMBERED_MAX
+from unisono._fencing.core.replays import FINGERPRINT_BYTES
+from unisono._fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
 from unisono._linux.atomic_file import write_atomically
 from unisono._runtime.blocking_calls import BlockingCalls
 
@@ -21,42 +21,46 @@ FILE_NAME: Final = "served-requests"
 _MODE: Final = 0o600
 
 
-def read_marks(path: Path) -> list[bytes]:
-    """What a former life has stored, the oldest first; a last part that is cut does not count.
+def read_fingerprints(path: Path) -> list[bytes]:
+    """Return the stored fingerprints, oldest first, or an empty list if there is no file.
 
-    The file is shortened to that. OSError, but not when there is no file.
+    The file is rewritten if it ends in a partial entry or exceeds the cache size. Other I/O errors
+    raise OSError.
     """
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return []
-    whole = data[: len(data) - len(data) % MARK_BYTES]
-    kept = whole[-FENCING_SWITCHINGS_REMEMBERED_MAX * MARK_BYTES :]
+    aligned = data[: len(data) - len(data) % FINGERPRINT_BYTES]
+    kept = aligned[-FENCING_POWER_REPLAY_CACHE_MAX * FINGERPRINT_BYTES :]
     if kept != data:
         write_atomically(path, kept, mode=_MODE, single_writer=True)
-    return [kept[at : at + MARK_BYTES] for at in range(0, len(kept), MARK_BYTES)]
+    return [
+        kept[offset : offset + FINGERPRINT_BYTES]
+        for offset in range(0, len(kept), FINGERPRINT_BYTES)
+    ]
 
 
 class ReplayFile:
-    """Appends marks in a thread."""
+    """Appends fingerprints to the replay file from a worker thread."""
 
-    def __init__(self, path: Path, tell: Callable[[str], None]) -> None:
+    def __init__(self, path: Path, log: Callable[[str], None]) -> None:
         self._path = path
-        self._tell = tell
+        self._log_message = log
         self._calls = BlockingCalls("replays", 1)
-        self._waiting: list[bytes] = []
+        self._pending: list[bytes] = []
         self._task: asyncio.Task[None] | None = None
         self._is_failing = False
 
-    def add(self, mark: bytes) -> None:
-        """Store it soon."""
-        self._waiting.append(mark)
-        del self._waiting[:-FENCING_SWITCHINGS_REMEMBERED_MAX]
+    def add(self, fingerprint: bytes) -> None:
+        """Queue a fingerprint for writing."""
+        self._pending.append(fingerprint)
+        del self._pending[:-FENCING_POWER_REPLAY_CACHE_MAX]
         if self._task is None:
             self._task = asyncio.create_task(self._write_all())
 
     async def close(self) -> None:
-        """Store what waits; a disk that hangs is left alone."""
+        """Flush pending fingerprints, waiting at most one second for the disk."""
         if self._task is not None:
             await asyncio.wait([self._task], timeout=1)
             if self._task is not None:
@@ -65,9 +69,9 @@ class ReplayFile:
 
     async def _write_all(self) -> None:
         try:
-            while self._waiting:
-                marks, self._waiting = self._waiting, []
-                await self._write(b"".join(marks))
+            while self._pending:
+                fingerprints, self._pending = self._pending, []
+                await self._write(b"".join(fingerprints))
         finally:
             self._task = None
 
@@ -77,9 +81,9 @@ class ReplayFile:
             self._is_failing = False
         except OSError as error:
             if not self._is_failing:
-                self._tell(
-                    f"cannot write {self._path}: {error.strerror}; after a restart the requests of "
-                    "today could be repeated by somebody who has recorded them"
+                self._log_message(
+                    f"cannot write {self._path}: {error.strerror}; recent requests could be "
+                    "replayed after a restart"
                 )
             self._is_failing = True
 
@@ -95,5 +99,5 @@ def _append(path: Path, data: bytes) -> None:
         os.fdatasync(descriptor)
     finally:
         os.close(descriptor)
-    if size > 2 * FENCING_SWITCHINGS_REMEMBERED_MAX * MARK_BYTES:
-        read_marks(path)
+    if size > 2 * FENCING_POWER_REPLAY_CACHE_MAX * FINGERPRINT_BYTES:
+        read_fingerprints(path)

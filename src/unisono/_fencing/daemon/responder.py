@@ -1,7 +1,7 @@
-"""The responder: an admitted request in, the answer out, a line in the log and a count.
+"""Executes admitted requests, subject to access control, and logs and counts each one.
 
-Corosync:    fence-agents agents/virt/server/mcast.c, do_fence_request and what the others share.
-Invariants:  every request leaves one line: who, what, which machine, the result and why.
+Every request produces one log line with the requester, action, VM, outcome and reason. Corresponds
+to do_fence_request in fence-agents' agents/virt/server/mcast.c.
 """
 
 import asyncio
@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 from unisono._base.config.grammar import shown
 from unisono._base.ids import SECOND
 from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.answers import encode_machines, encode_result
 from unisono._fencing.core.backend import Backend, Machine, Outcome, Result, find
-from unisono._fencing.core.replays import SWITCHING
+from unisono._fencing.core.replays import POWER_ACTIONS
+from unisono._fencing.core.responses import encode_machines, encode_result
 from unisono._fencing.daemon.statistics import Statistics
-from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_ANSWERING_SECONDS_MAX
+from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX, FENCING_REQUEST_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
     DEVSTATUS,
     HOST_LIST,
@@ -37,15 +37,15 @@ ACTION_NAMES: Final = {
 }  # fmt: skip
 
 
-class Answer(NamedTuple):
-    """What an agent gets; without a result it gets nothing."""
+class Response(NamedTuple):
+    """The response for an agent. Nothing is sent if `result` is None."""
 
     result: int | None
     machines: bytes = b""
 
 
 class Responder:
-    """Asks the backend for everybody who may."""
+    """Checks permissions and passes requests to the backend."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Responder:
         statistics: Statistics,
         clock: Callable[[], int],
     ) -> None:
-        """`unknown` is fence_virtd.unknown; `clock` gives nanoseconds."""
+        """Create a responder. `unknown` is fence_virtd.unknown; `clock` returns nanoseconds."""
         self.backend = backend
         self.access = access
         self.unknown = unknown
@@ -64,86 +64,96 @@ class Responder:
         self._statistics = statistics
         self._clock = clock
 
-    async def is_for_us(self, request: Request) -> bool:
-        """Whether this host may answer what others have got, too; the log has why nobody may."""
-        name = _name(request)
+    async def should_respond(self, request: Request) -> bool:
+        """Return True if this host should call back for a multicast request."""
+        name = _request_key(request)
         outcome, reason, _ = await self.backend.preview(request.action, request.domain, name)
         if outcome is Outcome.SILENT and reason:
-            text = f"No answer to {_describe(request)}: {reason}"
+            text = f"Not responding to {_describe(request)}: {reason}"
             self._log.write(Level.NOTICE, SUBSYSTEM, text)
         if self.unknown == "silent":
             return outcome not in (Outcome.SILENT, Outcome.UNKNOWN, Outcome.FAILED)
         return outcome is not Outcome.SILENT
 
-    async def pass_on(self, request: Request) -> None:
-        """Its agent cannot be reached from here."""
-        await self.backend.pass_on(_name(request))
+    async def release(self, request: Request) -> None:
+        """Let another host handle a request whose agent is unreachable from this one."""
+        await self.backend.release(_request_key(request))
 
-    async def answer(self, request: Request, source: Source, listener: str, time: int) -> Answer:
-        """Carry out a request that came at `time`; when cancelled, only what has begun."""
-        begun = self._clock()
+    async def respond(self, request: Request, source: Source, listener: str, time: int) -> Response:
+        """Execute a request that arrived at `time` and return the response.
+
+        On cancellation, only a power operation that has already started runs to completion.
+        """
+        started_at = self._clock()
         try:
-            result, machines = await self._serve(request, source, begun - time)
+            result, machines = await self._serve(request, source, started_at - time)
         except asyncio.CancelledError:
-            result = Result(Outcome.SILENT, "nobody waits for the answer any more")
-            self._tell(request, source, listener, result, self._clock() - begun)
+            result = Result(Outcome.SILENT, "the request was cancelled")
+            self._log_message(request, source, listener, result, self._clock() - started_at)
             raise
-        self._tell(request, source, listener, result, self._clock() - begun)
+        self._log_message(request, source, listener, result, self._clock() - started_at)
         if request.action == HOSTLIST and result.outcome is Outcome.DONE:
-            return Answer(HOST_LIST, encode_machines(machines))
-        return Answer(encode_result(result.outcome, request.action, self.unknown))
+            return Response(HOST_LIST, encode_machines(machines))
+        return Response(encode_result(result.outcome, request.action, self.unknown))
 
     async def _serve(
         self, request: Request, source: Source, age: int
     ) -> tuple[Result, list[Machine]]:
         if age > FENCING_AGE_SECONDS_MAX * SECOND:
-            return Result(Outcome.FAILED, "the request is too old: its agent has given up"), []
+            return Result(
+                Outcome.FAILED,
+                f"the request is too old: {age / SECOND:.0f} s (maximum "
+                f"{FENCING_AGE_SECONDS_MAX} s)",
+            ), []
         try:
-            async with asyncio.timeout(FENCING_ANSWERING_SECONDS_MAX):
+            async with asyncio.timeout(FENCING_REQUEST_SECONDS_MAX):
                 if request.action == HOSTLIST:
                     return await self._list(source)
-                return await self._act(request, source), []
+                return await self._execute(request, source), []
         except TimeoutError:
-            text = f"it is not done after {FENCING_ANSWERING_SECONDS_MAX} s"
-            return Result(Outcome.FAILED, f"{text}: see the log of the hypervisor"), []
+            text = f"the request timed out after {FENCING_REQUEST_SECONDS_MAX} s"
+            return Result(Outcome.FAILED, f"{text}: check the hypervisor's log"), []
 
     async def _list(self, source: Source) -> tuple[Result, list[Machine]]:
-        machines, gaps = await self.backend.inventory()
-        if gaps and not machines:
-            return Result(Outcome.FAILED, "; ".join(gaps)), []
-        reason = f"it may lack machines: {'; '.join(gaps)}" if gaps else ""
+        machines, errors = await self.backend.inventory()
+        if errors and not machines:
+            return Result(Outcome.FAILED, "; ".join(errors)), []
+        reason = f"the list may be incomplete: {'; '.join(errors)}" if errors else ""
         return Result(Outcome.DONE, reason), self.access.visible(source, machines)
 
-    async def _act(self, request: Request, source: Source) -> Result:
-        action, target, name = request.action, request.domain, _name(request)
+    async def _execute(self, request: Request, source: Source) -> Result:
+        action, target, name = request.action, request.domain, _request_key(request)
         if action == DEVSTATUS:
-            return await self.backend.act(action, "", name)
+            return await self.backend.execute(action, "", name)
         if action not in (OFF, REBOOT, ON, STATUS):
-            return Result(Outcome.FAILED, "there is nothing to do for it")
+            return Result(Outcome.FAILED, f"unsupported action {action}")
         if not target:
-            return Result(Outcome.FAILED, "it names no machine")
-        if not self.access.is_open:
+            return Result(Outcome.FAILED, "the request does not name a VM")
+        if not self.access.allows_all:
             found = find(await self.backend.inventory(), target)
             machine = found if isinstance(found, Machine) else None
-            if not self.access.may_switch(source, target, machine):
+            if not self.access.may_fence(source, target, machine):
                 if isinstance(found, Result) and found.outcome is Outcome.FAILED:
-                    return found  # it may be one that is in a group by its other name
-                return Result(Outcome.DENIED, "no group has both (groups)")
-        return await self.backend.act(action, target, name)
+                    return found  # a group may list the VM under its other identifier
+                return Result(
+                    Outcome.DENIED, "no group contains both the requester and the VM (see groups)"
+                )
+        return await self.backend.execute(action, target, name)
 
-    def _tell(
+    def _log_message(
         self, request: Request, source: Source, listener: str, result: Result, nanoseconds: int
     ) -> None:
         action = ACTION_NAMES.get(request.action, f"action {request.action}")
         self._statistics.answered(action, result.outcome, nanoseconds)
         if result.outcome in (Outcome.DONE, Outcome.IS_OFF, Outcome.SILENT):
-            level = Level.NOTICE if request.action in SWITCHING else Level.INFO
+            level = Level.NOTICE if request.action in POWER_ACTIONS else Level.INFO
         else:
             level = Level.WARNING
-        what = _describe(request)
-        why = f": {result.reason}" if result.reason else ""
-        took = f"{nanoseconds / SECOND:.3f} s"
-        text = f"{source} asked over {listener} for {what}: {result.outcome.value}{why} ({took})"
+        description = _describe(request)
+        reason = f": {result.reason}" if result.reason else ""
+        duration = f"{nanoseconds / SECOND:.3f} s"
+        outcome = f"{result.outcome.value}{reason}"
+        text = f"{source} requested {description} via {listener}: {outcome} ({duration})"
         self._log.write(level, SUBSYSTEM, text)
 
 
@@ -152,8 +162,8 @@ def _describe(request: Request) -> str:
     return f"{action} of {shown(request.domain)}" if request.domain else action
 
 
-def _name(request: Request) -> str:
-    """The same on all hosts that have got a multicast request, whichever datagram it was."""
+def _request_key(request: Request) -> str:
+    """Return a key that identifies a multicast request across hosts and retransmissions."""
     if not request.address:
-        return ""  # it came over a connection, and no other host has it
+        return ""  # a stream request reaches only this host
     return f"{request.seqno}/{request.action}/{request.domain.lower()}"

@@ -1,8 +1,8 @@
-"""Serial listener: machines ask over serial ports or channels that end in sockets of this host.
+"""Listener for requests on VM serial ports and channels, which end in Unix sockets on the host.
 
-Corosync:    fence-agents agents/virt/server/serial.c, virt-serial.c.
-Invariants:  who asks is known by the socket, so that no key is needed; a port is answered for its
-             newest request only, and holds up no other port.
+The socket identifies the VM, so no key is needed. Ports are served independently, and only the
+latest request on a port is answered. Corresponds to serial.c and virt-serial.c in fence-agents'
+agents/virt/server.
 """
 
 import asyncio
@@ -13,14 +13,14 @@ from functools import partial
 from typing import Final
 
 from unisono._fencing.core.access import Source
-from unisono._fencing.core.admission import Why
-from unisono._fencing.core.proof import KeyRing
+from unisono._fencing.core.admission import DropReason
+from unisono._fencing.core.auth import KeyRing
 from unisono._fencing.core.serial_devices import find_devices, find_name
 from unisono._fencing.core.serial_frames import SerialFrames
 from unisono._fencing.core.settings import SerialSettings
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
-from unisono._fencing.daemon.listener import Shared
+from unisono._fencing.daemon.listener import ListenerContext
 from unisono._fencing.limits import FENCING_SEND_SECONDS_MAX
 from unisono._fencing.wire.protocol import (
     SUCCESS,
@@ -29,55 +29,55 @@ from unisono._fencing.wire.protocol import (
     encode_serial_response,
 )
 
-LOOK_SECONDS: Final = 5.0
-"""Between two looks for machines that have come since; events come earlier."""
+POLL_INTERVAL_SECONDS: Final = 5.0
+"""Interval between scans for new ports. Lifecycle events trigger a scan immediately."""
 READ_BYTES: Final = 4_096
 
 
 class SerialListener:
-    """The ports of all machines of one hypervisor."""
+    """Serves the serial ports or channels of all VMs on one hypervisor."""
 
     def __init__(
-        self, settings: SerialSettings, hypervisor: LibvirtHypervisor, shared: Shared
+        self, settings: SerialSettings, hypervisor: LibvirtHypervisor, context: ListenerContext
     ) -> None:
         self.settings = settings
         self._hypervisor = hypervisor
-        self._shared = shared
+        self._context = context
         self._ports: dict[tuple[str, str], asyncio.Task[None]] = {}
-        """By UUID and path."""
-        self._look = asyncio.Event()
+        """The task that serves each port, by (UUID, socket path)."""
+        self._rescan = asyncio.Event()
         self._watch: asyncio.Task[None] | None = None
-        self._ending: list[asyncio.Task[None]] = []
+        self._closing: list[asyncio.Task[None]] = []
 
     def open(self) -> None:
-        """Look for ports from now on."""
-        self._hypervisor.watch(self._look.set)
-        self._watch = asyncio.create_task(self._keep_looking())
+        """Start scanning for ports."""
+        self._hypervisor.watch(self._rescan.set)
+        self._watch = asyncio.create_task(self._scan_loop())
 
-    def change(self, settings: SerialSettings, _keys: KeyRing) -> None:
-        """Another name."""
+    def reconfigure(self, settings: SerialSettings, _keys: KeyRing) -> None:
+        """Apply new settings; only the name can differ."""
         self.settings = settings
 
     def close(self) -> None:
-        """Leave all ports; `closed` waits for that."""
-        self._ending = [*self._ports.values(), *([self._watch] if self._watch else [])]
-        for task in self._ending:
+        """Cancel all tasks. Use `wait_closed` to wait for them."""
+        self._closing = [*self._ports.values(), *([self._watch] if self._watch else [])]
+        for task in self._closing:
             task.cancel()
         self._ports.clear()
 
-    async def closed(self) -> None:
-        """Return when all ports are left."""
-        if self._ending:
-            await asyncio.wait(self._ending)
+    async def wait_closed(self) -> None:
+        """Wait until all ports are closed."""
+        if self._closing:
+            await asyncio.wait(self._closing)
 
-    async def _keep_looking(self) -> None:
+    async def _scan_loop(self) -> None:
         try:
             while True:
-                self._look.clear()
+                self._rescan.clear()
                 await self._find_ports()
                 try:
-                    async with asyncio.timeout(LOOK_SECONDS):
-                        await self._look.wait()
+                    async with asyncio.timeout(POLL_INTERVAL_SECONDS):
+                        await self._rescan.wait()
                 except TimeoutError:
                     continue
         finally:
@@ -86,7 +86,7 @@ class SerialListener:
     async def _find_ports(self) -> None:
         try:
             descriptions = await self._hypervisor.descriptions()
-        except HypervisorError:  # it tells of that itself
+        except HypervisorError:  # the driver logs connection problems
             return
         settings = self.settings
         for uuid, description in descriptions:
@@ -95,66 +95,68 @@ class SerialListener:
                     source = Source(machine=uuid, machine_name=find_name(description))
                     task = asyncio.create_task(self._serve(source, path))
                     self._ports[uuid, path] = task
-                    task.add_done_callback(partial(self._on_end, (uuid, path)))
+                    task.add_done_callback(partial(self._on_task_done, (uuid, path)))
 
-    def _on_end(self, port: tuple[str, str], task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, port: tuple[str, str], task: "asyncio.Task[None]") -> None:
         if self._ports.get(port) is task:
             del self._ports[port]
-        self._tell_failure(task)
+        self._report_failure(task)
 
-    def _tell_failure(self, task: "asyncio.Task[None]") -> None:
+    def _report_failure(self, task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._shared.sessions.on_failure(error)
+            self._context.sessions.on_failure(error)
 
     async def _serve(self, source: Source, path: str) -> None:
-        """Serve one port until the machine has ended."""
+        """Serve one port until the VM closes it."""
         loop = asyncio.get_running_loop()
-        frames, answering = SerialFrames(), set[asyncio.Task[None]]()
+        frames, response_tasks = SerialFrames(), set[asyncio.Task[None]]()
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as port:
             try:
                 await loop.sock_connect(port, path)
                 while data := await loop.sock_recv(port, READ_BYTES):
-                    for frame in frames.feed(data, self._shared.clock()):
+                    for frame in frames.feed(data, self._context.clock()):
                         if (request := self._admit(frame, source)) is None:
                             continue
-                        # An answer does not say what it is for: the next agent would take it.
-                        await _end(answering)
-                        task = asyncio.create_task(self._answer(port, request, source))
-                        task.add_done_callback(self._tell_failure)
-                        answering = {task}
-            except OSError:  # the machine is off
+                        # Responses carry no request ID, so the next agent would accept a stale one.
+                        await _cancel_all(response_tasks)
+                        task = asyncio.create_task(self._respond(port, request, source))
+                        task.add_done_callback(self._report_failure)
+                        response_tasks = {task}
+            except OSError:  # the VM is off
                 return
             finally:
-                await _end(answering)
+                await _cancel_all(response_tasks)
 
     def _admit(self, frame: bytes, source: Source) -> Request | None:
-        """The request in a frame; None when it was dropped."""
-        shared, name = self._shared, self.settings.name
-        if not shared.admission.rates.admit(source.machine, shared.clock()):
-            shared.drop(name, str(source), Why.RATE, "it sends too many requests (source_rate)")
+        """Decode a frame; log the reason and return None if it is dropped."""
+        context, name = self._context, self.settings.name
+        if not context.admission.rates.admit(source.machine, context.clock()):
+            context.drop(
+                name, str(source), DropReason.RATE, "rate limit exceeded (see source_rate)"
+            )
             return None
         request = decode_serial_request(frame)
-        if request.unused:
-            text = "bytes that have to be zero are not"
-            shared.drop(name, str(source), Why.MALFORMED, text)
+        if request.has_dirty_padding:
+            text = "reserved bytes in the request are not zero"
+            context.drop(name, str(source), DropReason.MALFORMED, text)
             return None
         return request
 
-    async def _answer(self, port: socket.socket, request: Request, source: Source) -> None:
-        shared, name = self._shared, self.settings.name
-        answer = await shared.responder.answer(request, source, name, shared.clock())
-        if answer.result is None:
+    async def _respond(self, port: socket.socket, request: Request, source: Source) -> None:
+        context, name = self._context, self.settings.name
+        response = await context.responder.respond(request, source, name, context.clock())
+        if response.result is None:
             return
-        end = encode_serial_response(SUCCESS) if answer.machines else b""
-        data = encode_serial_response(answer.result) + answer.machines + end
-        with suppress(OSError):  # the machine is off, or does not read
+        trailer = encode_serial_response(SUCCESS) if response.machines else b""
+        data = encode_serial_response(response.result) + response.machines + trailer
+        with suppress(OSError):  # the VM is off or is not reading
             async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
                 await asyncio.get_running_loop().sock_sendall(port, data)
 
 
-async def _end(answering: Collection[asyncio.Task[None]]) -> None:
-    """Nobody waits for these answers any more."""
-    for task in answering:
+async def _cancel_all(response_tasks: Collection[asyncio.Task[None]]) -> None:
+    """Cancel the tasks and wait for them to finish."""
+    for task in response_tasks:
         task.cancel()
-    if answering:
-        await asyncio.wait(answering)
+    if response_tasks:
+        await asyncio.wait(response_tasks)

@@ -1,31 +1,31 @@
-"""Statistics: what the daemon has done so far, for `unisono metrics`."""
+"""Request counters for `unisono metrics`."""
 
 from collections import Counter
 
 from unisono._base.ids import SECOND
-from unisono._fencing.core.admission import Why
+from unisono._fencing.core.admission import DropReason
 from unisono._fencing.core.backend import Outcome
 
 
 class Statistics:
-    """Counts that only grow."""
+    """Monotonic counters of answered and dropped requests."""
 
     def __init__(self) -> None:
         self.requests: dict[str, Counter[str]] = {}
-        """Outcomes by action."""
+        """Number of requests by action and outcome."""
         self.seconds: Counter[str] = Counter()
-        """Time that actions took, in all."""
-        self.dropped = Counter({why.value: 0 for why in Why})
+        """Total processing time by action, in seconds."""
+        self.dropped = Counter({reason.value: 0 for reason in DropReason})
 
     def answered(self, action: str, outcome: Outcome, nanoseconds: int) -> None:
-        """One request was answered."""
+        """Count an executed request and its duration."""
         self.requests.setdefault(action, Counter())[outcome.value] += 1
-        self.seconds[action] += nanoseconds / SECOND  # type: ignore[assignment]  # a float, as wanted
+        self.seconds[action] += nanoseconds / SECOND  # type: ignore[assignment]  # Counter also accepts floats
 
     def count(self) -> int:
-        """All requests."""
-        return sum(each.total() for each in self.requests.values()) + self.dropped.total()
+        """Return the total number of answered and dropped requests."""
+        return sum(counts.total() for counts in self.requests.values()) + self.dropped.total()
 
-    def drop(self, why: Why) -> None:
-        """One request was not."""
-        self.dropped[why.value] += 1
+    def drop(self, reason: DropReason) -> None:
+        """Count a dropped request."""
+        self.dropped[reason.value] += 1

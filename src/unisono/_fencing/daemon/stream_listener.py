@@ -1,7 +1,7 @@
-"""Stream listener: agents connect to the host, over TCP or from its own machines over vsock.
+"""Listener for agents that connect over TCP or vsock.
 
-Corosync:    fence-agents agents/virt/server/tcp.c, vsock.c.
-Invariants:  a connection that says nothing costs a descriptor for a second; nobody waits for it.
+An idle connection is closed after one second and never delays others. Corresponds to tcp.c and
+vsock.c in fence-agents' agents/virt/server.
 """
 
 import asyncio
@@ -10,40 +10,40 @@ import socket
 from functools import partial
 from typing import Any, Final
 
-from unisono._fencing.core.admission import Rules, Why, stream_fault
-from unisono._fencing.core.proof import KeyRing
+from unisono._fencing.core.admission import DropReason, Rules, validate_stream_request
+from unisono._fencing.core.auth import KeyRing
 from unisono._fencing.core.settings import TcpSettings, VsockSettings
-from unisono._fencing.daemon.agent_stream import NotProved, read_exactly
-from unisono._fencing.daemon.listener import Shared, SignedListener
+from unisono._fencing.daemon.agent_stream import HandshakeError, read_exactly
+from unisono._fencing.daemon.listener import ListenerContext, SignedListener
 from unisono._fencing.wire.protocol import REQUEST_BYTES
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.sockets import family_of
 
 REQUEST_SECONDS_MAX: Final = 1.0
-"""From the connection to the last byte of the request."""
+"""Time allowed between accepting a connection and receiving its complete request."""
 BACKLOG: Final = 512
 ACCEPTS_MAX: Final = 64
-"""Connections that are accepted before others get their turn."""
+"""Maximum number of connections accepted per event-loop iteration."""
 
 
 class StreamListener(SignedListener):
-    """One TCP address, or one port for this host's machines."""
+    """Listens on one TCP address or vsock port."""
 
     def __init__(
-        self, settings: TcpSettings | VsockSettings, keys: KeyRing, shared: Shared
+        self, settings: TcpSettings | VsockSettings, keys: KeyRing, context: ListenerContext
     ) -> None:
-        super().__init__(shared)
+        super().__init__(context)
         self._socket: socket.socket | None = None
         self._acceptor: Acceptor | None = None
-        self.change(settings, keys)
+        self.reconfigure(settings, keys)
 
-    def change(self, settings: TcpSettings | VsockSettings, keys: KeyRing) -> None:
-        """Another name, other keys, other rules."""
+    def reconfigure(self, settings: TcpSettings | VsockSettings, keys: KeyRing) -> None:
+        """Apply new settings and keys for the same address."""
         self.settings = self._signed = settings
-        self._rules = Rules(keys, settings.hash_type_min, stream_fault)
+        self._rules = Rules(keys, settings.hash_type_min, validate_stream_request)
 
     def open(self) -> None:
-        """Listen."""
+        """Start listening, unless the socket is already open."""
         if self._socket is None:
             self._socket = _listen(self.settings)
             self._acceptor = Acceptor(
@@ -52,7 +52,7 @@ class StreamListener(SignedListener):
             self._acceptor.start()
 
     def close(self) -> None:
-        """Listen no more; who is connected is served."""
+        """Stop listening. Established connections are still served."""
         if self._acceptor is not None:
             self._acceptor.stop()
         if self._socket is not None:
@@ -66,36 +66,36 @@ class StreamListener(SignedListener):
     def _on_backoff(self, error: OSError) -> None:
         if error.errno in (errno.EMFILE, errno.ENFILE):
             text = "out of file descriptors: raise LimitNOFILE or lower requests_max"
-            self._shared.drop(self.settings.name, "unknown peer", Why.BUSY, text)
+            self._context.drop(self.settings.name, "unknown peer", DropReason.BUSY, text)
 
     def accepted(self, stream: socket.socket, source: str) -> None:
-        """Serve a connection from this address, or of the machine with this context id."""
-        sessions, work = self._shared.sessions, partial(self._serve, stream, source)
+        """Start a session for a connection; `source` is an IP address or vsock context ID."""
+        sessions, work = self._context.sessions, partial(self._serve, stream, source)
         if not sessions.start(source, work, lambda _is_answered: stream.close()):
             stream.close()
-            text = "too many are served (requests_max)"
-            self._shared.drop(self.settings.name, source, Why.BUSY, text)
+            text = "too many concurrent requests (see requests_max)"
+            self._context.drop(self.settings.name, source, DropReason.BUSY, text)
 
     async def _serve(self, stream: socket.socket, source: str) -> bool:
-        shared, name = self._shared, self.settings.name
+        context, name = self._context, self.settings.name
         try:
             async with asyncio.timeout(REQUEST_SECONDS_MAX):
                 data = await read_exactly(stream, REQUEST_BYTES)
-        except (NotProved, OSError, TimeoutError) as error:
-            text = str(error) or f"it sent no request within {REQUEST_SECONDS_MAX:g} s"
-            shared.drop(name, source, Why.MALFORMED, text)
+        except (HandshakeError, OSError, TimeoutError) as error:
+            text = str(error) or f"no request received within {REQUEST_SECONDS_MAX:g} s"
+            context.drop(name, source, DropReason.MALFORMED, text)
             return False
         admitted = self._admit(data, source)
         if admitted is None:
             return False
         is_answered = False
         try:
-            is_answered = bool(await self._converse(stream, admitted))
+            is_answered = bool(await self._serve_connection(stream, admitted))
         except OSError as error:
-            shared.drop(name, source, Why.PROOF, f"connection lost: {error.strerror}")
+            context.drop(name, source, DropReason.PROOF, f"connection lost: {error.strerror}")
         finally:
-            now = shared.clock()
-            shared.admission.current.end(admitted.repeated, now, is_answered=is_answered)
+            now = context.clock()
+            context.admission.active.end(admitted.dedup_key, now, is_answered=is_answered)
         return is_answered
 
 

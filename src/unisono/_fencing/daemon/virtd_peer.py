@@ -1,7 +1,7 @@
-"""fence_virtd's hosts beside ours: this host in their process group, as long as they are replaced.
+"""Joins fence_virtd's process group, so that hosts can be migrated one at a time.
 
-Interface:   `run` it; `find_owner` and `act` for machines that only they have; `nodes` are theirs.
-Corosync:    fence-agents agents/virt/server/cpg-virt.c.
+This module does the I/O for `unisono._fencing.core.virtd_hosts`. See agents/virt/server/cpg-virt.c
+in fence-agents.
 """
 
 import asyncio
@@ -15,17 +15,17 @@ from unisono._fencing.core.backend import Backend, Outcome, Result
 from unisono._fencing.core.virtd_hosts import Job, VirtdHosts
 
 RETRY_SECONDS: Final = 1.0
-LOOK_SECONDS: Final = 2.0
+POLL_INTERVAL_SECONDS: Final = 2.0
 ACT_SECONDS_MAX: Final = 20.0
 
 
 class VirtdPeer:
-    """This host in the group `name`."""
+    """The local member of fence_virtd's process group `name`."""
 
-    def __init__(self, local: Backend, name: str, tell: Callable[[str], None]) -> None:
+    def __init__(self, local: Backend, name: str, log: Callable[[str], None]) -> None:
         self._local = local
         self._name = name
-        self._tell = tell
+        self._log_message = log
         self._hosts = VirtdHosts(0)
         self._group: unisono.Group | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -33,39 +33,42 @@ class VirtdPeer:
 
     @property
     def nodes(self) -> frozenset[int]:
-        """All nodes of the group, ours included."""
+        """All nodes in the group, including those that run unisono-fenced."""
         return self._hosts.members
 
     def find_owner(
-        self, target: str, ours: frozenset[int], clear: Collection[int] | None
+        self, target: str, own_nodes: frozenset[int], clear: Collection[int] | None
     ) -> int | None:
-        """Which of fence_virtd's hosts has this machine, and can say whether it is off."""
+        """Return the fence_virtd host that can answer for the VM, or None."""
         owner = self._hosts.find_owner(target, clear)
-        return None if owner in ours else owner
+        return None if owner in own_nodes else owner
 
-    async def act(self, owner: int, action: int, target: str) -> Result:
-        """Have it switched there."""
-        number = self._hosts.order(owner, action, target)
+    async def execute(self, owner: int, action: int, target: str) -> Result:
+        """Forward a request to `owner` and wait for the result."""
+        sequence = self._hosts.forward(owner, action, target)
         try:
             async with asyncio.timeout(ACT_SECONDS_MAX):
                 await self._send()
-                while (result := self._hosts.results.get(number)) is None:
+                while (result := self._hosts.results.get(sequence)) is None:
                     await self._replied.wait()
                 return result
         except TimeoutError:
-            return Result(Outcome.SILENT, f"fence_virtd on node {owner} does not answer")
+            return Result(
+                Outcome.SILENT,
+                f"fence_virtd on node {owner} did not respond within {ACT_SECONDS_MAX:g} s",
+            )
         finally:
-            self._hosts.forget(number)
+            self._hosts.forget(sequence)
 
     async def run(self, instance: str | None) -> None:
-        """Until cancelled; joins again whenever the cluster's daemon returns."""
+        """Participate in the group until cancelled, reconnecting when necessary."""
         while True:
             with suppress(ClusterError):
                 async with unisono.connect(instance, reconnect=True) as node:
                     self._hosts = VirtdHosts(node.node_id)
                     async with node.group(self._name) as self._group, asyncio.TaskGroup() as tasks:
                         self._tasks = tasks
-                        self._spawn(self._look())
+                        self._spawn(self._poll_inventory())
                         await self._receive(self._group)
             self._hosts.on_view(())
             await asyncio.sleep(RETRY_SECONDS)
@@ -78,23 +81,26 @@ class VirtdPeer:
                 case unisono.Message(sender=sender, data=data):
                     self._hosts.receive(data, sender.node_id)
             while self._hosts.jobs:
-                self._spawn(self._do(self._hosts.jobs.popleft()))
+                self._spawn(self._execute_job(self._hosts.jobs.popleft()))
             await self._send()
             self._replied.set()
             self._replied.clear()
 
-    async def _look(self) -> None:
-        """Tell what runs here when it has changed."""
+    async def _poll_inventory(self) -> None:
+        """Poll the local inventory and announce changes."""
         while True:
             self._hosts.set_machines(await self._local.inventory())
-            with suppress(ClusterError):  # then with the next request of one of theirs
+            with suppress(ClusterError):  # the next incoming request announces it again
                 await self._send()
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_INTERVAL_SECONDS)
 
-    async def _do(self, job: Job) -> None:
-        """fence_virtd on another host wants it."""
-        result = await self._local.act(job.order.action, job.order.machine)
-        self._tell(f"{job.order.machine} for fence_virtd on {job.node}: {result.outcome.value}")
+    async def _execute_job(self, job: Job) -> None:
+        """Execute a request from a fence_virtd host and send the reply."""
+        result = await self._local.execute(job.request.action, job.request.machine)
+        self._log_message(
+            f"request for {job.request.machine} from fence_virtd on node {job.node}: "
+            f"{result.outcome.value}"
+        )
         self._hosts.reply(job, result)
         await self._send()
 
@@ -103,9 +109,9 @@ class VirtdPeer:
             await self._group.send_many(self._hosts.drain())
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        async def do() -> None:
-            with suppress(ClusterError, UsageError):  # the group is joined again, and all told anew
+        async def run_quietly() -> None:
+            with suppress(ClusterError, UsageError):  # rejoining announces everything again
                 await work
 
         assert self._tasks is not None
-        self._tasks.create_task(do())
+        self._tasks.create_task(run_quietly())

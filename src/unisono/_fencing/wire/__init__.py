@@ -1,8 +1,9 @@
-"""Fencing protocol of fence_virt 4.x: requests, answers and lists of machines.
+"""Wire formats of fence_virt 4.x.
 
-Interface:   protocol.py has the request of agents and the answers of host daemons, cpg_messages.py
-             what hosts tell each other; all numbers are little-endian.
-Corosync:    none; fence-agents agents/virt, include/xvm.h and common/simple_auth.c.
-Invariants:  a decoder raises ValueError and nothing else, for every input.
-Must not:    sockets, randomness, state; imports that take time: the agent starts for each request.
+`protocol` covers the traffic between agents and host daemons, and `cpg_messages` the traffic
+between fence_virtd hosts. All integers are little-endian, and decoders raise only ValueError. See
+include/xvm.h and common/simple_auth.c in fence-agents' agents/virt.
+
+This package does no I/O and generates no randomness. It avoids slow imports because the agent loads
+it for every request.
 """

@@ -1,52 +1,52 @@
-"""Messages between fence_virtd's hosts (backend cpg): who has which machine, and who serves it.
+"""Messages that fence_virtd's cpg backend exchanges between hosts.
 
-Interface:   `encode_message`, `decode_message`; little-endian, as the hosts' processors.
-Corosync:    fence-agents agents/virt/server/cpg-virt.c, cpg.c, virt.h.
-Invariants:  what is encoded has no byte that was not set.
-Must not:    trust an owner that a message names: the process group says who has sent it.
+They announce which host has which VM and forward requests to it. Encoders zero all padding. The
+`owner` field must not be trusted: the process group identifies the real sender.
+
+Corresponds to cpg-virt.c, cpg.c and virt.h in fence-agents' agents/virt/server.
 """
 
 from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 HEADER_LAYOUT: Final = Struct("<3I4x")
-"""kind, sequence number, node id of who has asked"""
-ORDER_LAYOUT: Final = Struct("<128siII")
-"""machine, action, sequence number of the agent's request, result"""
-STORE_LAYOUT: Final = Struct("<65s65s2xIi")
-"""name, UUID, owner, state"""
-OLD_STORE_LAYOUT: Final = Struct("<64s64sIi")
-"""The same in fence-virt up to 1.0."""
+"""Message type, sequence number and the requester's node ID."""
+REQUEST_BODY_LAYOUT: Final = Struct("<128siII")
+"""VM name, action, the agent's sequence number and result code."""
+ANNOUNCEMENT_LAYOUT: Final = Struct("<65s65s2xIi")
+"""VM name, UUID, owner's node ID and power state."""
+OLD_ANNOUNCEMENT_LAYOUT: Final = Struct("<64s64sIi")
+"""Layout of a VM announcement in fence-virt 1.0 and earlier."""
 MESSAGE_BYTES: Final = 156
-assert HEADER_LAYOUT.size + ORDER_LAYOUT.size == MESSAGE_BYTES
-assert HEADER_LAYOUT.size + STORE_LAYOUT.size == MESSAGE_BYTES
-assert HEADER_LAYOUT.size + OLD_STORE_LAYOUT.size == 152
+assert HEADER_LAYOUT.size + REQUEST_BODY_LAYOUT.size == MESSAGE_BYTES
+assert HEADER_LAYOUT.size + ANNOUNCEMENT_LAYOUT.size == MESSAGE_BYTES
+assert HEADER_LAYOUT.size + OLD_ANNOUNCEMENT_LAYOUT.size == 152
 
-EVERYBODY: Final = 0xFFFF_FFFF
-_ASK, _REPLY, _STORE = range(3)
+ALL_NODES: Final = 0xFFFF_FFFF
+_REQUEST, _REPLY, _ANNOUNCEMENT = range(3)
 
 
-class Order(NamedTuple):
-    """A request for whoever has the machine; with `requester`, the reply to one."""
+class CpgRequest(NamedTuple):
+    """A request for the host that has the VM or, if `requester` is set, the reply to one."""
 
-    number: int
-    """Of the sender's requests, from 1 on."""
+    sequence: int
+    """The requesting host's sequence number, starting at 1."""
     machine: str
     action: int
     seqno: int
-    """Of the agent's request; 0 for status and reboot."""
+    """The agent's sequence number; 0 for status and reboot."""
     result: int = 0
-    requester: int = EVERYBODY
-    """Node id of who has asked."""
+    requester: int = ALL_NODES
+    """In a reply, the node ID of the host that sent the request."""
 
     @property
     def is_reply(self) -> bool:
-        """Whether it answers."""
-        return self.requester != EVERYBODY
+        """Whether this message is a reply rather than a request."""
+        return self.requester != ALL_NODES
 
 
-class Store(NamedTuple):
-    """A machine that the sender has; `owner` is what it says of itself."""
+class VmAnnouncement(NamedTuple):
+    """Announces a VM on the sending host. `owner` is the node ID that the sender claims."""
 
     name: str
     uuid: str
@@ -54,46 +54,48 @@ class Store(NamedTuple):
     state: int
 
 
-Message: TypeAlias = Order | Store
+Message: TypeAlias = CpgRequest | VmAnnouncement
 
 
 def encode_message(message: Message) -> bytes:
-    """The message of 4.x. ValueError when a name does not fit."""
-    if isinstance(message, Store):
+    """Encode a message in the 4.x format; raise ValueError if a name does not fit."""
+    if isinstance(message, VmAnnouncement):
         names = _encode_name(message.name, 64), _encode_name(message.uuid, 64)
-        body = STORE_LAYOUT.pack(*names, message.owner, message.state)
-        return HEADER_LAYOUT.pack(_STORE, 0, EVERYBODY) + body
+        body = ANNOUNCEMENT_LAYOUT.pack(*names, message.owner, message.state)
+        return HEADER_LAYOUT.pack(_ANNOUNCEMENT, 0, ALL_NODES) + body
     machine = _encode_name(message.machine, 127)
-    body = ORDER_LAYOUT.pack(machine, message.action, message.seqno, message.result)
-    kind = _REPLY if message.is_reply else _ASK
-    return HEADER_LAYOUT.pack(kind, message.number, message.requester) + body
+    body = REQUEST_BODY_LAYOUT.pack(machine, message.action, message.seqno, message.result)
+    kind = _REPLY if message.is_reply else _REQUEST
+    return HEADER_LAYOUT.pack(kind, message.sequence, message.requester) + body
 
 
 def decode_message(data: bytes) -> Message:
-    """Any message; ValueError if it cannot be one."""
+    """Decode a message in the current or the old format; raise ValueError if it is malformed."""
     if len(data) not in (MESSAGE_BYTES, MESSAGE_BYTES - 4):
-        raise ValueError(f"a message between hosts has {MESSAGE_BYTES} bytes, not {len(data)}")
-    kind, number, requester = HEADER_LAYOUT.unpack_from(data)
+        raise ValueError(f"invalid cpg message length {len(data)}: expected {MESSAGE_BYTES} bytes")
+    kind, sequence, requester = HEADER_LAYOUT.unpack_from(data)
     body = data[HEADER_LAYOUT.size :]
-    if kind == _STORE:
-        layout = STORE_LAYOUT if len(data) == MESSAGE_BYTES else OLD_STORE_LAYOUT
+    if kind == _ANNOUNCEMENT:
+        layout = ANNOUNCEMENT_LAYOUT if len(data) == MESSAGE_BYTES else OLD_ANNOUNCEMENT_LAYOUT
         name, uuid, owner, state = layout.unpack(body)
-        return Store(_decode_name(name), _decode_name(uuid), owner, state)
-    if kind > _STORE or len(data) != MESSAGE_BYTES:
-        raise ValueError(f"there is no message of kind {kind} with {len(data)} bytes")
-    if (kind == _REPLY) is (requester == EVERYBODY):
-        raise ValueError("a reply without a target, or a request with one")
-    machine, action, seqno, result = ORDER_LAYOUT.unpack(body)
-    return Order(number, _decode_name(machine), action, seqno, result, requester)
+        return VmAnnouncement(_decode_name(name), _decode_name(uuid), owner, state)
+    if kind > _ANNOUNCEMENT or len(data) != MESSAGE_BYTES:
+        raise ValueError(f"invalid cpg message: type {kind} with a length of {len(data)} bytes")
+    if (kind == _REPLY) is (requester == ALL_NODES):
+        raise ValueError(
+            f"invalid requester {requester:#x} for cpg message type {kind}: only replies have one"
+        )
+    machine, action, seqno, result = REQUEST_BODY_LAYOUT.unpack(body)
+    return CpgRequest(sequence, _decode_name(machine), action, seqno, result, requester)
 
 
 def _encode_name(name: str, bytes_max: int) -> bytes:
     data = name.encode("utf-8", "surrogateescape")
     if len(data) > bytes_max or 0 in data:
-        raise ValueError(f"{name!r}: at most {bytes_max} bytes, none of them 0")
+        raise ValueError(f"invalid name {name!r}: expected at most {bytes_max} bytes and no NUL")
     return data
 
 
 def _decode_name(field: bytes) -> str:
-    """What the senders did not set follows the first NUL."""
+    """Decode a C string, ignoring the uninitialised bytes after the NUL."""
     return field.partition(b"\0")[0].decode("utf-8", "surrogateescape")

@@ -1,9 +1,9 @@
-"""Requests, signatures, challenges, results and lists of machines, as fence_virt 4.x sends them.
+"""Codecs for fence_virt 4.x requests, signatures, challenges, results and VM lists.
 
-Interface:   encode_x and decode_x in pairs; `is_signed` and `answer_challenge` for the shared key.
-Invariants:  what is encoded has no byte that was not set; comparisons take constant time.
-Must not:    import more than struct and one hash: the agent loads this for each request, and
-             typing or hashlib alone would take half as long as Python's own start.
+Encoders zero all padding, and signatures are compared in constant time.
+
+The agent imports this module for every request, so it may load only `struct` and one hash module.
+Importing `typing` or `hashlib` would add half of Python's own start-up time.
 """
 
 from __future__ import annotations
@@ -17,15 +17,16 @@ if TYPE_CHECKING:
     from typing import Any, Final
 
 REQUEST_LAYOUT: Final = Struct("<4B64s28sH6sII64s")
-"""action, hash type, address length, flags, domain, address, port, random, sequence number,
-address family, digest"""
+"""Action, hash type, address length, flags, domain, address, port, nonce, sequence number, address
+family and digest.
+"""
 HOST_LAYOUT: Final = Struct("<64s64sBx")
-"""name, UUID, state"""
+"""One entry of a VM list: name, UUID and power state."""
 SERIAL_REQUEST_LAYOUT: Final = Struct("<4s2B64sI")
-"""magic, action, flags, domain, sequence number"""
+"""Magic, action, flags, domain and sequence number."""
 REQUEST_BYTES: Final = 176
 BLOCK_BYTES: Final = 64
-"""A challenge, an answer to one, and a digest, whichever hash is used."""
+"""Size of a challenge, a challenge response and the digest field, for every hash type."""
 HOST_BYTES: Final = 130
 SERIAL_REQUEST_BYTES: Final = 74
 SERIAL_RESPONSE_BYTES: Final = 5
@@ -34,20 +35,20 @@ assert HOST_LAYOUT.size == HOST_BYTES
 assert SERIAL_REQUEST_LAYOUT.size == SERIAL_REQUEST_BYTES
 
 NAME_BYTES_MAX: Final = 63
-"""Of a machine's name or UUID: a NUL follows."""
+"""Maximum length of a VM name or UUID, excluding the terminating NUL."""
 RANDOM_BYTES: Final = 6
 KEY_BYTES_MAX: Final = 4096
-"""Of a key file: what lies behind them is not part of the key."""
+"""Maximum key length. The rest of a longer key file is ignored."""
 SERIAL_MAGIC: Final = b"abba"
 HOSTS_END: Final = bytes(HOST_BYTES)
 
 NULL, OFF, REBOOT, ON, STATUS, DEVSTATUS, HOSTLIST, METADATA, VALIDATEALL = range(9)
-"""Actions; the last two do not reach the network."""
+"""Action codes. METADATA and VALIDATEALL are handled by the agent and never sent."""
 SUCCESS, FAIL, STATUS_OFF, DENIED, HOST_LIST = 0, 1, 2, 3, 253
-"""Results; records of machines follow HOST_LIST."""
+"""Result codes. HOST_LIST is followed by one record per VM."""
 
 FLAG_UUID: Final = 1
-"""The domain is a UUID; daemons find out by themselves."""
+"""Marks the domain as a UUID. Current daemons detect this without the flag."""
 FAMILY_IPV4: Final = 2
 FAMILY_IPV6: Final = 10
 HASH_NAMES: Final = ("none", "sha1", "sha256", "sha512")
@@ -57,18 +58,18 @@ _HASH_MODULES: Final = (
     ("sha256", ("_sha256", "_sha2", "hashlib")),
     ("sha512", ("_sha512", "_sha2", "hashlib")),
 )
-"""Where a hash is found, the quickest to load first: CPython up to 3.11, later ones, all others."""
+"""Modules that provide each hash, fastest to import first; `hashlib` is the portable fallback."""
 _hashes: Final[dict[int, Callable[[bytes], Any]]] = {}
 _RUNNING: Final = 1
-"""State of a machine that runs, of libvirt's virDomainState."""
+"""VIR_DOMAIN_RUNNING in libvirt's virDomainState."""
 
 
 class Request:
-    """What an agent asks for; `unused` says that a byte which has to be zero is not."""
+    """A fence agent's request. `has_dirty_padding` is set if a reserved bit is not zero."""
 
     __slots__ = (
         "action", "hash_type", "flags", "domain", "address", "port", "random", "seqno", "family",
-        "digest", "unused",
+        "digest", "has_dirty_padding",
     )  # fmt: skip
 
     def __init__(
@@ -84,7 +85,7 @@ class Request:
         seqno: int = 0,
         family: int = 0,
         digest: bytes = bytes(BLOCK_BYTES),
-        unused: bool = False,
+        has_dirty_padding: bool = False,
     ) -> None:
         self.action = action
         self.hash_type = hash_type
@@ -96,13 +97,16 @@ class Request:
         self.seqno = seqno
         self.family = family
         self.digest = digest
-        self.unused = unused
+        self.has_dirty_padding = has_dirty_padding
 
 
 def encode_request(request: Request, key: bytes) -> bytes:
-    """The datagram, signed with `key` unless the request's hash type is 0."""
+    """Encode a request and sign it with `key`, unless its hash type is 0."""
     if len(request.address) not in (0, 4, 16) or len(request.random) != RANDOM_BYTES:
-        raise ValueError("an address has 0, 4 or 16 bytes, the random part 6")
+        raise ValueError(
+            f"invalid address length {len(request.address)} or nonce length "
+            f"{len(request.random)}: expected 0, 4 or 16 and {RANDOM_BYTES} bytes"
+        )
     data = REQUEST_LAYOUT.pack(
         request.action,
         request.hash_type,
@@ -122,16 +126,19 @@ def encode_request(request: Request, key: bytes) -> bytes:
 
 
 def decode_request(data: bytes) -> Request:
-    """The request in a datagram, signed or not; ValueError if it cannot be one."""
+    """Decode a request without verifying its signature; raise ValueError if it is malformed."""
     if len(data) != REQUEST_BYTES:
-        raise ValueError(f"a request has {REQUEST_BYTES} bytes, not {len(data)}")
+        raise ValueError(f"invalid request length {len(data)}: expected {REQUEST_BYTES} bytes")
     (
         action, hash_type, address_bytes, flags, name, address, port, random, seqno, family, digest,
     ) = REQUEST_LAYOUT.unpack(data)  # fmt: skip
     if hash_type >= len(HASH_NAMES) or address_bytes not in (0, 4, 16):
-        raise ValueError(f"hash type {hash_type} with an address of {address_bytes} bytes")
+        raise ValueError(
+            f"invalid hash type {hash_type} or address length {address_bytes}: expected 0 to "
+            "3 and 0, 4 or 16"
+        )
     domain, rest = _decode_name(name)
-    unused = rest + address[address_bytes:] + digest[_DIGEST_BYTES[hash_type] :]
+    has_dirty_padding = rest + address[address_bytes:] + digest[_DIGEST_BYTES[hash_type] :]
     return Request(
         action,
         domain,
@@ -143,7 +150,7 @@ def decode_request(data: bytes) -> Request:
         seqno=seqno,
         family=family,
         digest=digest,
-        unused=flags & ~FLAG_UUID != 0 or any(unused),
+        has_dirty_padding=flags & ~FLAG_UUID != 0 or any(has_dirty_padding),
     )
 
 
@@ -153,9 +160,10 @@ def is_signed(
     hash_type_min: int,
     begin: Callable[[int, bytes], Any] | None = None,
 ) -> bool:
-    """Whether `key` signed a request with the hash that is wanted or a stronger one.
+    """Return True if `data` is a request signed with `key` using `hash_type_min` or stronger.
 
-    `begin` takes the place of `begin_hash`.
+    An unsigned request passes if `hash_type_min` is 0. `begin` replaces `begin_hash`, which lets
+    the caller cache the keyed hash state.
     """
     if len(data) != REQUEST_BYTES or not hash_type_min <= data[1] < len(HASH_NAMES):
         return False
@@ -168,25 +176,27 @@ def is_signed(
 
 
 def answer_challenge(hash_type: int, key: bytes, challenge: bytes) -> bytes:
-    """The 64 bytes that only somebody with the key can answer."""
+    """Return the 64-byte response to a challenge, which proves possession of `key`."""
     if len(challenge) != BLOCK_BYTES:
-        raise ValueError(f"a challenge has {BLOCK_BYTES} bytes, not {len(challenge)}")
+        raise ValueError(f"invalid challenge length {len(challenge)}: expected {BLOCK_BYTES} bytes")
     return _keyed_hash(hash_type, key, challenge)
 
 
 def encode_host(name: str, uuid: str, state: int) -> bytes:
-    """One record of a list of machines; `state` 1 is on, all others are off."""
+    """Encode one entry of a VM list. A `state` of 1 means on; any other value means off."""
     if not name and not uuid:
-        raise ValueError("a record without name and UUID would end the list")
+        raise ValueError(
+            "a VM list entry needs a name or a UUID: an empty entry terminates the list"
+        )
     return HOST_LAYOUT.pack(_encode_name(name), _encode_name(uuid), state)
 
 
 def decode_host(data: bytes) -> tuple[str, str, bool]:
-    """Name, UUID and whether the machine runs; two empty texts end the list."""
+    """Decode a VM list entry into (name, UUID, is running). Two empty strings end the list."""
     if len(data) != HOST_BYTES:
-        raise ValueError(f"a record of a machine has {HOST_BYTES} bytes, not {len(data)}")
+        raise ValueError(f"invalid VM list entry length {len(data)}: expected {HOST_BYTES} bytes")
     name, uuid, state = HOST_LAYOUT.unpack(data)
-    # fence_virtd leaves the last byte of both texts as it was in memory.
+    # fence_virtd leaves the last byte of both fields uninitialised.
     return (
         _decode_name(name[:NAME_BYTES_MAX])[0],
         _decode_name(uuid[:NAME_BYTES_MAX])[0],
@@ -195,49 +205,50 @@ def decode_host(data: bytes) -> tuple[str, str, bool]:
 
 
 def encode_serial_request(request: Request) -> bytes:
-    """The request on a serial port or VM channel, which knows no key."""
+    """Encode an unsigned request for a serial port or VM channel."""
     return SERIAL_REQUEST_LAYOUT.pack(
         SERIAL_MAGIC, request.action, request.flags, _encode_name(request.domain), request.seqno
     )
 
 
 def decode_serial_request(data: bytes) -> Request:
-    """The request that begins with the magic; ValueError if it cannot be one."""
+    """Decode a serial request, including its magic; raise ValueError if it is malformed."""
     if len(data) != SERIAL_REQUEST_BYTES or not data.startswith(SERIAL_MAGIC):
         raise ValueError(
-            f"a serial request has {SERIAL_REQUEST_BYTES} bytes, {SERIAL_MAGIC!r} first"
+            f"invalid serial request of {len(data)} bytes: expected {SERIAL_REQUEST_BYTES} bytes "
+            f"starting with {SERIAL_MAGIC!r}"
         )
     _, action, flags, name, seqno = SERIAL_REQUEST_LAYOUT.unpack(data)
     domain, rest = _decode_name(name)
-    unused = flags & ~FLAG_UUID != 0 or any(rest)
-    return Request(action, domain, flags=flags, seqno=seqno, unused=unused)
+    has_dirty_padding = flags & ~FLAG_UUID != 0 or any(rest)
+    return Request(action, domain, flags=flags, seqno=seqno, has_dirty_padding=has_dirty_padding)
 
 
 def encode_serial_response(result: int) -> bytes:
-    """The answer on a serial port or VM channel; records of machines may follow it."""
+    """Encode a result code for a serial port or VM channel."""
     return SERIAL_MAGIC + bytes((result,))
 
 
 def _encode_name(name: str) -> bytes:
-    """The bytes of a name or UUID; Struct fills them up with zeros."""
+    """Encode a VM name or UUID, without padding."""
     data = name.encode("utf-8", "surrogateescape")
     if len(data) > NAME_BYTES_MAX or 0 in data:
         raise ValueError(
-            f"{name!r}: a machine's name has 1 to {NAME_BYTES_MAX} bytes, none of them 0"
+            f"invalid VM name {name!r}: expected at most {NAME_BYTES_MAX} bytes and no NUL"
         )
     return data
 
 
 def _decode_name(field: bytes) -> tuple[str, bytes]:
-    """The text before the first NUL, and what lies behind it."""
+    """Split a field into the string before the first NUL and the padding after it."""
     name, _, rest = field.partition(b"\0")
     return name.decode("utf-8", "surrogateescape"), rest
 
 
 def begin_hash(hash_type: int, key: bytes) -> Any:
-    """A hash that has taken the key: most of the work, which a copy of it saves."""
+    """Return a hash object that has absorbed `key`; copy it to avoid hashing the key again."""
     if not 0 < hash_type < len(HASH_NAMES):
-        raise ValueError(f"there is no hash type {hash_type}")
+        raise ValueError(f"invalid hash type {hash_type}: expected 1 to {len(HASH_NAMES) - 1}")
     if hash_type not in _hashes:
         _hashes[hash_type] = _load_hash(*_HASH_MODULES[hash_type - 1])
     return _hashes[hash_type](key[:KEY_BYTES_MAX])
@@ -246,18 +257,18 @@ def begin_hash(hash_type: int, key: bytes) -> Any:
 def _keyed_hash(
     hash_type: int, key: bytes, data: bytes, begin: Callable[[int, bytes], Any] = begin_hash
 ) -> bytes:
-    """H(key, data), filled up to 64 bytes with zeros."""
-    begun = begin(hash_type, key)
-    begun.update(data)
-    digest: bytes = begun.digest()
+    """Return H(key || data), zero-padded to 64 bytes."""
+    hasher = begin(hash_type, key)
+    hasher.update(data)
+    digest: bytes = hasher.digest()
     return digest.ljust(BLOCK_BYTES, b"\0")
 
 
 def _load_hash(name: str, modules: tuple[str, ...]) -> Callable[[bytes], Any]:
-    """The constructor of a hash from the first of the modules that this Python has."""
+    """Return the hash constructor from the first of `modules` that can be imported."""
     for module in modules[:-1]:
         try:
-            return getattr(__import__(module), name)  # type: ignore[no-any-return]  # by its name
+            return getattr(__import__(module), name)  # type: ignore[no-any-return]  # dynamic
         except ImportError:
             continue
-    return getattr(__import__(modules[-1]), name)  # type: ignore[no-any-return]  # by its name
+    return getattr(__import__(modules[-1]), name)  # type: ignore[no-any-return]  # dynamic

@@ -1,5 +1,5 @@
-"""Hypervisors: what lists, stops and starts the machines of this host.
+"""Hypervisor drivers: libvirt, QEMU's QMP sockets and a null driver for testing.
 
-Interface:   `hypervisor.Hypervisor`; libvirt's, QEMU's own sockets, and one that only pretends.
-Invariants:  one that does not answer holds up nobody: it says so at once, and comes back by itself.
+An unresponsive hypervisor does not block the others. Its driver fails fast and reconnects in the
+background.
 """

@@ -1,4 +1,4 @@
-"""Hypervisor: the little that all of them have in common."""
+"""The interface that all hypervisor drivers implement."""
 
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -8,47 +8,47 @@ from unisono._fencing.core.backend import Inventory, Machine
 
 
 class HypervisorError(UnisonoError):
-    """It does not answer, or refuses; the text says which one, why, and what to do."""
+    """A hypervisor is unreachable or rejected an operation."""
 
 
 class Stopped(NamedTuple):
-    """What became of an order to stop a machine."""
+    """The result of stopping a VM."""
 
-    has_ended: bool = True
-    """Whether it ran until then. One that was off, or has moved to another host, has not ended."""
-    has_left: bool = False
-    """Whether it has moved to another host, and may run there."""
+    was_stopped: bool = True
+    """True if the call stopped a running VM; False if the VM was already off or had migrated."""
+    has_migrated: bool = False
+    """True if the VM has migrated to another host and may be running there."""
     description: str | None = None
-    """What `start` needs to bring back the same."""
+    """The VM's definition, with which `start` can recreate it."""
 
 
 class Hypervisor(Protocol):
-    """One connection to a hypervisor, or a directory of its machines."""
+    """A connection to a hypervisor, or a directory of QMP sockets."""
 
-    place: str
-    """As the configuration has it: a URI or a path."""
+    location: str
+    """The URI or path from the configuration."""
 
     @property
-    def problem(self) -> str:
-        """Why it does not answer at the moment, empty when it does."""
+    def error_message(self) -> str:
+        """The reason why the hypervisor is unavailable, or "" if it is available."""
 
     async def inventory(self) -> Inventory:
-        """All machines as they are now, switched off or not. HypervisorError."""
+        """Return the current state of all VMs; raise HypervisorError on failure."""
 
     async def stop(self, machine: Machine) -> Stopped:
-        """Order it off at once. HypervisorError."""
+        """Power a VM off immediately; raise HypervisorError on failure."""
 
-    async def has_left(self, machine: Machine) -> bool:
-        """Whether a machine that is off here is so because it has moved away. HypervisorError."""
+    async def has_migrated(self, machine: Machine) -> bool:
+        """Return True if the VM has migrated away; raise HypervisorError on failure."""
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
-        """Order it on. HypervisorError."""
+        """Power a VM on; raise HypervisorError on failure."""
 
     async def reset(self, machine: Machine) -> bool:
-        """Restart it in place and wait for that; False: it has to be stopped and started."""
+        """Reset a VM in place and wait for it; return False if it must be stopped and started."""
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` when machines come, go, start or stop."""
+        """Register a callback for when a VM is added, removed, started or stopped."""
 
     async def close(self) -> None:
-        """Let go of it."""
+        """Release the driver's resources without affecting any VM."""

@@ -1,7 +1,7 @@
-"""libvirt's own event loop, in one thread of this process: it notices connections that died.
+"""Loads libvirt and runs its event loop in a daemon thread.
 
-See also:    libvirt-python, virEventRegisterDefaultImpl, virConnectSetKeepAlive.
-Invariants:  registered once, before the first connection; the thread ends with the process.
+The event loop drives keepalives, which detect dead connections. It must be registered once, before
+the first connection; see virEventRegisterDefaultImpl and virConnectSetKeepAlive.
 """
 
 import threading
@@ -14,15 +14,15 @@ from unisono._base.errors import ConfigError
 
 @cache
 def load_libvirt() -> ModuleType:
-    """The library, ready for use. ConfigError when it is not installed."""
+    """Import libvirt and start its event loop; raise ConfigError if it is not installed."""
     try:
-        libvirt = import_module("libvirt")  # it has no types
+        libvirt = import_module("libvirt")  # has no type stubs
     except ImportError as error:
         raise ConfigError(
-            f"libvirt needs one more package ({error}): pip install 'unisono[libvirt]', with "
-            "Debian's libvirt-dev, pkg-config and gcc"
+            f"cannot import the libvirt bindings ({error}): run pip install 'unisono[libvirt]' "
+            "(on Debian, this needs libvirt-dev, pkg-config and gcc)"
         ) from error
-    libvirt.registerErrorHandler(lambda _context, _error: None, None)  # it would print them
+    libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
     libvirt.virEventRegisterDefaultImpl()
     threading.Thread(target=_run, args=(libvirt,), name="libvirt events", daemon=True).start()
     return libvirt

@@ -1,8 +1,8 @@
-"""Machines of libvirt: QEMU, Xen, LXC and whatever else has a URI.
+"""Hypervisor driver for libvirt (QEMU, Xen, LXC and any other URI).
 
-Corosync:    fence-agents agents/virt/server/libvirt.c, virt.c.
-Invariants:  the loop never waits for libvirt; while there is no connection requests fail at once,
-             and it is opened again in the background, ever more slowly.
+All blocking libvirt calls run in worker threads. While disconnected, the driver fails requests
+immediately and reconnects with exponential back-off. Corresponds to libvirt.c and virt.c in
+fence-agents' agents/virt/server.
 """
 
 import asyncio
@@ -16,177 +16,179 @@ from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
 from unisono._fencing.daemon.hypervisors.libvirt_events import load_libvirt
 from unisono._fencing.limits import (
-    FENCING_ANSWER_SECONDS_MAX,
-    FENCING_OFF_SECONDS_MAX,
-    FENCING_SWITCHINGS_MAX,
+    FENCING_INVENTORY_SECONDS_MAX,
+    FENCING_POWER_OPERATIONS_MAX,
+    FENCING_POWER_SECONDS_MAX,
 )
 from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
 
-PAUSE_SECONDS_MIN: Final = 0.5
-PAUSE_SECONDS_MAX: Final = 15.0
-"""Between two attempts to connect."""
+BACKOFF_SECONDS_MIN: Final = 0.5
+BACKOFF_SECONDS_MAX: Final = 15.0
+"""Bounds of the delay between connection attempts."""
 READERS_MAX: Final = 4
-"""Threads that look at machines; more than one only when calls hang."""
+"""Maximum number of threads for read-only calls. More than one is needed only if calls hang."""
 KEEPALIVE_SECONDS: Final = 5
 KEEPALIVE_COUNT: Final = 2
-"""So many unanswered questions end a connection, and every call that hangs in it."""
+"""Number of unanswered keepalives that closes the connection and fails its pending calls."""
 CLOSE_SECONDS_MAX: Final = 1.0
 EXAMINE_SECONDS_MAX: Final = 2.0
-"""For a machine to say what it is like, and whether it moves, before it is destroyed."""
-MIGRATION_LOOK_SECONDS: Final = 0.1
-"""Between two looks whether a migration has ended that was told to."""
-_Answer = TypeVar("_Answer")
-_HYPERVISOR_ITSELF: Final = "00000000-0000-0000-0000-000000000000"
-"""Xen lists it as a machine, Domain-0: it must never be switched."""
+"""Timeout for reading a VM's definition and migration state before it is destroyed."""
+MIGRATION_POLL_SECONDS: Final = 0.1
+"""Interval between checks of whether an aborted migration has ended."""
+_Result = TypeVar("_Result")
+_DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
+"""UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
 
 
 class LibvirtHypervisor:
-    """One URI. `tell` hears of connections that are lost and made."""
+    """A connection to one libvirt URI. Connects and disconnects are reported to `log`."""
 
-    def __init__(self, uri: str, tell: Callable[[str], None]) -> None:
-        """ConfigError without libvirt-python."""
-        self.place = uri
+    def __init__(self, uri: str, log: Callable[[str], None]) -> None:
+        """Start connecting in the background; raise ConfigError if libvirt-python is missing."""
+        self.location = uri
         self._libvirt = load_libvirt()
-        self._tell = tell
+        self._log_message = log
         self._changed: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
-        self._looks = BlockingCalls(f"look {uri}", READERS_MAX)
-        self._switches = BlockingCalls(f"switch {uri}", FENCING_SWITCHINGS_MAX)
+        self._queries = BlockingCalls(f"query {uri}", READERS_MAX)
+        self._power_calls = BlockingCalls(f"power {uri}", FENCING_POWER_OPERATIONS_MAX)
         self._connection: Any = None
         self._events = -1
-        """Number of the callback for events."""
-        self._problem = "not connected yet"
-        self._look: asyncio.Task[Inventory] | None = None
-        self._looked_at = 0.0
+        """ID of the registered lifecycle event callback."""
+        self._error_message = "not connected yet"
+        self._scan: asyncio.Task[Inventory] | None = None
+        self._scan_started_at = 0.0
         self._lost = asyncio.Event()
-        self.tried = asyncio.Event()
-        """Set after the first attempt, whatever came of it."""
-        self._keeper = asyncio.create_task(self._keep_connected())
+        self.first_attempt_done = asyncio.Event()
+        """Set once the first connection attempt has succeeded or failed."""
+        self._connect_task = asyncio.create_task(self._keep_connected())
 
-    # -- Hypervisor --------------------------------------------------------------------------------
+    # -- Hypervisor interface ----------------------------------------------------------------------
 
     @property
-    def problem(self) -> str:
-        """Why there is no connection."""
-        return self._problem if self._connection is None else ""
+    def error_message(self) -> str:
+        """The reason why there is no connection, or "" while connected."""
+        return self._error_message if self._connection is None else ""
 
     async def inventory(self) -> Inventory:
-        """All domains, active or only defined."""
+        """Return all domains, whether active or only defined."""
         now = self._loop.time()
-        if self._look is not None and not self._look.done():
-            if now - self._looked_at > FENCING_ANSWER_SECONDS_MAX:
+        if self._scan is not None and not self._scan.done():
+            if now - self._scan_started_at > FENCING_INVENTORY_SECONDS_MAX:
                 raise HypervisorError(
-                    f"{self.place} has not answered for {now - self._looked_at:.0f} s"
+                    f"{self.location} has not responded for {now - self._scan_started_at:.0f} s"
                 )
-        self._looked_at = now
-        self._look = asyncio.create_task(self._call(self._looks, _list, self._libvirt))
-        self._look.add_done_callback(_forget)
-        return await asyncio.shield(self._look)
+        self._scan_started_at = now
+        self._scan = asyncio.create_task(self._call(self._queries, _list, self._libvirt))
+        self._scan.add_done_callback(_retrieve_exception)
+        return await asyncio.shield(self._scan)
 
     async def descriptions(self) -> list[tuple[str, str]]:
-        """UUID and XML of each domain that is active."""
-        return await self._call(self._looks, _describe, self._libvirt)
+        """Return the UUID and XML description of each active domain."""
+        return await self._call(self._queries, _describe, self._libvirt)
 
     async def stop(self, machine: Machine) -> Stopped:
-        """Destroy it; with what it was like, since some are not defined anywhere else."""
+        """Destroy the domain, saving its XML first because a transient domain has no definition."""
         description, job = None, None
-        # libvirt waits for a machine that hangs, but not when it is to be destroyed.
+        # If the guest hangs, libvirt blocks on queries, but destroying the domain still works.
         with suppress(HypervisorError, TimeoutError):
             async with asyncio.timeout(EXAMINE_SECONDS_MAX):
                 description, job = await self._call(
-                    self._switches, _examine, self._libvirt, machine
+                    self._power_calls, _examine, self._libvirt, machine
                 )
-        # One that comes from another host goes on there.
-        is_here = job != self._libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
+        # Destroying the target of an incoming migration leaves the VM running on the source host.
+        is_local = job != self._libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
         if job == self._libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT:
-            is_here = await self._call(self._switches, _keep_here, self._libvirt, machine)
-        has_ended = await self._call(self._switches, _destroy, self._libvirt, machine) and is_here
-        return Stopped(has_ended, job is not None and not has_ended, description)
+            is_local = await self._call(self._power_calls, _abort_migration, self._libvirt, machine)
+        was_stopped = (
+            await self._call(self._power_calls, _destroy, self._libvirt, machine) and is_local
+        )
+        return Stopped(was_stopped, job is not None and not was_stopped, description)
 
-    async def has_left(self, machine: Machine) -> bool:
-        """libvirt keeps the definition, and why it does not run."""
-        return await self._call(self._looks, _has_left, self._libvirt, machine)
+    async def has_migrated(self, machine: Machine) -> bool:
+        """Return True if the domain was shut off by a migration or no longer exists."""
+        return await self._call(self._queries, _has_migrated, self._libvirt, machine)
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
-        """Create it, as it was when it was stopped if possible."""
+        """Start the domain, preferably from the XML saved by `stop`."""
         description = stopped.description if stopped else None
-        await self._call(self._switches, _create, self._libvirt, machine, description)
+        await self._call(self._power_calls, _create, self._libvirt, machine, description)
 
     async def reset(self, machine: Machine) -> bool:
-        """libvirt's reset leaves machines as they are that cannot be reset: stop and start."""
+        """Return False, because libvirt's reset has no effect on guests that do not support it."""
         return False
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """As libvirt's events tell."""
+        """Register a callback for libvirt's lifecycle events."""
         self._changed = changed
 
     async def close(self) -> None:
-        """Machines stay as they are."""
-        self._keeper.cancel()
+        """Close the connection and stop the worker threads."""
+        self._connect_task.cancel()
         with suppress(asyncio.CancelledError):
-            await self._keeper
+            await self._connect_task
         connection, self._connection = self._connection, None
         if connection is not None:
-            await self._let_go(connection)
-        self._looks.close()
-        self._switches.close()
+            await self._disconnect(connection)
+        self._queries.close()
+        self._power_calls.close()
 
-    # -- the connection ----------------------------------------------------------------------------
+    # -- Connection management ---------------------------------------------------------------------
 
     async def _call(
-        self, calls: BlockingCalls, what: Callable[..., _Answer], *arguments: Any
-    ) -> _Answer:
+        self, calls: BlockingCalls, function: Callable[..., _Result], *arguments: Any
+    ) -> _Result:
         connection = self._connection
         if connection is None:
-            raise HypervisorError(f"{self.place}: {self._problem}")
+            raise HypervisorError(f"{self.location}: {self._error_message}")
         try:
-            return await calls.run(what, connection, *arguments)
+            return await calls.run(function, connection, *arguments)
         except TooManyCalls as error:
-            raise HypervisorError(f"{self.place} does not answer: {error}") from error
+            raise HypervisorError(f"{self.location} is not responding: {error}") from error
         except self._libvirt.libvirtError as error:
             if not connection.isAlive():
-                self._lose(connection, _text(error))
-            raise HypervisorError(f"{self.place}: {_text(error)}") from error
+                self._on_connection_lost(connection, _error_message(error))
+            raise HypervisorError(f"{self.location}: {_error_message(error)}") from error
 
-    async def _let_go(self, connection: Any) -> None:
+    async def _disconnect(self, connection: Any) -> None:
         with suppress(TooManyCalls, TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
-                await self._looks.run(_close, connection, self._libvirt, self._events)
+                await self._queries.run(_close, connection, self._libvirt, self._events)
 
-    def _lose(self, connection: Any, reason: str) -> None:
+    def _on_connection_lost(self, connection: Any, reason: str) -> None:
         if connection is self._connection:
-            self._connection, self._problem = None, f"connection lost: {reason}"
-            self._tell(f"{self.place}: {self._problem}")
+            self._connection, self._error_message = None, f"connection lost: {reason}"
+            self._log_message(f"{self.location}: {self._error_message}")
             self._lost.set()
 
     async def _keep_connected(self) -> None:
-        pause, told = PAUSE_SECONDS_MIN, ""
+        delay, last_logged = BACKOFF_SECONDS_MIN, ""
         while True:
             try:
-                self._connection = await self._looks.run(self._open)
+                self._connection = await self._queries.run(self._open)
             except (self._libvirt.libvirtError, TooManyCalls) as error:
-                self._problem = f"cannot connect: {_text(error)}"
-                if told != self._problem:
-                    told = self._problem
-                    self._tell(f"{self.place}: {told}; trying again until it can")
-                self.tried.set()
-                await asyncio.sleep(pause)
-                pause = min(2 * pause, PAUSE_SECONDS_MAX)
+                self._error_message = f"cannot connect: {_error_message(error)}"
+                if last_logged != self._error_message:
+                    last_logged = self._error_message
+                    self._log_message(f"{self.location}: {last_logged}; retrying in the background")
+                self.first_attempt_done.set()
+                await asyncio.sleep(delay)
+                delay = min(2 * delay, BACKOFF_SECONDS_MAX)
                 continue
-            pause, told = PAUSE_SECONDS_MIN, ""
-            self._tell(f"{self.place}: connected")
-            self.tried.set()
+            delay, last_logged = BACKOFF_SECONDS_MIN, ""
+            self._log_message(f"{self.location}: connected")
+            self.first_attempt_done.set()
             self._changed()
             connection = self._connection
             await self._lost.wait()
             self._lost.clear()
-            await self._let_go(connection)
+            await self._disconnect(connection)
 
     def _open(self) -> Any:
-        """In a thread."""
+        """Open a connection and register its callbacks. Runs in a worker thread."""
         libvirt = self._libvirt
-        connection = libvirt.open(self.place or None)
-        with suppress(libvirt.libvirtError):  # drivers in this process need neither
+        connection = libvirt.open(self.location or None)
+        with suppress(libvirt.libvirtError):  # unsupported by in-process drivers
             connection.setKeepAlive(KEEPALIVE_SECONDS, KEEPALIVE_COUNT)
         with suppress(libvirt.libvirtError):
             connection.registerCloseCallback(self._on_close, None)
@@ -196,12 +198,14 @@ class LibvirtHypervisor:
         return connection
 
     def _on_close(self, connection: Any, reason: int, _opaque: object) -> None:
-        """In libvirt's thread."""
-        with suppress(RuntimeError):  # the loop has ended
-            self._loop.call_soon_threadsafe(self._lose, connection, f"reason {reason}")
+        """Forward a disconnect from libvirt's event thread to the asyncio loop."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(
+                self._on_connection_lost, connection, f"reason {reason}"
+            )
 
-    def _on_event(self, *_what: object) -> None:
-        """In libvirt's thread."""
+    def _on_event(self, *_arguments: object) -> None:
+        """Forward a lifecycle event from libvirt's event thread to the asyncio loop."""
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._on_change)
 
@@ -209,17 +213,17 @@ class LibvirtHypervisor:
         self._changed()
 
 
-def _forget(look: "asyncio.Task[Inventory]") -> None:
-    """Whoever has asked may have gone: nobody else needs to hear of an error."""
-    if not look.cancelled():
-        look.exception()
+def _retrieve_exception(scan: "asyncio.Task[Inventory]") -> None:
+    """Mark the task's exception as retrieved, in case its caller was cancelled."""
+    if not scan.cancelled():
+        scan.exception()
 
 
-# -- in threads ------------------------------------------------------------------------------------
+# -- Blocking functions that run in worker threads -------------------------------------------------
 
 
 def _close(connection: Any, libvirt: ModuleType, events: int) -> None:
-    """With its callbacks, each of which would keep it open."""
+    """Close a connection, first unregistering the callbacks that would keep it alive."""
     with suppress(libvirt.libvirtError):
         connection.domainEventDeregisterAny(events)
     with suppress(libvirt.libvirtError):
@@ -239,7 +243,7 @@ def _list(connection: Any, libvirt: ModuleType) -> Inventory:
         for domain in connection.listAllDomains():
             try:
                 states.append((domain, domain.state()[0]))
-            except libvirt.libvirtError as error:  # it may have gone away since it was listed
+            except libvirt.libvirtError as error:  # it may have vanished since it was listed
                 if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
                     raise
     off = (libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_CRASHED)
@@ -249,11 +253,11 @@ def _list(connection: Any, libvirt: ModuleType) -> Inventory:
         for d, state in states
         for uuid in (d.UUIDString(),)
     )
-    return Inventory(tuple(each for each in machines if each.uuid != _HYPERVISOR_ITSELF))
+    return Inventory(tuple(vm for vm in machines if vm.uuid != _DOMAIN_0_UUID))
 
 
 def _find_saved(connection: Any, libvirt: ModuleType) -> set[str]:
-    """Machines that were suspended to disk: they go on when they are started, as paused ones do."""
+    """Return the UUIDs of VMs suspended to disk, which count as on because they can resume."""
     try:
         found = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_MANAGEDSAVE)
     except libvirt.libvirtError as error:
@@ -266,7 +270,7 @@ def _find_saved(connection: Any, libvirt: ModuleType) -> set[str]:
 def _describe(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
     found = []
     for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
-        with suppress(libvirt.libvirtError):  # it went away since it was listed
+        with suppress(libvirt.libvirtError):  # it may have vanished since it was listed
             found.append((domain.UUIDString(), domain.XMLDesc()))
     return found
 
@@ -274,43 +278,44 @@ def _describe(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
 def _examine(
     connection: Any, libvirt: ModuleType, machine: Machine
 ) -> tuple[str | None, int | None]:
-    """What it is like, and whether it is moving from or to another host."""
+    """Return the domain's XML and its migration direction; either may be None."""
     domain = connection.lookupByUUIDString(machine.uuid)
     description: str | None = None
-    with suppress(libvirt.libvirtError):  # a machine that cannot be described is stopped as well
+    with suppress(libvirt.libvirtError):  # stop the VM even without its XML
         description = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_SECURE)
-    return description, _find_move(libvirt, domain)
+    return description, _migration_direction(libvirt, domain)
 
 
-def _find_move(libvirt: ModuleType, domain: Any) -> int | None:
-    """The migration that the machine is in, by libvirt's number."""
-    leaves: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
-    comes: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
+def _migration_direction(libvirt: ModuleType, domain: Any) -> int | None:
+    """Return libvirt's job operation code if the domain is migrating, otherwise None."""
+    outgoing: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
+    incoming: int = libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN
     try:
-        return leaves if domain.jobStats().get("operation") == leaves else None
-    except libvirt.libvirtError:  # where it comes to, libvirt does not tell of the job
-        waits = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
-        return comes if domain.state() == waits else None
+        return outgoing if domain.jobStats().get("operation") == outgoing else None
+    except libvirt.libvirtError:  # libvirt reports no job on the destination host
+        incoming_state = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
+        return incoming if domain.state() == incoming_state else None
 
 
-def _keep_here(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """End a migration to another host: the machine could go on there when it is destroyed here.
+def _abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Abort an outgoing migration, which could keep the VM alive on the destination.
 
-    One that cannot be ended any more has to come to its own end first. Whether it has, in time.
+    A migration that can no longer be aborted has to finish first. Return True if the migration
+    ended in time and the domain still exists.
     """
-    with suppress(libvirt.libvirtError):  # it has moved already
+    with suppress(libvirt.libvirtError):  # the migration has completed
         domain = connection.lookupByUUIDString(machine.uuid)
-        for _ in range(int(FENCING_OFF_SECONDS_MAX / MIGRATION_LOOK_SECONDS)):
-            if _find_move(libvirt, domain) is None:
+        for _ in range(int(FENCING_POWER_SECONDS_MAX / MIGRATION_POLL_SECONDS)):
+            if _migration_direction(libvirt, domain) is None:
                 return True
             with suppress(libvirt.libvirtError):
                 domain.abortJob()
-            time.sleep(MIGRATION_LOOK_SECONDS)
+            time.sleep(MIGRATION_POLL_SECONDS)
     return False
 
 
 def _destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Whether it ran until now, or could have gone on from where it was saved."""
+    """Destroy a domain or its saved state; return False if it was already off."""
     try:
         domain = connection.lookupByUUIDString(machine.uuid)
         if not domain.isActive() and domain.hasManagedSaveImage():
@@ -319,7 +324,7 @@ def _destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
         domain.destroy()
     except libvirt.libvirtError as error:
         if error.get_error_code() not in (
-            libvirt.VIR_ERR_OPERATION_INVALID,  # it was off already, or is gone
+            libvirt.VIR_ERR_OPERATION_INVALID,  # already off
             libvirt.VIR_ERR_NO_DOMAIN,
         ):
             raise
@@ -327,30 +332,30 @@ def _destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
     return True
 
 
-def _has_left(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+def _has_migrated(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
     try:
         state, reason = connection.lookupByUUIDString(machine.uuid).state()
     except libvirt.libvirtError as error:
         if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
             raise
-        return True  # without a definition it is gone, whether it has ended or has moved
+        return True  # a transient domain may have either stopped or migrated
     moved = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_MIGRATED
     return (state, reason) == moved
 
 
-def _create(connection: Any, libvirt: ModuleType, machine: Machine, before: str | None) -> None:
-    if before is not None:
-        with suppress(libvirt.libvirtError):  # then as it is defined
-            connection.createXML(before)
+def _create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:
+    if saved_xml is not None:
+        with suppress(libvirt.libvirtError):  # fall back to the persistent definition
+            connection.createXML(saved_xml)
             return
     domain = connection.lookupByUUIDString(machine.uuid)
     if domain.state()[0] == libvirt.VIR_DOMAIN_CRASHED:
-        with suppress(libvirt.libvirtError):  # what is left of it may be gone already
+        with suppress(libvirt.libvirtError):  # the crashed domain may already be gone
             domain.destroy()
     domain.create()
 
 
-def _text(error: Exception) -> str:
-    """What libvirt says, without its advice to look at its log."""
+def _error_message(error: Exception) -> str:
+    """Return libvirt's own message for an error, or else its string form."""
     get_message = getattr(error, "get_error_message", None)
     return (get_message() if get_message else None) or str(error)

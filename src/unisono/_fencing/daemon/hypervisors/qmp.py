@@ -1,7 +1,6 @@
-"""QMP: one question or order at a time to a QEMU process, over its monitor socket.
+"""A minimal client for the QEMU Machine Protocol that runs one command at a time.
 
-See also:    QEMU's documentation, "QEMU Machine Protocol".
-Invariants:  whoever is at the other end, at most a line is held, and every wait has an end.
+The peer is not trusted: at most one line is buffered, and every wait has a timeout.
 """
 
 import asyncio
@@ -21,28 +20,32 @@ from unisono._linux.syscalls import pidfd_open
 LINE_BYTES_MAX: Final = 64 * 1024
 ANSWER_SECONDS_MAX: Final = 2.0
 EVENTS_MAX: Final = 1_000
-"""Lines that are read before an answer has to be among them."""
+"""Maximum number of lines to read while waiting for a response or event."""
 _CREDENTIALS: Final = struct.Struct("3i")
 
 
-class NobodyListens(HypervisorError):
-    """The socket was left by a process that has ended, or is gone."""
+class MonitorAbsent(HypervisorError):
+    """The monitor socket is missing, or the process that created it has exited."""
 
 
 class Qmp:
-    """One connection: `async with Qmp(path) as monitor`. HypervisorError for all that fails."""
+    """A QMP connection, used as an async context manager. Failures raise HypervisorError."""
 
-    def __init__(self, path: Path, *, is_unknown: bool = False) -> None:
-        """`is_unknown`: `process` and `arguments` are wanted even when it does not answer."""
+    def __init__(self, path: Path, *, needs_identity: bool = False) -> None:
+        """Prepare a connection to `path`.
+
+        If `needs_identity` is set, `pidfd` and `arguments` are filled in even if the monitor does
+        not respond.
+        """
         self._path = path
-        self._is_unknown = is_unknown
+        self._needs_identity = needs_identity
         self.arguments: list[str] = []
-        """Of QEMU's command line."""
+        """QEMU's command-line arguments."""
         self._events: deque[object] = deque(maxlen=EVENTS_MAX)
-        self.process = -1
-        """A descriptor of the process (pidfd) that has made the socket; the caller closes it."""
+        self.pidfd = -1
+        """A pidfd of the process that created the socket, or -1. The caller must close it."""
         self.pid = 0
-        """Its number."""
+        """The ID of the process that created the socket."""
 
     async def __aenter__(self) -> "Qmp":
         try:
@@ -51,20 +54,20 @@ class Qmp:
                     self._path, limit=LINE_BYTES_MAX
                 )
         except (ConnectionRefusedError, FileNotFoundError) as error:
-            raise NobodyListens(f"{self._path}: {error.strerror}") from error
+            raise MonitorAbsent(f"{self._path}: {error.strerror}") from error
         except (OSError, TimeoutError) as error:
-            reason = getattr(error, "strerror", None) or "no answer"
+            reason = getattr(error, "strerror", None) or "connection timed out"
             raise HypervisorError(f"{self._path}: {reason}") from error
         try:
-            await self._line()  # its greeting
-            self.process = self._open_process()
+            await self._read_message()  # the QMP greeting
+            self.pidfd = self._open_process()
             await self.execute("qmp_capabilities")
         except BaseException as error:
-            if not self._is_unknown and self.process >= 0:
-                os.close(self.process)
-            elif self._is_unknown and self.process < 0 and isinstance(error, HypervisorError):
+            if not self._needs_identity and self.pidfd >= 0:
+                os.close(self.pidfd)
+            elif self._needs_identity and self.pidfd < 0 and isinstance(error, HypervisorError):
                 with suppress(HypervisorError):
-                    self.process = self._open_process()
+                    self.pidfd = self._open_process()
             await self.__aexit__(None, None, None)
             raise
         return self
@@ -78,49 +81,54 @@ class Qmp:
         self._writer.close()
 
     async def execute(self, command: str) -> Any:
-        """What it returns; HypervisorError with its reason when it refuses."""
+        """Execute a command and return its result; raise HypervisorError if it fails."""
         self._writer.write(json.dumps({"execute": command}).encode() + b"\n")
         for _ in range(EVENTS_MAX):
-            answer = await self._line()
+            answer = await self._read_message()
             if "return" in answer:
                 return answer["return"]
             if "error" in answer:
                 reason = answer["error"]
                 text = reason.get("desc", reason) if isinstance(reason, dict) else reason
-                raise HypervisorError(f"{self._path}: {command} is refused: {text}")
-        raise HypervisorError(f"{self._path}: no answer to {command} among {EVENTS_MAX} lines")
+                raise HypervisorError(f"{self._path}: {command} failed: {text}")
+        raise HypervisorError(f"{self._path}: no response to {command} within {EVENTS_MAX} lines")
 
     async def await_event(self, name: str) -> None:
-        """Return when an event of this name has come since the connection was made."""
+        """Wait for an event; one received earlier on this connection also counts."""
         for _ in range(EVENTS_MAX):
             if name in self._events:
                 return
-            await self._line()
-        raise HypervisorError(f"{self._path}: no event {name} among {EVENTS_MAX} lines")
+            await self._read_message()
+        raise HypervisorError(f"{self._path}: no {name} event within {EVENTS_MAX} lines")
 
-    async def _line(self) -> dict[str, Any]:
+    async def _read_message(self) -> dict[str, Any]:
         try:
             async with asyncio.timeout(ANSWER_SECONDS_MAX):
                 line = await self._reader.readline()
         except TimeoutError as error:
-            hint = "another program may be connected: give this daemon a monitor of its own"
-            raise HypervisorError(f"{self._path}: no answer; {hint}") from error
+            hint = "if another client is connected, give this daemon a dedicated monitor"
+            raise HypervisorError(
+                f"{self._path}: no response within {ANSWER_SECONDS_MAX:g} s; {hint}"
+            ) from error
         except (OSError, ValueError) as error:
             raise HypervisorError(f"{self._path}: {error}") from error
         if not line:
-            raise HypervisorError(f"{self._path}: QEMU has closed the connection")
+            raise HypervisorError(f"{self._path}: QEMU closed the connection")
         try:
             message = json.loads(line)
         except ValueError:
             message = None
         if not isinstance(message, dict):
-            raise HypervisorError(f"{self._path}: this is no QMP monitor")
+            raise HypervisorError(f"{self._path} is not a QMP monitor: expected a JSON object")
         if "event" in message:
             self._events.append(message["event"])
         return message
 
     def _open_process(self) -> int:
-        """It has just spoken, so that its number cannot be another's yet if it speaks again."""
+        """Return a pidfd for the peer, after checking that it is QEMU.
+
+        If the peer responds both before and after this call, its pid cannot have been reused.
+        """
         connection: socket.socket = self._writer.get_extra_info("socket")
         raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         self.pid = pid = _CREDENTIALS.unpack(raw)[0]
@@ -128,10 +136,10 @@ class Qmp:
             words = Path(f"/proc/{pid}/cmdline").read_bytes() if pid > 0 else b""
             name, *self.arguments = words.decode(errors="replace").split("\0")
             if not ("qemu" in name or "kvm" in name):
-                text = name or "a process of another namespace"
+                text = name or "a process in another namespace"
                 raise HypervisorError(
-                    f"{self._path} was made by {text} (pid {pid}), not by QEMU itself: then nobody "
-                    "can see whether the machine is off"
+                    f"{self._path} was created by {text} (pid {pid}) rather than by QEMU, so the "
+                    "VM's power state cannot be verified"
                 )
             return pidfd_open(pid)
         except OSError as error:

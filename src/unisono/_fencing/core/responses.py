@@ -1,7 +1,7 @@
-"""Answers: results as the bytes that agents know, and lists of machines as their records.
+"""Encodes outcomes and VM lists for fence agents.
 
-Corosync:    fence-agents agents/virt/include/xvm.h, server/mcast.c.
-Invariants:  of an unknown machine nobody hears that it is off, unless the configuration says so.
+An unknown VM is reported as off only if the configuration asks for that. See include/xvm.h and
+server/mcast.c in fence-agents' agents/virt.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ from unisono._fencing.wire.protocol import (
 
 RUNNING: Final = 1
 SHUT_OFF: Final = 5
-"""States of machines in a list, as libvirt numbers them."""
+"""Power states in a VM list, with the values of libvirt's virDomainState."""
 _RESULTS: Final = {
     Outcome.DONE: SUCCESS,
     Outcome.FAILED: FAIL,
@@ -32,10 +32,10 @@ _RESULTS: Final = {
 
 
 def encode_result(outcome: Outcome, action: int, unknown: str) -> int | None:
-    """The byte that answers a request; None: no answer. `unknown` is fence_virtd.unknown.
+    """Return the result code for an outcome, or None if no response should be sent.
 
-    An agent that has come as far as this has no other host to hear from: who is to be silent about
-    unknown machines was so before.
+    `unknown` is the value of fence_virtd.unknown. "silent" is treated like "fail" here: it takes
+    effect before the callback, and an agent that is already connected waits for no other host.
     """
     if outcome is not Outcome.UNKNOWN:
         return _RESULTS[outcome]
@@ -43,17 +43,17 @@ def encode_result(outcome: Outcome, action: int, unknown: str) -> int | None:
 
 
 def encode_machines(machines: Iterable[Machine]) -> bytes:
-    """A whole list behind its result: records, and what ends them."""
-    ordered = sorted(machines, key=lambda each: each.name.lower())
+    """Encode a VM list sorted by name, including the terminating record."""
+    ordered = sorted(machines, key=lambda vm: vm.name.lower())
     records = (
-        encode_host(_cut(each.name), each.uuid, RUNNING if each.is_on else SHUT_OFF)
-        for each in ordered
-        if each.name or each.uuid
+        encode_host(_truncate(vm.name), vm.uuid, RUNNING if vm.is_on else SHUT_OFF)
+        for vm in ordered
+        if vm.name or vm.uuid
     )
     return b"".join((*records, HOSTS_END))
 
 
-def _cut(name: str) -> str:
-    """What fits of a name; by its UUID the machine can still be meant."""
+def _truncate(name: str) -> str:
+    """Truncate a name to fit a list entry. The VM can still be addressed by its UUID."""
     data = name.encode("utf-8", "surrogateescape")
     return name if len(data) <= NAME_BYTES_MAX else data[:NAME_BYTES_MAX].decode("utf-8", "ignore")

@@ -1,4 +1,4 @@
-"""A pretended hypervisor: machines that exist only in this process, for tests and first steps."""
+"""The null hypervisor, whose VMs exist only in memory. It is meant for tests and trials."""
 
 from collections.abc import Callable
 from uuid import NAMESPACE_URL, uuid5
@@ -7,48 +7,48 @@ from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
 
 
-class PretendedHypervisor:
-    """Machines that are on at the beginning and do what they are told."""
+class NullHypervisor:
+    """Simulates VMs that are initially on and change state instantly."""
 
-    problem = ""
+    error_message = ""
 
-    def __init__(self, place: str) -> None:
-        """`place` has the names, with commas."""
-        self.place = place
-        names = filter(None, (name.strip() for name in place.split(",")))
+    def __init__(self, location: str) -> None:
+        """Create one VM for each comma-separated name in `location`."""
+        self.location = location
+        names = filter(None, (name.strip() for name in location.split(",")))
         self._machines = {
             name: Machine(name, str(uuid5(NAMESPACE_URL, name)), is_on=True) for name in names
         }
         self._changed: Callable[[], None] = lambda: None
 
     async def inventory(self) -> Inventory:
-        """All of them."""
+        """Return all simulated VMs."""
         return Inventory(tuple(self._machines.values()))
 
     async def stop(self, machine: Machine) -> Stopped:
-        """It is off."""
+        """Mark the VM as off."""
         was_on = self._machines[machine.name].is_on
         self._set(machine, is_on=False)
         return Stopped(was_on)
 
-    async def has_left(self, machine: Machine) -> bool:
-        """There is no other place."""
+    async def has_migrated(self, machine: Machine) -> bool:
+        """Return False, because simulated VMs never migrate."""
         return False
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
-        """It is on."""
+        """Mark the VM as on."""
         self._set(machine, is_on=True)
 
     async def reset(self, machine: Machine) -> bool:
-        """Not possible."""
+        """Return False, so that a reboot stops and starts the VM."""
         return False
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` after each switching."""
+        """Register a callback for power state changes."""
         self._changed = changed
 
     async def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing; this driver holds no resources."""
 
     def _set(self, machine: Machine, *, is_on: bool) -> None:
         self._machines[machine.name] = machine._replace(is_on=is_on)

@@ -1,7 +1,7 @@
-"""The first configuration: `unisono-fenced -c` writes the file and the key that a start needs.
+"""`unisono-fenced -c`: writes an initial configuration file and key.
 
-Corosync:    fence_virtd(8), -c, which asks questions; here they are options.
-Invariants:  a key that exists is used and never replaced; a file only when that is asked for.
+Unlike fence_virtd -c, it takes options instead of prompting. An existing key is always kept, and an
+existing configuration file is overwritten only with `--replace`.
 """
 
 import argparse
@@ -18,53 +18,62 @@ from unisono._linux.key_file import write_key_file
 from unisono._runtime.daemon import Refused
 from unisono._runtime.errno_hints import errno_hint
 
-_PLACES: Final = {"libvirt": "uri", "qmp": "path", "null": "machines"}
+_LOCATION_KEYS: Final = {"libvirt": "uri", "qmp": "path", "null": "machines"}
 _DEFAULT_URI: Final = "qemu:///system"
 
 
-def add_questions(parser: argparse.ArgumentParser) -> None:
-    """What can be said together with -c."""
+def add_config_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that accompany -c to `parser`."""
     add = parser.add_argument
     add(
         "--listener",
         choices=("multicast", "tcp", "vsock"),
         default="multicast",
-        help="with -c: how requests come in (default multicast)",
+        help="with -c: listener type (default multicast)",
     )
     add("--address", metavar="ADDRESS", help="with -c: multicast address, or address to listen on")
-    add("--interface", metavar="NAME", help="with -c: network interface of the machines")
+    add(
+        "--interface",
+        metavar="NAME",
+        help="with -c: network interface on which the VMs are reached",
+    )
     add("--port", type=int, metavar="PORT", help="with -c: port")
     add("--family", choices=("ipv4", "ipv6"), help="with -c: address family")
     add(
         "--key-file",
         default=DEFAULT_KEY_FILE,
         metavar="PATH",
-        help=f"with -c: key, made if it is missing (default {DEFAULT_KEY_FILE})",
+        help=f"with -c: key file, created if missing (default {DEFAULT_KEY_FILE})",
     )
     add(
         "--backend",
-        choices=tuple(_PLACES),
+        choices=tuple(_LOCATION_KEYS),
         default="libvirt",
-        help="with -c: what switches the machines (default libvirt)",
+        help="with -c: backend type (default libvirt)",
     )
     add(
         "--uri",
         metavar="URI",
-        help=f"with -c: hypervisor, or directory of QMP sockets (default {_DEFAULT_URI})",
+        help=f"with -c: hypervisor URI or directory of QMP sockets (default {_DEFAULT_URI})",
     )
-    add("--replace", action="store_true", help="with -c: replace the configuration file")
+    add("--replace", action="store_true", help="with -c: overwrite an existing configuration file")
 
 
-def write_first_configuration(options: argparse.Namespace) -> str:
-    """Write both and say what was done. Refused, ConfigErrors."""
+def write_initial_config(options: argparse.Namespace) -> str:
+    """Write the configuration file and, if it is missing, the key; return a summary.
+
+    Raises:
+        ConfigErrors: If the options do not yield a valid configuration.
+        Refused: If an option is missing, or the file exists or cannot be written.
+    """
     file, key_file = Path(options.config or DEFAULT_FILE), Path(options.key_file).absolute()
     if options.backend != "libvirt" and not options.uri:
-        raise Refused(f"--backend {options.backend} needs --uri")
+        raise Refused(f"--backend {options.backend} requires --uri")
     text = _text(options, key_file)
-    load(text, str(file))  # what is wrong with an option is refused as in a file
+    load(text, str(file))  # validate the options before writing anything
     try:
         if file.exists() and not options.replace:
-            raise Refused(f"{file} exists; add --replace to write it anew")
+            raise Refused(f"{file} already exists; use --replace to overwrite it")
         has_key = key_file.exists()
         if not has_key:
             key_file.parent.mkdir(parents=True, exist_ok=True)
@@ -72,8 +81,8 @@ def write_first_configuration(options: argparse.Namespace) -> str:
         write_atomically(file, text.encode(), mode=None)
     except OSError as error:
         raise Refused(f"cannot write {error.filename}: {errno_hint(error)}") from error
-    has_or_made = "using" if has_key else "wrote"
-    return f"wrote {file}\n{has_or_made} the key {key_file}: copy it to each machine"
+    verb = "using" if has_key else "wrote"
+    return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM"
 
 
 def _text(options: argparse.Namespace, key_file: Path) -> str:
@@ -82,7 +91,7 @@ def _text(options: argparse.Namespace, key_file: Path) -> str:
         "port": options.port, "family": options.family,
     }  # fmt: skip
     lines = [f'\t\t{name} = "{value}";' for name, value in listener.items() if value]
-    place = f'{_PLACES[options.backend]} = "{options.uri or _DEFAULT_URI}"'
+    location = f'{_LOCATION_KEYS[options.backend]} = "{options.uri or _DEFAULT_URI}"'
     return f"""\
 fence_virtd {{
 	listener = "{options.listener}";
@@ -97,7 +106,7 @@ listeners {{
 
 backends {{
 	{options.backend} {{
-		{place};
+		{location};
 	}}
 }}
 """

@@ -1,24 +1,23 @@
-"""A host daemon's listeners in this process, with machines that are numbers in memory."""
+"""In-process listeners and an in-memory hypervisor for the daemon tests."""
 
 import asyncio
 import errno
 import os
 import socket
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from unisono._base.config.settings import LoggingSettings
 from unisono._fencing.core.access import Access
 from unisono._fencing.core.admission import Admission
+from unisono._fencing.core.auth import Challenges, Key, KeyRing
 from unisono._fencing.core.backend import Inventory, Machine
 from unisono._fencing.core.configuration import load
-from unisono._fencing.core.proof import Challenges, Key, KeyRing
-from unisono._fencing.core.rates import SourceRates
-from unisono._fencing.core.replays import ServedRequests
+from unisono._fencing.core.rates import RateLimiter
+from unisono._fencing.core.replays import ReplayCache
 from unisono._fencing.core.settings import MulticastSettings, SerialSettings
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError, Stopped
-from unisono._fencing.daemon.listener import Shared
+from unisono._fencing.daemon.listener import ListenerContext
 from unisono._fencing.daemon.local_backend import LocalBackend
 from unisono._fencing.daemon.multicast_listener import MulticastListener
 from unisono._fencing.daemon.responder import Responder
@@ -33,26 +32,31 @@ UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 TEST = Machine("test", UUID, is_on=True)
 
 
-class Machines:
-    """A hypervisor that does as it is told, unless `obeys` is taken from it."""
+def loop_time_ns() -> int:
+    """Return the event loop's time, which tests can control, in nanoseconds."""
+    return int(asyncio.get_running_loop().time() * 1e9)
 
-    problem = ""
 
-    def __init__(self, *machines: Machine, place: str = "memory") -> None:
-        self.place = place
-        self.there = {each.name: each for each in machines}
-        self.orders: list[tuple[str, str]] = []
+class FakeHypervisor:
+    """An in-memory hypervisor. With `obeys` cleared, power operations have no effect."""
+
+    error_message = ""
+
+    def __init__(self, *machines: Machine, location: str = "memory") -> None:
+        self.location = location
+        self.vms = {vm.name: vm for vm in machines}
+        self.operations: list[tuple[str, str]] = []
         self.obeys = True
         self.fault = ""
-        self.readings = 0
+        self.scans = 0
         self.left: set[str] = set()
-        self.descriptions_given: list[tuple[str, str]] = []
+        self.domain_xml: list[tuple[str, str]] = []
 
     async def inventory(self) -> Inventory:
-        self.readings += 1
+        self.scans += 1
         if self.fault:
             raise HypervisorError(self.fault)
-        return Inventory(tuple(self.there.values()))
+        return Inventory(tuple(self.vms.values()))
 
     async def stop(self, machine: Machine) -> Stopped:
         self._order("stop", machine, is_on=False)
@@ -61,29 +65,29 @@ class Machines:
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         self._order("start", machine, is_on=True)
 
-    async def has_left(self, machine: Machine) -> bool:
+    async def has_migrated(self, machine: Machine) -> bool:
         return machine.name in self.left
 
     async def reset(self, machine: Machine) -> bool:
         return False
 
     async def descriptions(self) -> list[tuple[str, str]]:
-        return self.descriptions_given
+        return self.domain_xml
 
     def watch(self, changed: Callable[[], None]) -> None:
         self.changed = changed
 
     async def close(self) -> None:
-        self.orders.append(("close", ""))
+        self.operations.append(("close", ""))
 
     def _order(self, what: str, machine: Machine, *, is_on: bool) -> None:
-        self.orders.append((what, machine.name))
+        self.operations.append((what, machine.name))
         if self.obeys:
-            self.there[machine.name] = machine._replace(is_on=is_on)
+            self.vms[machine.name] = machine._replace(is_on=is_on)
 
 
-class Serving:
-    """The listeners of a configuration, without sockets; `close` it."""
+class Harness:
+    """The listeners of a configuration, connected to a scripted agent by a socket pair."""
 
     def __init__(
         self,
@@ -91,12 +95,12 @@ class Serving:
         *machines: Machine,
         keys: Sequence[Key] = (Key("", KEY),),
         random: Callable[[int], bytes] = os.urandom,
-        clock: Callable[[], int] = time.monotonic_ns,
+        clock: Callable[[], int] = loop_time_ns,
         hypervisor: Any = None,
     ) -> None:
         loaded = load(configuration, "fence_virt.conf")
         self.settings = settings = loaded.settings
-        self.machines = hypervisor or Machines(*machines)
+        self.machines = hypervisor or FakeHypervisor(*machines)
         self.lines: list[str] = []
         self.failures: list[BaseException] = []
         self.log = DaemonLog(LoggingSettings(to_stderr=False, to_syslog=False))
@@ -104,8 +108,8 @@ class Serving:
         self.backend = LocalBackend([self.machines], start_on_reboot=settings.start_on_reboot)
         statistics = self.statistics = Statistics()
         access = Access(settings.groups)
-        self.shared = Shared(
-            Admission(SourceRates(settings.source_rate), ServedRequests()),
+        self.context = ListenerContext(
+            Admission(RateLimiter(settings.source_rate), ReplayCache()),
             Sessions(settings.requests_max, settings.source_requests_max, self.failures.append),
             Challenges(random),
             Responder(self.backend, access, settings.unknown, self.log, statistics, clock),
@@ -121,17 +125,17 @@ class Serving:
 
     @property
     def multicast(self) -> MulticastListener:
-        """The first listener; it connects to `agent`, wherever it should."""
+        """A multicast listener for the first section, whose callbacks all reach `agent`."""
         (settings, *_) = self.settings.listeners
         assert isinstance(settings, MulticastSettings)
-        return MulticastListener(settings, self.keys, self.shared, connect=self._connect)
+        return MulticastListener(settings, self.keys, self.context, connect=self._connect)
 
     @property
     def stream(self) -> StreamListener:
-        """The first listener, for connections."""
+        """A stream listener for the first section."""
         (settings, *_) = self.settings.listeners
         assert not isinstance(settings, MulticastSettings | SerialSettings)
-        return StreamListener(settings, self.keys, self.shared)  # type: ignore[arg-type]  # as asserted
+        return StreamListener(settings, self.keys, self.context)  # type: ignore[arg-type]  # as asserted
 
     async def _connect(self, address: str, port: int) -> socket.socket:
         self.called.append((address, port))
@@ -140,7 +144,7 @@ class Serving:
         return self.connection()
 
     def connection(self) -> socket.socket:
-        """The daemon's end of a new connection; the agent's is `agent`."""
+        """Create a connection, store the agent's end in `agent` and return the daemon's end."""
         if self.agent is not None:
             self.agent.close()
         self.agent, ours = socket.socketpair()
@@ -150,13 +154,13 @@ class Serving:
         return ours
 
     async def read(self, size: int) -> bytes:
-        """What the agent gets, until there is as much or the connection ends."""
+        """Read `size` bytes as the agent, or fewer if the connection closes."""
         assert self.agent is not None
         data = b""
         while len(data) < size:
             try:
                 chunk = await asyncio.get_running_loop().sock_recv(self.agent, size - len(data))
-            except ConnectionResetError:  # it ended with something unread
+            except ConnectionResetError:  # closed with unread data
                 chunk = b""
             if not chunk:
                 break
@@ -164,12 +168,12 @@ class Serving:
         return data
 
     async def send(self, data: bytes) -> None:
-        """Let the agent send."""
+        """Send data as the agent."""
         assert self.agent is not None
         await asyncio.get_running_loop().sock_sendall(self.agent, data)
 
-    async def prove(self, key: bytes = KEY, auth_type: int = 2) -> bool:
-        """Let the agent prove its key; whether the daemon has proved the same one."""
+    async def authenticate(self, key: bytes = KEY, auth_type: int = 2) -> bool:
+        """Run the agent's handshake and return True if the daemon has the same key."""
         challenge = os.urandom(BLOCK_BYTES)
         await self.send(challenge)
         is_right = await self.read(BLOCK_BYTES) == answer_challenge(auth_type, key, challenge)
@@ -179,7 +183,7 @@ class Serving:
         return is_right
 
     async def close(self) -> None:
-        await self.shared.sessions.close()
+        await self.context.sessions.close()
         await self.backend.close()
         if self.agent is not None:
             self.agent.close()

@@ -1,4 +1,4 @@
-"""The agent and unisono-fenced: every pair of hashes, requests at once, and the same one twice."""
+"""End-to-end tests of the agent against unisono-fenced."""
 
 import os
 import socket
@@ -26,11 +26,11 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Daemon]:
         yield daemon
 
 
-def ask(daemon: Daemon, *words: str, pair: tuple[str, str] = ("sha256", "sha256")) -> list[str]:
-    """The command line of one request."""
+def ask(daemon: Daemon, *arguments: str, pair: tuple[str, str] = ("sha256", "sha256")) -> list[str]:
+    """Return the agent's command line for one request."""
     signature, auth = pair
     options = ["-k", str(daemon.key), "-c", signature, "-C", auth, "-p", str(daemon.ports[pair])]
-    return [str(AGENT), *options, *words]
+    return [str(AGENT), *options, *arguments]
 
 
 @in_one_test(("pair", "transport"), product(PAIRS, [("-I", "lo"), ("-T", "127.0.0.1")]))
@@ -56,7 +56,7 @@ def test_concurrent_agents_get_their_own_responses(daemon: Daemon) -> None:
     assert main(name, arguments) == 2
 
 
-def test_request_when_it_comes_a_second_time_then_is_not_served(daemon: Daemon) -> None:
+def test_replayed_request_is_not_served(daemon: Daemon) -> None:
     request = fv.Request(fv.STATUS, "vm1", hash_type=2, random=os.urandom(6))
     data = fv.encode_request(request, KEY)
 

@@ -1,9 +1,7 @@
-"""Proof: who has signed a request, and the challenges with which both sides prove their key.
+"""Signature verification and challenge-response authentication for the daemon.
 
-Interface:   `KeyRing.signer`; `Challenges` issues one for each connection and answers the agent's.
-Corosync:    fence-agents agents/virt/common/simple_auth.c.
-Invariants:  a challenge that was issued here is not answered here: nobody can have us prove to
-             ourselves; nothing shows a key.
+The daemon never answers a challenge that it issued itself, which defeats reflection attacks. Keys
+never appear in a repr or message. Corresponds to agents/virt/common/simple_auth.c in fence-agents.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,25 +17,25 @@ from unisono._fencing.wire.protocol import (
 
 
 class Key:
-    """A secret, and whose it is: the label of a machine's own key, empty for the key of all."""
+    """A secret key. `name` is the label of a per-VM key, or empty for the shared key."""
 
-    __slots__ = ("_begun", "name", "secret")
+    __slots__ = ("_hash_states", "name", "secret")
 
     def __init__(self, name: str, secret: bytes) -> None:
         self.name = name
         self.secret = secret
-        self._begun: dict[int, Any] = {}
-        """By hash type: strangers can have each request tried with all keys."""
+        self._hash_states: dict[int, Any] = {}
+        """Keyed hash state by hash type. It is cached because a forged request tries every key."""
 
     def begin(self, hash_type: int, secret: bytes) -> Any:
-        """As `begin_hash`, for this secret."""
-        if hash_type not in self._begun:
-            self._begun[hash_type] = begin_hash(hash_type, secret)
-        return self._begun[hash_type].copy()
+        """Return a copy of the cached `begin_hash` state for this key."""
+        if hash_type not in self._hash_states:
+            self._hash_states[hash_type] = begin_hash(hash_type, secret)
+        return self._hash_states[hash_type].copy()
 
 
 class KeyRing:
-    """The keys that one listener accepts."""
+    """The keys accepted by one listener."""
 
     __slots__ = ("_keys",)
 
@@ -48,8 +46,11 @@ class KeyRing:
         return len(self._keys)
 
     def signer(self, data: bytes, hash_type_min: int) -> Key | None:
-        """The key with which a request is signed well enough; the first one if none is needed."""
-        is_unsigned = data[1] == 0  # which says nothing about whose it is
+        """Return the key that signed the request with a sufficient hash, or None.
+
+        If unsigned requests are allowed, they match the first shared key.
+        """
+        is_unsigned = data[1] == 0  # must not be attributed to a per-VM key
         for key in self._keys:
             if is_unsigned and key.name:
                 continue
@@ -59,17 +60,17 @@ class KeyRing:
 
 
 class Challenges:
-    """What this daemon has asked agents lately."""
+    """Issues challenges and remembers recent ones to detect reflection."""
 
     __slots__ = ("_issued", "_random")
 
     def __init__(self, random: Callable[[int], bytes]) -> None:
-        """`random` gives so many bytes that nobody can guess."""
+        """Use `random(n)` as the source of n cryptographically secure bytes."""
         self._random = random
         self._issued: dict[bytes, None] = {}
 
     def issue(self) -> bytes:
-        """A challenge for one connection."""
+        """Return a new challenge for one connection."""
         challenge = self._random(BLOCK_BYTES)
         self._issued[challenge] = None
         if len(self._issued) > FENCING_CHALLENGES_MAX:
@@ -77,7 +78,7 @@ class Challenges:
         return challenge
 
     def answer(self, hash_type: int, key: Key, challenge: bytes) -> bytes | None:
-        """The answer to an agent's challenge; None to one of our own."""
+        """Return the response to an agent's challenge, or None if it is one that we issued."""
         if challenge in self._issued:
             return None
         return answer_challenge(hash_type, key.secret, challenge)

@@ -1,7 +1,7 @@
-"""Hosts with machines on a simulated cluster, clients that ask them, and a judge.
+"""Host daemons on a simulated cluster, with clients that check every response.
 
-Interface:   `Stage`: start and break hosts, `request`, which raises `Wrong` for an untrue answer.
-Invariants:  the judge knows what is true; the daemons know only what they hear.
+`Simulation.request` compares each response with the ground truth, which the daemons cannot see, and
+raises `Violation` if it is false.
 """
 
 import asyncio
@@ -23,15 +23,15 @@ from unisono.testing._simulator.cluster import ring_settings
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
 WORDS = {OFF: "off", REBOOT: "reboot", ON: "on", STATUS: "status"}
 TOKEN_MS = 500
-"""The ring notices within about a second that a host is gone."""
+"""Token timeout, with which the ring detects a lost host in about a second."""
 ATTEMPT_SECONDS = 2.0
 ATTEMPTS = 15
 EVICTION_TIMEOUT_SECONDS = 30.0
-"""Nobody waits for an answer any more, so nothing may be switched any more."""
+"""Time after which the client has given up and its request must no longer be executed."""
 
 
-class Wrong(AssertionError):
-    """Something that must not happen has; `name` is that of the property."""
+class Violation(AssertionError):
+    """A safety or liveness property, given by `name`, does not hold."""
 
     def __init__(self, name: str, text: str) -> None:
         super().__init__(text)
@@ -39,7 +39,7 @@ class Wrong(AssertionError):
 
 
 class History:
-    """A cluster manager's list of fencings, as the host `reader` sees it."""
+    """A cluster manager's fencing history, dated by the clock of the host `reader`."""
 
     name = "history"
 
@@ -54,7 +54,7 @@ class History:
 
 
 class Host:
-    """One host's daemon, while there is one."""
+    """A simulated host and its daemon's components, which are None while it is not running."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -65,7 +65,7 @@ class Host:
         self.requests: set[asyncio.Task[None]] = set()
 
     def kill(self) -> None:
-        """SIGKILL for the daemon."""
+        """Kill the daemon, as SIGKILL would."""
         if self.process is not None:
             self.process.kill()
         for task in self.requests:
@@ -74,14 +74,14 @@ class Host:
 
 
 class Client:
-    """An agent that waits: the first host that calls back is the one whose answer counts."""
+    """A fence agent, which accepts the response of the first host that calls back."""
 
     def __init__(
         self, name: str, action: int, machine: VirtualMachine, start: float, changes: int
     ) -> None:
         self.name = name
         self.key = ""
-        """The same on all hosts that have received the request."""
+        """The multicast request key, or "" if only one host receives the request."""
         self.action = action
         self.machine = machine
         self.start = start
@@ -91,8 +91,8 @@ class Client:
         self.answer: asyncio.Future[Result] = loop.create_future()
 
 
-class Stage:
-    """A cluster, a world, and clients."""
+class Simulation:
+    """A simulated cluster with its ground truth and clients."""
 
     def __init__(self, seed: int, hosts: int = 0, machines: int = 3) -> None:
         self.random = Random(f"{seed}/fencing")
@@ -103,18 +103,18 @@ class Stage:
         self.lines: list[str] = []
         self.answers = 0
         self.changes = 0
-        """How often a host was broken or repaired."""
+        """Number of faults and repairs so far."""
         self._requests = 0
 
-    def tell(self, who: object, text: str) -> None:
-        """A line for whoever reads a failure."""
-        self.changes += who in ("fault", "repair")
-        self.lines.append(f"{self.cluster.now:9.4f} {who}: {text}")
+    def log(self, actor: object, text: str) -> None:
+        """Append a line to the event log that is shown on failure."""
+        self.changes += actor in ("fault", "repair")
+        self.lines.append(f"{self.cluster.now:9.4f} {actor}: {text}")
 
-    # -- hosts -------------------------------------------------------------------------------------
+    # -- Hosts -------------------------------------------------------------------------------------
 
     def start_daemon(self, number: int) -> None:
-        """Start the host daemon of a host that is on."""
+        """Start the daemon on a host that is powered on."""
         host = self.hosts[number]
         if host.process is None and number in self.world.powered:
             host.process = self.cluster.spawn(number, self._run_daemon, host)
@@ -123,7 +123,7 @@ class Stage:
         hypervisor = Hypervisor(self.world, host.number)
         settings = ClusterSettings(host_name=f"host{host.number}")
         clock = partial(self.world.clock, host.number)
-        group = HostGroup(hypervisor, settings, partial(self.tell, f"host{host.number}"), clock)
+        group = HostGroup(hypervisor, settings, partial(self.log, f"host{host.number}"), clock)
         host.group, host.backend = group, ClusterBackend(hypervisor, group)
         host.confirmer = Confirmer(group, [History(self.world, host.number)])
         async with asyncio.TaskGroup() as tasks:
@@ -132,12 +132,12 @@ class Stage:
             confirming.cancel()
 
     def repair(self) -> None:
-        """All hosts run, with all daemons, and hear each other."""
-        self.repair_but(())
+        """Heal the network and start all hosts and daemons."""
+        self.repair_except(())
 
-    def repair_but(self, off: Collection[int]) -> None:
-        """The same; these hosts stay off."""
-        self.tell("repair", f"all but {off}" if off else "all")
+    def repair_except(self, off: Collection[int]) -> None:
+        """Heal the network and start all hosts and daemons except those in `off`."""
+        self.log("repair", f"all but {off}" if off else "all")
         self.cluster.heal()
         for number in self.hosts.keys() - off:
             if number not in self.world.powered:
@@ -146,39 +146,39 @@ class Stage:
             self.cluster.resume(number)
             self.start_daemon(number)
 
-    def cut_off(self, number: int) -> None:
-        """The host is alone; its machines run on."""
-        self.tell("fault", f"host{number} is cut off")
-        self.cluster.partition([number], [each for each in self.hosts if each != number])
+    def isolate(self, number: int) -> None:
+        """Partition a host from the others; its VMs keep running."""
+        self.log("fault", f"host{number} is cut off")
+        self.cluster.partition([number], [host_id for host_id in self.hosts if host_id != number])
 
     def power_off(self, number: int) -> None:
-        """The host is off, with all that ran there."""
-        self.tell("fault", f"host{number} is off")
+        """Power a host off, together with its daemon and VMs."""
+        self.log("fault", f"host{number} is off")
         self.world.power_off(number)
         self.hosts[number].kill()
         self.cluster.power_off(number)
 
     def power_on(self, number: int) -> None:
-        """It starts again, without machines."""
-        self.tell("repair", f"host{number} is on")
+        """Power a host on, without any VMs."""
+        self.log("repair", f"host{number} is on")
         self.world.powered.add(number)
         self.cluster.start(number)
 
     def fence(self, number: int) -> None:
-        """The cluster manager switches a host off, and notes when it was done."""
+        """Fence a host as the cluster manager would, and record the time."""
         self.power_off(number)
         self.world.fencings[number] = self.cluster.now
-        self.tell("fault", f"host{number} is fenced")
+        self.log("fault", f"host{number} is fenced")
 
-    # -- clients -----------------------------------------------------------------------------------
+    # -- Clients -----------------------------------------------------------------------------------
 
     async def request(self, action: int, name: str, hosts: Sequence[int]) -> Result | None:
-        """A multicast request that these hosts receive, again and again, until one calls back."""
+        """Retransmit a request to `hosts` until one calls back, and check its response."""
         self._requests += 1
         title, machine = f"request {self._requests}", self.world.find(name)
         client = Client(title, action, machine, self.cluster.now, self.changes)
         client.key = title if len(hosts) > 1 else ""
-        self.tell(client.name, f"{WORDS[action]} {name}, heard by {hosts}")
+        self.log(client.name, f"{WORDS[action]} {name}, heard by {hosts}")
         serving: dict[int, asyncio.Task[None]] = {}
         for _ in range(ATTEMPTS):
             for number in hosts:
@@ -197,36 +197,42 @@ class Stage:
             client.called.cancel()
         if not client.answer.done():
             client.answer.cancel()
-            self.tell(client.name, "no answer")
+            self.log(client.name, "no answer")
             return None
-        self._judge(client, client.answer.result())
+        self._check_response(client, client.answer.result())
         return client.answer.result()
 
     async def _serve(self, host: Host, backend: ClusterBackend, client: Client) -> None:
-        """What a listener does with a request. One that came over a connection is its alone."""
+        """Handle a request as a listener would, previewing it only if it was multicast."""
         if client.key:
             seen = await backend.preview(client.action, client.machine.name, client.key)
             if seen.outcome is Outcome.SILENT:
                 return
-        if client.called.done():  # the client has one connection, and listens no more
+        if client.called.done():  # the client accepts only one connection
             if client.changes == self.changes:
-                self.world.wrongs.append(("one answer", f"{client.name}: also host{host.number}"))
+                self.world.violations.append(
+                    ("one answer", f"{client.name}: also host{host.number}")
+                )
             return
         client.called.set_result(host.number)
         if client.action in (OFF, REBOOT):
             client.machine.wanted_until = self.cluster.now + EVICTION_TIMEOUT_SECONDS
-        result = await backend.act(client.action, client.machine.name, client.key)
-        self.tell(client.name, f"host{host.number} says {result.outcome.value}: {result.reason}")
+        result = await backend.execute(client.action, client.machine.name, client.key)
+        self.log(client.name, f"host{host.number} says {result.outcome.value}: {result.reason}")
         if result.outcome is not Outcome.SILENT and not client.answer.done():
             client.answer.set_result(result)
 
-    def _judge(self, client: Client, result: Result) -> None:
-        """Whether the answer is true."""
+    def _check_response(self, client: Client, result: Result) -> None:
+        """Raise Violation if the response contradicts the ground truth."""
         self.answers += 1
         machine, is_done = client.machine, result.outcome is Outcome.DONE
-        says_off = result.outcome is Outcome.IS_OFF or (is_done and client.action in (OFF, REBOOT))
-        if says_off and machine.host is not None and machine.off_at < client.start:
-            raise Wrong("off is true", f"{client.name}: {machine.name} was never off since")
-        says_on = is_done and client.action in (ON, STATUS)
-        if says_on and machine.host is None and machine.on_at < client.start:
-            raise Wrong("on is true", f"{client.name}: {machine.name} never ran since the request")
+        reports_off = result.outcome is Outcome.IS_OFF or (
+            is_done and client.action in (OFF, REBOOT)
+        )
+        if reports_off and machine.host is not None and machine.off_at < client.start:
+            raise Violation("off is true", f"{client.name}: {machine.name} was never off since")
+        reports_on = is_done and client.action in (ON, STATUS)
+        if reports_on and machine.host is None and machine.on_at < client.start:
+            raise Violation(
+                "on is true", f"{client.name}: {machine.name} never ran since the request"
+            )
