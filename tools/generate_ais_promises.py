@@ -1,4 +1,4 @@
-"""docs/reference/ais-promises.md from tests/ais/daemon/promises.py and the tests' names.
+"""Generate docs/reference/ais-promises.md from tests/ais/daemon/promises.py.
 
 Usage: python -m tools.generate_ais_promises [--check]
 """
@@ -12,24 +12,24 @@ TARGET = REFERENCE / "ais-promises.md"
 
 HEAD = """\
 <!-- Written by tools/generate_ais_promises.py from tests/ais/daemon/promises.py; do not edit. -->
-# What the AIS services promise about users
+# Security guarantees of the AIS services
 
-What users can rely on who share checkpoints, events, messages and locks with others whom they do
-not trust, how it is done, and the tests that try to break it.
-[What the identification of programs is worth](../explanation/ais-identity.md) has the limits.
+This page lists what users can rely on when they share checkpoints, events, messages and locks with
+users they do not trust, the mechanisms involved, and the tests that try to break each guarantee.
+See [client identity](../explanation/ais-identity.md) for the limits of these guarantees.
 
 """
 
 
 def cell(promise: Promise) -> str:
-    """Names of its tests, by folder."""
+    """Return the table cell that lists a guarantee's tests by directory."""
     references: tuple[int | str, ...] = (*promise.attacks, *promise.tests)
     return list_tests({name for each in references for name in find_tests(each)})
 
 
 def page() -> str:
-    """The whole page."""
-    lines = ["| promise | how it is kept | shown by |", "|---|---|---|"]
+    """Return the text of the page."""
+    lines = ["| guarantee | mechanism | tests |", "|---|---|---|"]
     lines += [f"| {each.text} | {each.method} | {cell(each)} |" for each in PROMISES]
     return HEAD + "\n".join(lines) + "\n"
 

@@ -1,4 +1,4 @@
-"""docs/reference/ais-protocol.md: what programs and unisono-aisd say to each other, by number.
+"""Generate docs/reference/ais-protocol.md from the AIS wire types.
 
 Usage: python -m tools.generate_ais_protocol [--check]
 """
@@ -17,28 +17,28 @@ from unisono.ais._wire.stream import VERSION, FrameKind, Goodbye, Hello, Welcome
 
 TARGET = REFERENCE / "ais-protocol.md"
 FRAMES = {
-    FrameKind.HELLO: ("program", "record `Hello`; the first frame"),
-    FrameKind.REQUEST: ("program", "a message; the sequence is 1, 2, 3 and so on"),
-    FrameKind.CONFIRMED: ("program", "nothing; the program has all answers up to this sequence"),
-    FrameKind.WELCOME: ("daemon", "record `Welcome`; the answer to `Hello`"),
-    FrameKind.RESULT: ("daemon", "record `Response`; the sequence is that of the request"),
-    FrameKind.NOTICE: ("daemon", "a message that was not asked for; the sequence is 0"),
-    FrameKind.GOODBYE: ("daemon", "record `Goodbye`; then the connection ends"),
+    FrameKind.HELLO: ("client", "record `Hello`; the first frame"),
+    FrameKind.REQUEST: ("client", "a message; sequence numbers are consecutive and start at 1"),
+    FrameKind.CONFIRMED: ("client", "none; acknowledges all responses up to this sequence number"),
+    FrameKind.WELCOME: ("daemon", "record `Welcome`; the reply to `Hello`"),
+    FrameKind.RESULT: ("daemon", "record `Response`, with the request's sequence number"),
+    FrameKind.NOTICE: ("daemon", "a notification message, with sequence number 0"),
+    FrameKind.GOODBYE: ("daemon", "record `Goodbye`; the daemon then closes the connection"),
 }
 FLAGS = (
     identity.Right, identity.CredentialFlag, ckpt.CheckpointFlag, ckpt.Update, evt.ChannelFlag,
     msg.QueueFlag, msg.GroupTrack, lck.LockFlag, clm.Track,
 )  # fmt: skip
-"""Several of them are added up, in fields that are numbers."""
+"""The enumerations whose values are combined as bit flags in integer fields."""
 HEAD = f"""\
 <!-- Written by tools/generate_ais_protocol.py from unisono.ais._wire; do not edit. -->
 # Stream protocol of the AIS services
 
-Programs in other languages can use checkpoints, events, queues and locks without a library: they
-connect to the stream socket `/run/unisono-aisd/ais.sock`, and speak version {VERSION} of this
-protocol. The kernel tells the daemon who they are. All numbers are little-endian.
+Clients in other languages can use checkpoints, events, queues and locks without a library. They
+connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak version {VERSION} of this
+protocol. The daemon identifies them by their kernel credentials. All integers are little-endian.
 
-This program keeps a value in the cluster:
+This C program stores a value in a checkpoint:
 
 ```{{literalinclude}} ../../examples/ais_client.c
 :language: c
@@ -46,42 +46,42 @@ This program keeps a value in the cluster:
 
 ## Frames
 
-A frame has a header of 16 bytes: the length of the whole frame in four bytes, its kind in one,
-three zero bytes, and the sequence in eight. The body follows.
+A frame starts with a 16-byte header: the total frame length (four bytes), the frame type (one
+byte), three zero bytes and the sequence number (eight bytes). The body follows.
 
-| kind | number | from | body |
+| type | number | sender | body |
 |---|---|---|---|
 """
 RECORDS = """
-A program confirms answers from time to time, since the daemons keep them until then; with 256
-answers that are not confirmed, requests are refused with TRY_AGAIN. Notices can come before the
-answer to the request that they follow from.
+The daemons keep each response until the client acknowledges it with `CONFIRMED`. While 256
+responses are unacknowledged, requests fail with TRY_AGAIN. A notification can arrive before the
+response to the request that caused it.
 
 ## Records
 
-A record is its fixed part, followed by the contents. The fixed part has the fields in their
-order: a number or enumeration takes eight bytes (signed), a truth value also eight (0 or 1), and
-a byte string four, for its length. Other fields have nothing there. The contents have, in the
-same order, the byte strings, and all other fields:
+A record consists of a fixed part and a variable part. The fixed part holds, in field order, eight
+bytes for each integer or enumeration (signed), eight for each boolean (0 or 1) and four for the
+length of each byte string. The variable part holds the byte strings and all remaining fields, also
+in field order:
 
-| field | contents |
+| field | encoding |
 |---|---|
 | record | the record |
-| list | the number of items in four bytes, then each item |
-| optional | a list of no or one item |
+| list | a four-byte count, followed by the items |
+| optional | a list of zero or one items |
 
-A byte string that is itself an item of a list is its length in four bytes, then the bytes.
+Within a list, a byte string is encoded as a four-byte length followed by the bytes.
 
-Times are nanoseconds; `END` is 2^63 - 1. An `Response` has the code 1 if all went well; then its
-body is a message.
+Times are in nanoseconds, and `END` is 2^63 - 1. A successful `Response` has code 1, and its body is
+a message.
 
 """
 MESSAGES_HEAD = """
 ## Messages
 
-A message is its number in two bytes, then its record. [The replicated
-state](../explanation/ais.md) says which requests there are for what, and the docstrings in
-`unisono.ais._wire` what their fields mean.
+A message is a two-byte number followed by its record. [The design of the AIS
+services](../explanation/ais.md) describes the requests, and the docstrings in `unisono.ais._wire`
+describe their fields.
 
 | number | message | fields |
 |---|---|---|
@@ -89,27 +89,28 @@ state](../explanation/ais.md) says which requests there are for what, and the do
 
 
 def kind_name(kind: Any) -> str:
-    """How the page calls the kind of a field."""
+    """Return the name of a field's type as the page shows it."""
     if isinstance(kind, type) and issubclass(kind, IntEnum):
         return f"`{kind.__name__}`"
     if kind in (int, bool, bytes):
-        return {int: "number", bool: "truth value", bytes: "byte string"}[kind]
+        return {int: "integer", bool: "boolean", bytes: "byte string"}[kind]
     origin, arguments = get_origin(kind), get_args(kind)
     if origin is tuple:
         return f"list of {kind_name(arguments[0])}"
     if NoneType in arguments:
-        return f"optional {kind_name(next(argument for argument in arguments if argument is not NoneType))}"
+        wrapped = next(argument for argument in arguments if argument is not NoneType)
+        return f"optional {kind_name(wrapped)}"
     return f"`{kind.__name__}`"
 
 
 def fields(record: Any) -> str:
-    """All fields of a record with their kinds."""
+    """Return the fields of a record and their types."""
     hints = get_type_hints(record)
     return "; ".join(f"{name}: {kind_name(hints[name])}" for name in record._fields) or "none"
 
 
 def inner(kind: Any) -> Iterator[Any]:
-    """Records and enumerations within a kind."""
+    """Yield the records and enumerations that a type contains."""
     arguments = get_args(kind)
     if arguments:
         for argument in arguments:
@@ -118,12 +119,12 @@ def inner(kind: Any) -> Iterator[Any]:
         yield kind
     elif hasattr(kind, "_fields"):
         yield kind
-        for get_type_hint in get_type_hints(kind).values():
-            yield from inner(get_type_hint)
+        for hint in get_type_hints(kind).values():
+            yield from inner(hint)
 
 
 def text() -> str:
-    """The page."""
+    """Return the text of the page."""
     lines = [HEAD]
     lines += [
         f"| `{kind.name}` | {kind.value} | {sender} | {body} |\n"

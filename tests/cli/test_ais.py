@@ -1,22 +1,21 @@
 """Tests for `unisono ais`."""
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
-
-import pytest
-
-from tests.ais.client.cluster import Threaded, in_thread
+from tests.ais.client.threaded import ThreadedCluster
+from tests.ais.client.threaded import in_thread
 from tests.support.cases import in_one_test
 from unisono import ais
 from unisono.ais._cli import audit
 from unisono.ais._cli.audit import parse_line
 from unisono.ais._cli.command import run
 from unisono.ais._services.audit import AuditLog
+import json
+import pytest
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Threaded]:
+def cluster(tmp_path: Path) -> Iterator[ThreadedCluster]:
     users = {tmp_path / "daemon": (1, 1), tmp_path / "root": (1, 0)}
     with in_thread(users) as threaded, ais.blocking.connect(tmp_path / "daemon") as session:
         policy = (*ais.SAME_CREDENTIALS, ais.Entry(ais.Right.OPEN | ais.Right.READ, uid=2))
@@ -25,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Threaded]:
 
 
 def test_list_shows_owners_and_permissions(
-    tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, cluster: ThreadedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["list", "--instance", str(tmp_path / "daemon")]) == 0
     head, checkpoint, channel = capsys.readouterr().out.splitlines()
@@ -36,16 +35,15 @@ def test_list_shows_owners_and_permissions(
 
 
 def test_list_shows_objects_of_other_users_only_with_admin(
-    tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, cluster: ThreadedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     instance_options = ["--json", "--instance", str(tmp_path / "root")]
     assert run(["list", *instance_options]) == 0
     assert json.loads(capsys.readouterr().out) == []
     assert run(["list", "user/", "--admin", *instance_options]) == 0
-    (info,) = json.loads(capsys.readouterr().out)
-    assert (info["name"], info["uid"], info["node"]) == ("user/1/sessions", 1, 1)
-    reported = cluster.call(lambda daemons: [record.operation for record in daemons.audit])
-    assert b"list as admin" in reported
+    (found,) = json.loads(capsys.readouterr().out)
+    assert (found["name"], found["uid"], found["node"]) == ("user/1/sessions", 1, 1)
+    assert cluster.audit(r"op=list\x20as\x20admin")
 
 
 @in_one_test(
@@ -59,7 +57,7 @@ def test_list_shows_objects_of_other_users_only_with_admin(
 )
 def test_may_prints_decision_and_reason(
     tmp_path: Path,
-    cluster: Threaded,
+    cluster: ThreadedCluster,
     capsys: pytest.CaptureFixture[str],
     user: str,
     operation: str,
@@ -72,7 +70,7 @@ def test_may_prints_decision_and_reason(
 
 
 def test_may_reports_unknown_object_or_user(
-    tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, cluster: ThreadedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     instance_options = ["--instance", str(tmp_path / "daemon")]
     assert run(["may", "root", "lock", "news", *instance_options]) == 1
@@ -82,15 +80,12 @@ def test_may_reports_unknown_object_or_user(
 
 
 def test_audit_filters_records_from_log_file(
-    tmp_path: Path, cluster: Threaded, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, cluster: ThreadedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ais.blocking.connect(tmp_path / "root") as root, pytest.raises(ais.Refusal):
         root.channel("news").open()
-    lines = [
-        line
-        for entry in cluster.call(lambda daemons: list(daemons.audit))
-        for line in AuditLog(1).write(entry, 10**18)
-    ]
+    cluster.audit("res=deny")
+    lines = [line.removeprefix("AUDIT: ") for line in cluster.audit()]
     file = tmp_path / "log"
     file.write_text("".join(f"Dec 24 [AUDIT ] {line}\nanother line\n" for line in lines))
     assert run(["audit", str(file), "--denied"]) == 0

@@ -1,6 +1,6 @@
-"""Mutants of the AIS services: wrong policies, and states that are not the same after a copy.
+"""Mutants of the AIS services that break access control or state transfer.
 
-`AIS_GROUP` has those of the daemons' group, where strangers count.
+`AIS_GROUP` contains the mutants of the daemons' group authentication.
 """
 
 from typing import Final
@@ -18,7 +18,7 @@ from unisono.ais._services.state import State
 AIS: Final = (
     Mutant(
         "any-right-will-do",
-        "Whoever has one right to an object has all.",
+        "Any one permission on an object grants all permissions.",
         policy,
         "decide",
         "entry.rights & right and ",
@@ -26,7 +26,7 @@ AIS: Final = (
     ),
     Mutant(
         "same-user-by-half",
-        "Programs of other users count as the owner's.",
+        "Clients of other users match the owner's entries.",
         policy,
         "entry_matches",
         "principal.account == owner.account",
@@ -34,7 +34,7 @@ AIS: Final = (
     ),
     Mutant(
         "handles-are-shared",
-        "Whoever guesses a handle can use it.",
+        "A client can use another connection's handle.",
         Collection,
         "resolve_handle",
         "obj.handles[handle].connection != connection",
@@ -42,7 +42,7 @@ AIS: Final = (
     ),
     Mutant(
         "policy-for-newcomers",
-        "A narrower policy does not end the openings that it denies.",
+        "A narrower policy leaves denied handles open.",
         Collection,
         "close_denied_handles",
         "if not decisions[key].is_allowed:",
@@ -50,7 +50,7 @@ AIS: Final = (
     ),
     Mutant(
         "no-rights-to-exist",
-        "Whoever creates an object that is there already gets it.",
+        "Opening an existing object with CREATE bypasses its policy.",
         Collection,
         "check",
         "if not decision.is_allowed:",
@@ -58,7 +58,7 @@ AIS: Final = (
     ),
     Mutant(
         "nothing-ends-on-a-copy",
-        "A node that has copied the state does not know what is due, and who waits for what.",
+        "A state transfer does not rebuild deadlines and wait indexes.",
         Collection,
         "restore",
         "self.index(",
@@ -66,7 +66,7 @@ AIS: Final = (
     ),
     Mutant(
         "retained-for-nobody",
-        "Retained events do not count.",
+        "Retained events are not charged to the quota.",
         Channels,
         "_index_event",
         "self._count_event(retained, 1)",
@@ -74,7 +74,7 @@ AIS: Final = (
     ),
     Mutant(
         "locks-of-the-dead",
-        "The locks of a program that is gone stay.",
+        "The locks of a disconnected client are not released.",
         Resources,
         "on_close",
         "if lock.flags & LockFlag.ORPHAN:",
@@ -82,7 +82,7 @@ AIS: Final = (
     ),
     Mutant(
         "numbers-come-again",
-        "A node that has copied the state gives numbers anew that are in use.",
+        "IDs that are in use are reassigned after a state transfer.",
         State,
         "_restore",
         "version, context.now, context.last_id, context.settings",
@@ -90,7 +90,7 @@ AIS: Final = (
     ),
     Mutant(
         "time-begins-anew",
-        "A node that has copied the state takes its time from the next operation.",
+        "A state transfer does not restore the cluster time.",
         State,
         "_restore",
         "version, context.now, context.last_id, context.settings",
@@ -98,7 +98,7 @@ AIS: Final = (
     ),
     Mutant(
         "answers-twice",
-        "A request that comes again is carried out again.",
+        "A duplicated request is executed again.",
         State,
         "_on_request",
         "if sequence <= connection.last:",
@@ -106,7 +106,7 @@ AIS: Final = (
     ),
     Mutant(
         "openings-are-free",
-        "Openings that a copied state has do not count.",
+        "Restored handles are not charged to the quota.",
         Collection,
         "index",
         "self.context.use(self.principal_of(open_handle.connection), Quota.HANDLES)",
@@ -114,7 +114,7 @@ AIS: Final = (
     ),
     Mutant(
         "queued-for-nobody",
-        "The space that a user's messages take is not given back.",
+        "Released resources are not refunded to the quota.",
         Context,
         "use",
         "total = self.used.get(key, 0) + amount",
@@ -124,7 +124,7 @@ AIS: Final = (
 AIS_GROUP: Final = (
     Mutant(
         "proofs-for-ever",
-        "What proves that a daemon has the key today does so tomorrow, whoever sends it.",
+        "The challenge is constant, so proofs can be replayed.",
         ProvenMembers,
         "nonce",
         "sha256(self.challenge + _MEMBER.pack(*member) + value).digest()",
@@ -132,7 +132,7 @@ AIS_GROUP: Final = (
     ),
     Mutant(
         "heard-outside-the-view",
-        "Replicas hear daemons that some of them do not know.",
+        "Messages from members outside the view reach the replica.",
         SealedMembers,
         "receive",
         "if sender in self._group.reported_members",

@@ -1,8 +1,7 @@
-"""Programs that use all AIS services while everything around them fails, and what must hold then.
+"""A randomised workload that uses all AIS services while faults are injected.
 
-Interface:   `run_with_faults(seed)`; what a seed does follows from its number alone.
-Invariants:  each request is done once, however often daemons and links fail: what a program was
-             told is there at the end, and nothing is there twice.
+A run is determined by its seed. Every request must be executed exactly once despite daemon and link
+failures: each acknowledged result is present at the end, and nothing is duplicated.
 """
 
 import asyncio
@@ -24,7 +23,7 @@ QUICK: Final = RingSettings(
     consensus_ns=360 * MS,
 )
 STEPS: Final = 3
-"""Faults of one seed."""
+"""The number of faults per run."""
 STEP_SECONDS: Final = (0.3, 1.5)
 PAUSE_SECONDS: Final = (0.01, 0.4)
 REST_SECONDS_MAX: Final = 120
@@ -34,7 +33,7 @@ CALM: Final = {"loss": 0.0, "duplicate": 0.0, "reorder": 0.0, "replay": 0.0, "bu
 
 
 class Ledger:
-    """What programs did, as they were told."""
+    """The results that the clients have observed."""
 
     def __init__(self) -> None:
         self.certain: Counter[str] = Counter()
@@ -42,16 +41,16 @@ class Ledger:
         self.sent: set[bytes] = set()
         self.received: list[bytes] = []
         self.heard: list[tuple[int, int]] = []
-        """Subscriber and event."""
+        """The (subscriber, event ID) pair of each delivery."""
         self.unknown: Counter[str] = Counter()
-        """Requests of which nobody knows whether they were done."""
+        """The number of requests with an unknown outcome, by type."""
         self.killed = 0
-        """Programs that died."""
+        """The number of clients that were killed."""
         self.is_over = False
 
 
 class Program:
-    """One process of a node."""
+    """A client process."""
 
     def __init__(self, ledger: Ledger, random: Random, number: int) -> None:
         self.ledger = ledger
@@ -60,7 +59,7 @@ class Program:
         self.count = 0
 
     async def run(self, instance: Process) -> None:
-        """Use one service after the other until the run is over."""
+        """Use randomly chosen services until the run ends."""
         steps = (self.count_under_lock, self.create, self.send, self.receive, self.publish)
         while not self.ledger.is_over:
             try:
@@ -72,12 +71,12 @@ class Program:
                 await asyncio.sleep(0.1)
 
     def data(self) -> bytes:
-        """Never the same twice."""
+        """Return a unique payload."""
         self.count += 1
         return b"%d.%d" % (self.number, self.count)
 
     async def sure(self, what: str, asking: Awaitable[Any]) -> Any:
-        """The result. Errors after which it may have been done are counted."""
+        """Await a request, counting errors that leave its outcome unknown."""
         try:
             return await asking
         except ClusterError as reason:
@@ -102,7 +101,7 @@ class Program:
         try:
             await self.sure("send", session.send("jobs", data))
         except ais.Refusal:
-            return  # nobody has opened the queue yet, or there is no quorum
+            return  # the queue does not exist yet, or there is no quorum
         else:
             self.ledger.sent.add(data)
 
@@ -128,7 +127,7 @@ class Program:
 
 
 async def trespass(instance: Process, ledger: Ledger) -> None:
-    """Another user may do nothing, whatever happens."""
+    """Keep trying to open the workload's objects as another user, which must always fail."""
     while not ledger.is_over:
         try:
             async with ais.connect(instance, timeout=5) as session:
@@ -150,7 +149,7 @@ async def trespass(instance: Process, ledger: Ledger) -> None:
 
 
 class FaultyRun:
-    """One seed."""
+    """The run for one seed."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(f"AIS faults {seed}")
@@ -159,14 +158,14 @@ class FaultyRun:
         self.processes: list[Process] = []
 
     def start_program(self, node: int) -> None:
-        """One more."""
+        """Spawn another client on `node`."""
         program = Program(self.ledger, self.random, len(self.processes) + 1)
         self.processes.append(self.cluster.spawn(node, program.run))
 
-    # -- faults ------------------------------------------------------------------------------------
+    # -- Faults ------------------------------------------------------------------------------------
 
     async def break_something(self) -> None:
-        """For a while."""
+        """Inject a random fault and repair it after a random time."""
         cluster, random = self.cluster, self.random
         node = random.choice(cluster.nodes)
         others = [each for each in cluster.nodes if each != node]
@@ -205,7 +204,7 @@ class FaultyRun:
         cluster.network_faults(**CALM)
 
     async def run(self) -> None:
-        """Programs, faults, rest, and the verdict."""
+        """Start the clients, inject the faults, let the cluster settle and check the results."""
         for node in self.cluster.nodes:
             self.start_program(node)
         self.processes.append(self.cluster.spawn(2, trespass, self.ledger, uid=STRANGER))
@@ -222,7 +221,7 @@ class FaultyRun:
             await self.judge()
 
     async def judge(self) -> None:
-        """What was told is there, and nothing is twice."""
+        """Check that every acknowledged result is present and that nothing is duplicated."""
         ledger = self.ledger
         async with ais.connect(self.cluster.process(1), timeout=60) as session:
             async with session.checkpoint("count") as table:
@@ -248,7 +247,7 @@ class FaultyRun:
 
 
 def run_with_faults(seed: int) -> Ledger:
-    """Run a seed, and judge it."""
+    """Run and check one seed, and return its ledger."""
     made = FaultyRun(seed)
     made.cluster.run(made.run())
     return made.ledger

@@ -1,4 +1,4 @@
-"""The same without `await`, in threads, with a cluster in another thread."""
+"""Tests for the blocking API, against real daemons that run in another thread."""
 
 import os
 import threading
@@ -9,7 +9,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from tests.ais.client.cluster import Threaded, in_thread
+from tests.ais.client.threaded import ThreadedCluster, in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono.ais import sa
@@ -17,22 +17,22 @@ from unisono.ais._client.values import nanoseconds
 from unisono.ais._limits import AIS_SECTION_BYTES_MAX
 from unisono.ais._wire.msg import MessageArrived
 from unisono.ais._wire.objects import END
-from unisono.ais.sa.service import DISPATCH_BLOCKING, Opening, find_service
+from unisono.ais.sa.service import DISPATCH_BLOCKING, ObjectHandle, find_service
 
 
 @pytest.fixture
-def threaded(tmp_path: Path) -> Iterator[Threaded]:
+def threaded(tmp_path: Path) -> Iterator[ThreadedCluster]:
     with in_thread({tmp_path / "alice": (1, 1001), tmp_path / "bob": (2, 1002)}) as threaded:
         yield threaded
 
 
 @pytest.fixture
-def alice(tmp_path: Path, threaded: Threaded) -> Iterator[ais.blocking.Session]:
+def alice(tmp_path: Path, threaded: ThreadedCluster) -> Iterator[ais.blocking.Session]:
     with ais.blocking.connect(tmp_path / "alice") as alice:
         yield alice
 
 
-def test_checkpoint_when_many_threads_write_then_all_is_there(
+def test_concurrent_writes_from_threads_are_all_stored(
     alice: ais.blocking.Session,
 ) -> None:
     with alice.checkpoint("numbers") as table:
@@ -49,7 +49,7 @@ def test_checkpoint_when_many_threads_write_then_all_is_there(
         assert sorted(int(key) for key, _ in table.items()) == list(range(100))
 
 
-def test_checkpoint_when_data_are_large_then_they_come_back(alice: ais.blocking.Session) -> None:
+def test_largest_section_round_trips(alice: ais.blocking.Session) -> None:
     data = os.urandom(AIS_SECTION_BYTES_MAX)
     create = ais.table(4 * len(data), sections=4, section_bytes=len(data))
     with alice.checkpoint("large", create=create) as table:
@@ -57,7 +57,7 @@ def test_checkpoint_when_data_are_large_then_they_come_back(alice: ais.blocking.
         assert table["a"] == data
 
 
-def test_queue_when_one_thread_waits_then_others_go_on(alice: ais.blocking.Session) -> None:
+def test_blocked_reader_does_not_block_other_threads(alice: ais.blocking.Session) -> None:
     got: list[bytes] = []
     with alice.queue("jobs") as jobs:
 
@@ -79,7 +79,7 @@ def test_queue_when_one_thread_waits_then_others_go_on(alice: ais.blocking.Sessi
         assert caught.value.code is CsError.TIMEOUT
 
 
-def test_session_when_another_thread_closes_it_then_whoever_waits_is_told(
+def test_closing_session_wakes_blocked_threads(
     alice: ais.blocking.Session,
 ) -> None:
     told: list[BaseException] = []
@@ -94,14 +94,14 @@ def test_session_when_another_thread_closes_it_then_whoever_waits_is_told(
         threads = [threading.Thread(target=wait) for _ in range(2)]
         for thread in threads:
             thread.start()
-        time.sleep(0.02)  # most often they wait by now; the result is the same
+        time.sleep(0.02)  # the result is the same if they are not waiting yet
         alice.close()
         for thread in threads:
             thread.join()
     assert len(told) == 2
 
 
-def test_timer_when_periodic_then_it_expires_until_it_is_cancelled() -> None:
+def test_periodic_timer_expires_until_cancelled() -> None:
     timer = ais.blocking.Timer(0.001, 0.001)
     counts = []
     for expired in timer:
@@ -113,8 +113,8 @@ def test_timer_when_periodic_then_it_expires_until_it_is_cancelled() -> None:
     assert [expired.times for expired in ais.blocking.Timer(0)] == [1]
 
 
-def test_dispatch_when_another_thread_opens_and_asks_then_hears_by_the_programs_numbers(
-    threaded: Threaded, tmp_path: Path
+def test_dispatch_reports_handles_opened_by_another_thread(
+    threaded: ThreadedCluster, tmp_path: Path
 ) -> None:
     arrived: SimpleQueue[int] = SimpleQueue()
     callbacks = {"saMsgMessageReceivedCallback": arrived.put}
@@ -123,13 +123,13 @@ def test_dispatch_when_another_thread_opens_and_asks_then_hears_by_the_programs_
     service = find_service(handle)
     dispatching = threading.Thread(target=sa.saMsgDispatch, args=(handle, DISPATCH_BLOCKING))
     dispatching.start()
-    while not service.connection._has_reader:  # it waits, and nothing comes from the daemon
+    while not service.connection._has_reader:  # until it blocks on the idle socket
         time.sleep(0)
     service.later("saMsgMessageReceivedCallback", 1)
     service.mark()
     assert arrived.get(timeout=30) == 1
-    service.read_notice(service, MessageArrived(77))  # told before the answer was looked at
-    opened = Opening(service, 77)
+    service.read_notice(service, MessageArrived(77))  # overtakes the open response
+    opened = ObjectHandle(service, 77)
     assert arrived.get(timeout=30) == opened.handle
     assert sa.saMsgFinalize(handle) == CsError.OK
     dispatching.join(30)
@@ -137,5 +137,5 @@ def test_dispatch_when_another_thread_opens_and_asks_then_hears_by_the_programs_
 
 
 @pytest.mark.parametrize("seconds", [None, float("inf"), 1e300])
-def test_duration_when_without_end_then_possible(seconds: float | None) -> None:
+def test_infinite_duration_maps_to_end(seconds: float | None) -> None:
     assert nanoseconds(seconds) == END

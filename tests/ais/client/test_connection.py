@@ -1,4 +1,4 @@
-"""Whom the library believes, and whom it leaves the connection to."""
+"""Tests for the client's connection: daemon authentication, forks and protocol errors."""
 
 import asyncio
 import socket
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.cluster import in_thread
+from tests.ais.client.threaded import in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, CsError
 from unisono._client import discovery
@@ -41,7 +41,7 @@ with ais.blocking.connect(sys.argv[1]) as session, session.lock("x") as lock:
 
 
 @pytest.mark.root
-def test_daemon_when_another_user_poses_as_it_then_the_program_refuses_to_talk(
+def test_client_rejects_daemon_run_by_another_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with tempfile.TemporaryDirectory() as name:
@@ -49,19 +49,19 @@ def test_daemon_when_another_user_poses_as_it_then_the_program_refuses_to_talk(
         directory.chmod(0o777)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         argv = [sys.executable, "-c", IMPOSTOR, name]
-        with subprocess.Popen(argv, user=1234, group=1234, extra_groups=[], **pipes) as impostor:  # type: ignore[call-overload]  # Popen with these pipes
+        with subprocess.Popen(argv, user=1234, group=1234, extra_groups=[], **pipes) as impostor:  # type: ignore[call-overload]  # untyped keyword arguments
             assert impostor.stdout.readline() == b"listening\n"
             with pytest.raises(ClusterError, match="served by uid 1234") as caught:
                 ais.blocking.connect(directory).open()
             assert caught.value.code is CsError.SECURITY
-            # The machine's own directory says who the daemon is: it belongs to root here.
+            # The default directory's owner identifies the daemon. Here it belongs to root.
             monkeypatch.setattr(discovery, "AIS_RUN_DIR", directory)
             with pytest.raises(ClusterError, match="served by uid 1234"):
                 ais.blocking.connect().open()
             impostor.stdin.close()
 
 
-def test_connection_when_the_program_forks_then_it_is_the_parents(tmp_path: Path) -> None:
+def test_connection_stays_with_parent_after_fork(tmp_path: Path) -> None:
     with in_thread({tmp_path / "alice": (1, 1001)}):
         argv = [sys.executable, "-c", FORKING, tmp_path / "alice"]
         answer = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=20)
@@ -69,7 +69,7 @@ def test_connection_when_the_program_forks_then_it_is_the_parents(tmp_path: Path
     assert (answer.stdout.splitlines(), answer.stderr) == (lines, "")
 
 
-def test_connection_when_the_daemon_breaks_the_protocol_then_it_ends(tmp_path: Path) -> None:
+def test_protocol_violation_closes_connection(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "ais.sock"))
         listener.listen()
@@ -87,7 +87,7 @@ def test_connection_when_the_daemon_breaks_the_protocol_then_it_ends(tmp_path: P
         thread.join()
 
 
-async def test_answers_when_none_comes_then_each_waits_until_its_own_deadline() -> None:
+async def test_each_request_times_out_at_its_own_deadline() -> None:
     ours, daemon = socket.socketpair()
     ours.setblocking(False)
     connection = Connection(ours)

@@ -1,4 +1,4 @@
-"""All AIS services while daemons, machines, clocks and the network fail, seed by seed."""
+"""Randomised runs of all AIS services with daemon, node, clock and network faults."""
 
 from collections.abc import Callable
 
@@ -8,19 +8,19 @@ from tests.ais.client.faulty_runs import run_with_faults
 from tests.support.seeds import five_thousand_seeds
 
 
-def test_programs_when_anything_fails_then_each_request_is_done_once() -> None:
-    """In this run a node stands still, and comes straight into the ring of the others."""
+def test_requests_are_executed_once_under_faults() -> None:
+    """With this seed, a paused node resumes directly into the others' ring."""
     assert run_with_faults(112).certain["count"]
 
 
 @pytest.mark.long
-def test_programs_when_anything_fails_often_then_each_request_is_done_once() -> None:
+def test_requests_are_executed_once_for_ten_seeds() -> None:
     for seed in range(3, 13):
         run_with_faults(seed)
 
 
 @five_thousand_seeds
-def test_programs_when_anything_fails_in_thousands_of_runs_then_each_request_is_done_once(
+def test_requests_are_executed_once_for_thousands_of_seeds(
     seeds: range, record_property: Callable[[str, object], None]
 ) -> None:
     record_property("seeds", len(seeds))

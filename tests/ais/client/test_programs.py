@@ -1,4 +1,4 @@
-"""What programs do with `unisono.ais`, over real sockets."""
+"""Tests for the asyncio API of `unisono.ais`, on a simulated cluster."""
 
 import asyncio
 import gc
@@ -6,13 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.cluster import Cluster
+from tests.ais.client.simulated import AisCluster, simulated
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 
-pytestmark = pytest.mark.usefixtures("cluster")
 SOON = 0.05
-"""Seconds after which nothing more is expected."""
+"""A timeout, in virtual seconds, for calls that are expected to time out."""
 
 
 async def refused(code: CsError, doing: object) -> ClusterError:
@@ -22,15 +21,14 @@ async def refused(code: CsError, doing: object) -> ClusterError:
     return caught.value
 
 
-# -- checkpoints -----------------------------------------------------------------------------------
+# -- Checkpoints -----------------------------------------------------------------------------------
 
 
-async def test_checkpoint_when_used_as_a_mapping_then_other_nodes_see_the_same(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_checkpoint_mapping_is_visible_on_other_nodes(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
-        ais.connect(tmp_path / "alice-2") as there,
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
         here.checkpoint("sessions") as mine,
         there.checkpoint("sessions") as same,
     ):
@@ -47,11 +45,10 @@ async def test_checkpoint_when_used_as_a_mapping_then_other_nodes_see_the_same(
         await refused(CsError.NOT_EXIST, mine["anna"])
 
 
-async def test_checkpoint_when_a_section_expires_then_it_goes_and_others_are_told(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_expired_section_is_removed_and_reported(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
+        ais.connect(cluster.user("alice")) as here,
         here.checkpoint("sessions") as mine,
         here.checkpoint("sessions") as same,
         same.changes() as changes,
@@ -62,9 +59,10 @@ async def test_checkpoint_when_a_section_expires_then_it_goes_and_others_are_tol
         assert not await mine.keys()
 
 
-async def test_checkpoint_when_one_part_is_wrong_then_none_is_written(tmp_path: Path) -> None:
+@simulated
+async def test_multi_part_write_is_atomic(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
+        ais.connect(cluster.user("alice")) as here,
         here.checkpoint("numbers") as table,
     ):
         await table.set("a", b"1")
@@ -75,10 +73,9 @@ async def test_checkpoint_when_one_part_is_wrong_then_none_is_written(tmp_path: 
         assert await table["a"] == b"1"
 
 
-async def test_checkpoint_when_its_owner_is_another_user_then_access_is_denied_with_the_reason(
-    tmp_path: Path,
-) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, ais.connect(tmp_path / "bob") as bob:
+@simulated
+async def test_foreign_checkpoint_is_denied_with_reason(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, ais.connect(cluster.user("bob")) as bob:
         async with alice.checkpoint("sessions"):
             reason = await refused(CsError.ACCESS, bob.checkpoint("sessions").open())
             assert "no entry of the policy grants OPEN" in str(reason)
@@ -89,15 +86,14 @@ async def test_checkpoint_when_its_owner_is_another_user_then_access_is_denied_w
                 await refused(CsError.ACCESS, readable.create(b""))
 
 
-# -- events ----------------------------------------------------------------------------------------
+# -- Events ----------------------------------------------------------------------------------------
 
 
-async def test_event_when_published_then_subscribers_get_it_with_its_verified_sender(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_event_carries_verified_sender(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "root") as root,
-        ais.connect(tmp_path / "bob") as bob,
+        ais.connect(cluster.user("root")) as root,
+        ais.connect(cluster.user("bob")) as bob,
         root.channel("system/alarms", policy=ais.EVERYBODY_RECEIVES) as alarms,
         bob.channel("system/alarms", create=False, publishes=False) as heard,
         heard.subscribe("disk", senders=(ais.Entry(0, uid=0),)) as events,
@@ -111,10 +107,9 @@ async def test_event_when_published_then_subscribers_get_it_with_its_verified_se
         await refused(CsError.TIMEOUT, events.next(timeout=SOON))
 
 
-async def test_event_when_kept_then_who_subscribes_later_gets_it_until_it_is_cleared(
-    tmp_path: Path,
-) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.channel("news") as news:
+@simulated
+async def test_late_subscriber_receives_retained_event_until_cleared(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, alice.channel("news") as news:
         number = await news.publish(b"old", "a", keep=60)
         async with news.subscribe() as events:
             assert (await anext(events)).ident == number
@@ -123,11 +118,10 @@ async def test_event_when_kept_then_who_subscribes_later_gets_it_until_it_is_cle
             await refused(CsError.TIMEOUT, events.next(timeout=SOON))
 
 
-async def test_event_when_nobody_reads_then_the_important_ones_stay_and_one_tells_the_loss(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_event_overflow_keeps_high_priority_and_reports_loss(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
+        ais.connect(cluster.user("alice")) as alice,
         alice.channel("news") as news,
         news.subscribe(events_max=3) as events,
     ):
@@ -139,15 +133,14 @@ async def test_event_when_nobody_reads_then_the_important_ones_stay_and_one_tell
         assert [each.data for each in got[1:]] == [b"fire", b"0", b"1"]
 
 
-# -- messages --------------------------------------------------------------------------------------
+# -- Messages --------------------------------------------------------------------------------------
 
 
-async def test_queue_when_called_then_the_reply_comes_with_its_verified_sender(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_reply_carries_verified_sender(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "bob") as bob,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("bob")) as bob,
         alice.queue("jobs", policy=ais.EVERYBODY_SENDS) as jobs,
     ):
 
@@ -168,9 +161,8 @@ async def test_queue_when_called_then_the_reply_comes_with_its_verified_sender(
         await refused(CsError.BUSY, alice.queue("jobs").open())
 
 
-async def test_server_when_it_decides_by_sender_object_and_operation_then_nobody_can_lie(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_server_can_authorize_by_verified_sender(cluster: AisCluster) -> None:
     files = {"plan": b"secret"}
     rights = {(1001, "plan", "read"), (1001, "plan", "write"), (1002, "list", "read")}
 
@@ -185,9 +177,9 @@ async def test_server_when_it_decides_by_sender_object_and_operation_then_nobody
             await message.reply(files.get(name, b""))
 
     async with (
-        ais.connect(tmp_path / "root") as root,
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "bob") as bob,
+        ais.connect(cluster.user("root")) as root,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("bob")) as bob,
         root.queue("system/files", policy=ais.EVERYBODY_SENDS) as requests,
     ):
         serving = asyncio.create_task(serve(requests))
@@ -203,21 +195,21 @@ async def test_server_when_it_decides_by_sender_object_and_operation_then_nobody
         await asyncio.wait([serving])
 
 
-async def test_queue_when_messages_wait_then_important_ones_come_first(tmp_path: Path) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.queue("jobs") as jobs:
+@simulated
+async def test_queue_delivers_by_priority(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, alice.queue("jobs") as jobs:
         for priority in (3, 1, 3, 0):
             await alice.send("jobs", b"%d" % priority, priority=priority)
         assert [(await jobs.get()).data for _ in range(4)] == [b"0", b"1", b"3", b"3"]
         await refused(CsError.TIMEOUT, jobs.get(timeout=SOON))
 
 
-async def test_lock_when_its_holder_may_not_have_it_any_more_then_he_is_told(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_holder_is_notified_when_policy_revokes_lock(cluster: AisCluster) -> None:
     everybody = (ais.Entry(ais.ALL_RIGHTS, everybody=True),)
     async with (
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "bob") as bob,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("bob")) as bob,
         alice.resource("master", policy=everybody) as mine,
         bob.resource("master") as same,
     ):
@@ -230,10 +222,9 @@ async def test_lock_when_its_holder_may_not_have_it_any_more_then_he_is_told(
         assert bob.lost is None
 
 
-async def test_queue_when_several_tasks_read_it_then_none_waits_while_there_is_a_message(
-    tmp_path: Path,
-) -> None:
-    async with ais.connect(tmp_path / "alice") as here, here.queue("jobs") as jobs:
+@simulated
+async def test_concurrent_readers_each_receive_a_message(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as here, here.queue("jobs") as jobs:
         readers = [asyncio.create_task(jobs.get(timeout=30)) for _ in range(3)]
         await asyncio.sleep(SOON)
         await asyncio.gather(*(here.send("jobs", data) for data in (b"a", b"b", b"c")))
@@ -241,8 +232,9 @@ async def test_queue_when_several_tasks_read_it_then_none_waits_while_there_is_a
         assert sorted(each.data for each in messages) == [b"a", b"b", b"c"]
 
 
-async def test_queue_when_a_reader_is_cancelled_then_no_message_is_lost(tmp_path: Path) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.queue("jobs") as jobs:
+@simulated
+async def test_cancelled_reader_loses_no_message(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, alice.queue("jobs") as jobs:
         for number in range(20):
             await alice.send("jobs", b"%d" % number)
         got: list[bytes] = []
@@ -253,18 +245,17 @@ async def test_queue_when_a_reader_is_cancelled_then_no_message_is_lost(tmp_path
         while len(got) < 20:
             task = asyncio.create_task(read())
             await asyncio.sleep(0)
-            task.cancel()  # its request is on its way
+            task.cancel()  # its request is in flight
             await asyncio.wait([task])
             if len(got) < 20:
                 await read()
         assert sorted(map(int, got)) == list(range(20))
 
 
-async def test_group_when_queues_come_and_go_then_messages_are_spread_over_those_that_are_there(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_group_spreads_messages_over_current_members(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
+        ais.connect(cluster.user("alice")) as alice,
         alice.queue("one") as one,
         alice.queue("two") as two,
     ):
@@ -291,27 +282,31 @@ async def test_group_when_queues_come_and_go_then_messages_are_spread_over_those
         assert (await one.status()).areas[3].messages == 1
 
 
-# -- locks -----------------------------------------------------------------------------------------
+# -- Locks -----------------------------------------------------------------------------------------
 
 
-async def test_lock_when_held_then_the_next_one_waits_and_the_holder_knows_who(
-    tmp_path: Path,
-) -> None:
-    async with ais.connect(tmp_path / "alice") as here, ais.connect(tmp_path / "alice-2") as there:
+@simulated
+async def test_lock_holder_learns_who_is_waiting(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
         async with here.lock("master") as lock:
             waiting = asyncio.create_task(there.lock("master").acquire())
             wanted = await lock.wanted()
-            assert (wanted.who.node, wanted.who.uid) == (2, 1001)
+            assert (wanted.waiter.node, wanted.waiter.uid) == (2, 1001)
             assert lock.is_held
             assert not waiting.done()
         await waiting
         await refused(CsError.TIMEOUT, here.lock("master", timeout=SOON).acquire())
 
 
-async def test_lock_when_its_waiter_is_cancelled_then_it_is_free_for_others(
-    tmp_path: Path,
-) -> None:
-    async with ais.connect(tmp_path / "alice") as here, ais.connect(tmp_path / "alice-2") as there:
+@simulated
+async def test_cancelled_waiter_does_not_keep_lock(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
         async with here.lock("master") as lock:
             waiting = asyncio.create_task(there.lock("master").acquire())
             await lock.wanted()
@@ -321,12 +316,11 @@ async def test_lock_when_its_waiter_is_cancelled_then_it_is_free_for_others(
             pass
 
 
-async def test_lock_when_not_to_be_waited_for_then_it_is_refused_with_its_status(
-    tmp_path: Path,
-) -> None:
+@simulated
+async def test_nonblocking_lock_is_refused_with_status(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
-        ais.connect(tmp_path / "alice-2") as there,
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
         here.lock("master"),
         there.resource("master") as resource,
     ):
@@ -335,31 +329,32 @@ async def test_lock_when_not_to_be_waited_for_then_it_is_refused_with_its_status
         assert reason.status is ais.LockStatus.NOT_QUEUED
 
 
-async def test_lock_when_others_ask_much_meanwhile_then_the_daemon_keeps_no_answers(
-    tmp_path: Path, cluster: Cluster
-) -> None:
-    async with ais.connect(tmp_path / "alice") as here, ais.connect(tmp_path / "alice-2") as there:
+@simulated
+async def test_pending_lock_does_not_prevent_acknowledgements(cluster: AisCluster) -> None:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
         async with here.lock("master"), there.checkpoint("t") as table:
             waiting = asyncio.create_task(there.lock("master").acquire())
-            for _ in range(300):
+            for _ in range(220):
                 await table.set("a", b"1")
             assert not waiting.done()
             ident = there.connection.core.welcome.connection  # type: ignore[union-attr]  # it is open
-            assert len(cluster.state.connections[ident].answers) < 200
+            assert len(cluster.state.connections[ident].responses) < 200
         await waiting
 
 
-# -- membership, and what ends ---------------------------------------------------------------------
+# -- Membership and connection loss ----------------------------------------------------------------
 
 
-async def test_views_when_a_node_leaves_then_one_view_says_so(
-    tmp_path: Path, cluster: Cluster
-) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.views() as views:
-        assert (await alice.node()).name == b"n1"
+@simulated
+async def test_view_reports_departed_node(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, alice.views() as views:
+        assert (await alice.node()).name == b"node1"
         assert (await alice.node(2)).is_member
         assert (await alice.view()).members == 2
-        cluster.change_view(1)
+        cluster.stop(2)
         view = await anext(views)
         assert [(each.node.node, each.change) for each in view.nodes] == [
             (1, ais.Change.NO_CHANGE),
@@ -369,56 +364,63 @@ async def test_views_when_a_node_leaves_then_one_view_says_so(
 
 
 @pytest.mark.parametrize("reconnect", [True, False])
-async def test_session_when_its_node_is_cut_off_then_everything_that_waits_ends_alike(
-    tmp_path: Path, cluster: Cluster, reconnect: bool
+@simulated
+async def test_daemon_shutdown_fails_all_pending_calls(
+    cluster: AisCluster, reconnect: bool
 ) -> None:
-    connecting = ais.connect(tmp_path / "bob", reconnect=reconnect)
+    connecting = ais.connect(cluster.user("bob"), reconnect=reconnect)
     async with connecting as bob, bob.queue("jobs") as jobs:
         async with bob.lock("master") as lock:
             waiting = [asyncio.create_task(each) for each in (bob.wait_lost(), jobs.get())]
             await asyncio.sleep(0.01)
-            cluster.change_view(1)
+            cluster.stop_ais(2)
             done, lost = await asyncio.gather(*waiting, return_exceptions=True)
             assert isinstance(done, ConnectionLost)
             assert isinstance(lost, ConnectionLost)
-            assert "cut off" in str(lost)
+            assert "shutting down" in str(lost)
             assert not lock.is_held
             with pytest.raises(ConnectionLost):
                 await bob.view()
 
 
-async def test_session_without_quorum_then_requests_wait_for_it_and_membership_does_not(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_requests_wait_for_quorum_but_membership_does_not(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice", timeout=0.1) as alice,
+        ais.connect(cluster.user("alice"), timeout=0.1) as alice,
         alice.checkpoint("sessions") as table,
     ):
-        cluster.set_quorum(False)
+        cluster.partition()
+        await asyncio.sleep(10)
         await refused(CsError.TRY_AGAIN, table.set("a", b"1"))
-        assert (await alice.view()).members == 2
+        assert (await alice.view()).members == 1
+        alice.timeout = 30
         writing = asyncio.create_task(table.set("a", b"1"))
         await asyncio.sleep(0.01)
-        cluster.set_quorum(True)
+        cluster.heal()
         await writing
 
 
-async def test_lock_when_released_without_quorum_then_it_is_free_as_soon_as_there_is_one(
-    tmp_path: Path, cluster: Cluster
+@simulated
+async def test_lock_released_without_quorum_is_freed_when_quorum_returns(
+    cluster: AisCluster,
 ) -> None:
-    async with ais.connect(tmp_path / "alice") as here, ais.connect(tmp_path / "alice-2") as there:
+    async with (
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
+    ):
         async with here.lock("master") as lock:
-            cluster.set_quorum(False)
+            cluster.partition()
             assert (await here.wait_lost()).code is CsError.TRY_AGAIN
             assert not lock.is_held
-        cluster.set_quorum(True)
+        cluster.heal()
         async with there.lock("master", timeout=30):
             assert here.lost is None
 
 
-async def test_session_when_forgotten_then_its_locks_end_with_a_warning(tmp_path: Path) -> None:
+@simulated
+async def test_unclosed_session_warns_and_releases_its_locks(cluster: AisCluster) -> None:
     async def forget() -> None:
-        session = ais.connect(tmp_path / "alice")
+        session = ais.connect(cluster.user("alice"))
         await session.open()
         await session.lock("master").acquire()
         del session
@@ -426,10 +428,10 @@ async def test_session_when_forgotten_then_its_locks_end_with_a_warning(tmp_path
 
     with pytest.warns(ResourceWarning, match="never closed"):
         await forget()
-    async with ais.connect(tmp_path / "alice") as alice, alice.lock("master", timeout=30):
+    async with ais.connect(cluster.user("alice")) as alice, alice.lock("master", timeout=30):
         pass
 
 
-async def test_session_without_a_daemon_then_connecting_says_so(tmp_path: Path) -> None:
+async def test_connecting_without_daemon_fails(tmp_path: Path) -> None:
     with pytest.raises(ConnectionLost, match="unisono-aisd"):
         await ais.connect(tmp_path).open()

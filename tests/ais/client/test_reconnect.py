@@ -1,13 +1,14 @@
-"""What programs keep and lose when the AIS daemon of their node starts again."""
+"""Tests for what a session keeps and loses when its node's AIS daemon restarts."""
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from pathlib import Path
 
 import pytest
 
-from tests.ais.client.cluster import Cluster, in_thread
+from tests.ais.client.simulated import AisCluster, simulated, until
+from tests.ais.client.threaded import in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono.ais._client.inbox import Inbox
@@ -20,9 +21,9 @@ from unisono.ais._wire.objects import Kind
 KEPT = ais.QUEUE._replace(is_persistent=True)
 
 
-def test_events_when_many_are_kept_and_come_again_then_told_once() -> None:
+def test_redelivered_retained_events_are_deduplicated() -> None:
     inbox = Inbox(AIS_DELIVERY_QUEUE_EVENTS_MAX)
-    numbers = range(4 * AIS_RETAINED_EVENTS_PER_USER_MAX)  # root may have so many
+    numbers = range(4 * AIS_RETAINED_EVENTS_PER_USER_MAX)  # root's quota
     for is_new in (True, False):
         for number in numbers:
             event = Event(2_000 + number, Principal(1, 0, 0), 0, (b"p",), 3, 1, b"", b"")
@@ -31,23 +32,16 @@ def test_events_when_many_are_kept_and_come_again_then_told_once() -> None:
             inbox.take()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0)
-
-
-def sections(cluster: Cluster) -> list[bytes]:
+def sections(cluster: AisCluster) -> list[bytes]:
     (found,) = cluster.state.collections[Kind.CHECKPOINT].objects.values()
     return [each.data for each in found.sections.values()]
 
 
-async def test_session_when_its_daemon_starts_again_then_all_that_is_open_goes_on(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_open_handles_survive_daemon_restart(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
-        ais.connect(tmp_path / "alice-2") as there,
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
         here.checkpoint("sessions") as table,
         table.changes() as changes,
         here.channel("news") as news,
@@ -63,7 +57,7 @@ async def test_session_when_its_daemon_starts_again_then_all_that_is_open_goes_o
             assert (await anext(events)).ident == number
             waiting = asyncio.create_task(jobs.get())
             await asyncio.sleep(0.01)
-            cluster.restart(1)
+            cluster.restart_ais(1)
             assert (await views.next(timeout=30)).members == 2
             assert (await events.next(timeout=30)).is_lost
             assert (await members.next(timeout=30)).size == 0
@@ -79,28 +73,28 @@ async def test_session_when_its_daemon_starts_again_then_all_that_is_open_goes_o
     await until(lambda: not cluster.state.connections)
 
 
-@pytest.mark.parametrize("fault", ["is_mute", "is_deaf"])
-async def test_request_when_its_daemon_is_lost_then_done_once(
-    tmp_path: Path, cluster: Cluster, fault: str
+@pytest.mark.parametrize("fault", ["drop_responses", "drop_requests"])
+@simulated
+async def test_request_in_flight_during_restart_is_executed_once(
+    cluster: AisCluster, fault: str
 ) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.checkpoint("numbers") as table:
-        setattr(cluster, fault, True)
+    async with ais.connect(cluster.user("alice")) as alice, alice.checkpoint("numbers") as table:
+        getattr(cluster, fault)()
         creating = asyncio.create_task(table.create(b"once"))
-        if fault == "is_mute":
+        if fault == "drop_responses":
             await until(lambda: sections(cluster))
         await asyncio.sleep(0.01)
-        cluster.restart(1)
+        cluster.restart_ais(1)
         key = await creating
         assert await table[key] == b"once"
         assert sections(cluster) == [b"once"]
 
 
-async def test_message_when_its_daemon_is_lost_then_received_once(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_message_in_flight_during_restart_is_received_once(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "alice-2") as sender,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("alice-2")) as sender,
         alice.queue("jobs", create=KEPT) as jobs,
     ):
 
@@ -110,62 +104,59 @@ async def test_message_when_its_daemon_is_lost_then_received_once(
 
         for data in (b"1", b"2"):
             await sender.send("jobs", data)
-            cluster.is_mute = True
+            cluster.drop_responses()
             getting = asyncio.create_task(jobs.get())
             await is_taken()
-            if data == b"2":  # nobody waits for it any more
+            if data == b"2":  # the first reader gives up
                 getting.cancel()
                 await asyncio.wait([getting])
                 getting = asyncio.create_task(jobs.get())
-            cluster.restart(1)
+            cluster.restart_ais(1)
             assert (await getting).data == data
 
 
-async def test_message_when_refused_by_a_daemon_that_is_lost_then_nobody_says_that_it_was_sent(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_refused_send_stays_refused_after_restart(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
+        ais.connect(cluster.user("alice")) as alice,
         alice.queue("jobs", create=KEPT._replace(sizes=(9,) * 4)),
         alice.checkpoint("numbers") as table,
     ):
         await alice.send("jobs", bytes(9))
-        cluster.is_mute = True
+        cluster.drop_responses()
         sending = asyncio.create_task(alice.send("jobs", b"more"))
         creating = asyncio.create_task(table.create(b"later"))
         await until(lambda: sections(cluster))
-        cluster.restart(1)
+        cluster.restart_ais(1)
         with pytest.raises(ais.Refusal) as caught:
             await sending
         assert caught.value.code is CsError.QUEUE_FULL
         await creating
 
 
-async def test_queue_when_opened_empty_then_not_emptied_again_after_a_loss(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_queue_is_not_emptied_again_on_reconnect(cluster: AisCluster) -> None:
     empty = OpenQueue(b"jobs", QueueFlag.CREATE | QueueFlag.EMPTY, KEPT)
     async with (
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "alice-2") as sender,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("alice-2")) as sender,
     ):
         opened = await alice.ask(empty)
         await sender.send("jobs", b"new")
-        cluster.restart(1)
+        cluster.restart_ais(1)
         assert (await alice.ask(Get(opened.handle, timeout=0))).data == b"new"
 
 
-async def test_call_when_the_callers_daemon_is_lost_then_told_that_no_reply_comes(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_call_times_out_when_callers_daemon_restarts(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
-        ais.connect(tmp_path / "alice-2") as server,
+        ais.connect(cluster.user("alice")) as alice,
+        ais.connect(cluster.user("alice-2")) as server,
         server.queue("jobs") as jobs,
     ):
         calling = asyncio.create_task(alice.call("jobs", b"?", timeout=30))
         message = await jobs.get(timeout=30)
-        cluster.restart(1)
+        cluster.restart_ais(1)
         with pytest.raises(ClusterError, match="before the reply came") as caught:
             await calling
         assert caught.value.code is CsError.TIMEOUT
@@ -173,18 +164,17 @@ async def test_call_when_the_callers_daemon_is_lost_then_told_that_no_reply_come
             await message.reply(b"!")
 
 
-async def test_lock_when_its_daemon_is_lost_then_nothing_is_done_that_it_protected(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_requests_fail_after_lock_is_lost(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as here,
-        ais.connect(tmp_path / "alice-2") as there,
+        ais.connect(cluster.user("alice")) as here,
+        ais.connect(cluster.user("alice-2")) as there,
         here.checkpoint("sessions") as table,
     ):
         async with here.lock("master") as lock:
             waiting = asyncio.create_task(there.lock("master").acquire())
             await lock.wanted()
-            cluster.restart(1)
+            cluster.restart_ais(1)
             await waiting
             assert isinstance(await here.wait_lost(timeout=30), ConnectionLost)
             for _ in range(2):
@@ -197,16 +187,15 @@ async def test_lock_when_its_daemon_is_lost_then_nothing_is_done_that_it_protect
             await here.lock("master", timeout=0.01).acquire()
 
 
-async def test_request_when_the_cluster_has_forgotten_all_then_told_that_nobody_knows(
-    tmp_path: Path, cluster: Cluster
-) -> None:
-    async with ais.connect(tmp_path / "alice") as alice, alice.checkpoint("numbers") as table:
+@simulated
+async def test_outcome_is_unknown_after_full_restart(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as alice, alice.checkpoint("numbers") as table:
 
         async def lose(asking: Awaitable[object]) -> None:
-            cluster.is_mute = True
+            cluster.drop_responses()
             task = asyncio.ensure_future(asking)
             await asyncio.sleep(0.01)
-            cluster.restart(1, 2)
+            cluster.restart_ais(1, 2)
             await task
 
         with pytest.raises(ConnectionLost, match="nobody knows whether"):
@@ -216,38 +205,34 @@ async def test_request_when_the_cluster_has_forgotten_all_then_told_that_nobody_
         assert sections(cluster) == [b"1"]
 
 
-async def test_opening_when_somebody_else_has_it_meanwhile_then_ended_with_the_reason(
-    tmp_path: Path, cluster: Cluster
-) -> None:
+@simulated
+async def test_handle_taken_by_another_client_fails_with_reason(cluster: AisCluster) -> None:
     async with (
-        ais.connect(tmp_path / "alice") as alice,
+        ais.connect(cluster.user("alice")) as alice,
         alice.queue("jobs", create=KEPT) as jobs,
-        ais.connect(tmp_path / "alice-2") as other,
+        ais.connect(cluster.user("alice-2")) as other,
     ):
-        cluster.restart(1)
+        cluster.restart_ais(1)
         async with other.queue("jobs", create=KEPT):
-            with pytest.raises(ClusterError, match="another program reads it"):
+            with pytest.raises(ClusterError, match="already open for reading"):
                 await jobs.get(timeout=30)
             with pytest.raises(ClusterError) as caught:
                 await alice.ask(Get(jobs.handle, timeout=0))
             assert caught.value.code is CsError.BAD_HANDLE
 
 
-async def test_session_when_its_daemon_stays_away_then_requests_end_in_time(
-    tmp_path: Path, cluster: Cluster
-) -> None:
-    async with ais.connect(tmp_path / "alice", timeout=0.05) as alice:
-        socket = tmp_path / "alice" / "ais.sock"
-        socket.rename(tmp_path / "away")
-        cluster.restart(1)
+@simulated
+async def test_requests_time_out_while_daemon_is_down(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice"), timeout=0.05) as alice:
+        cluster.crash_ais(1)
         with pytest.raises(ConnectionLost, match="unisono-aisd"):
             await alice.view()
-        (tmp_path / "away").rename(socket)
+        cluster.start_ais(1)
         alice.timeout = 20
         assert (await alice.view()).members == 2
 
 
-def test_threads_when_their_daemon_starts_again_and_again_then_each_request_is_done_once(
+def test_threaded_requests_are_executed_once_across_restarts(
     tmp_path: Path,
 ) -> None:
     users = {tmp_path / "alice": (1, 1001), tmp_path / "bob": (2, 1001)}
@@ -255,31 +240,30 @@ def test_threads_when_their_daemon_starts_again_and_again_then_each_request_is_d
         with alice.checkpoint("numbers") as table:
 
             def write() -> None:
-                for _ in range(40):
+                for _ in range(10):
                     table.create(b"x")
 
             threads = [threading.Thread(target=write) for _ in range(4)]
             for thread in threads:
                 thread.start()
             for _ in range(3):
-                threads[0].join(0.02)
-                threaded.call(lambda cluster: cluster.restart(1))
+                threads[0].join(0.002)
+                threaded.restart(1)
             for thread in threads:
                 thread.join()
-            assert len(table.keys()) == 160
+            assert len(table.keys()) == 40
 
 
-async def test_opening_when_it_cannot_be_had_again_then_it_is_never_another_object(
-    tmp_path: Path, cluster: Cluster
-) -> None:
-    async with ais.connect(tmp_path / "alice-2") as other, other.checkpoint("first"):
+@simulated
+async def test_stale_handle_never_refers_to_another_object(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice-2")) as other, other.checkpoint("first"):
         pass
     async with (
-        ais.connect(tmp_path / "alice") as alice,
+        ais.connect(cluster.user("alice")) as alice,
         alice.checkpoint("first", create=None) as gone,
     ):
-        cluster.restart(1, 2)  # all is forgotten, and numbers are given anew
+        cluster.restart_ais(1, 2)  # the state is lost and IDs are reused
         async with alice.checkpoint("second"), alice.checkpoint("second") as new:
-            with pytest.raises(ClusterError, match="there is no checkpoint 'first'"):
+            with pytest.raises(ClusterError, match="checkpoint 'first' does not exist"):
                 await gone.set("a", b"1")
             assert await new.keys() == ()

@@ -1,8 +1,7 @@
-"""What the standard's functions do, scenario by scenario, through `unisono.ais.sa`.
+"""Numbered scenarios for the standard's functions in `unisono.ais.sa`.
 
-The names of the tests have the numbers of the scenarios. They take place in virtual time here, and
-with real daemons in `test_scenarios_with_daemons`. A `Node` calls the functions as its programs do;
-codes are compared, not raised.
+The test names carry the scenario numbers. The scenarios run in virtual time here, and with real
+daemons in `test_scenarios_with_daemons`.
 """
 
 from collections.abc import Callable, Iterator
@@ -28,13 +27,13 @@ READ, WRITE, CREATE = 1, 2, 4
 ALL_REPLICAS, ACTIVE_REPLICA, COLLOCATED = 1, 2, 8
 TRIES_MAX = 30
 LONG = 20 * SECOND
-"""Longer than anything takes."""
+"""A timeout that never expires in these tests."""
 ATTRIBUTES = (ALL_REPLICAS, 500, END, 10, 100, 10)
 SIZES = (100,) * 4
 
 
 class Node:
-    """Programs of one node; `told` has what callbacks were called with."""
+    """The service handles opened on one node. `calls` records the callback invocations."""
 
     def __init__(self, world: World, number: int) -> None:
         self.world = world
@@ -54,7 +53,7 @@ class Node:
         return lambda *arguments: self.told.append((name, *arguments))
 
     def wait(self, service: str, handle: int, count: int = 1) -> list[tuple[Any, ...]]:
-        """Dispatch until so many callbacks were called."""
+        """Dispatch until `count` callbacks have been called, and return their arguments."""
 
         def find() -> int:
             error, descriptor = getattr(sa, f"sa{service}SelectionObjectGet")(handle)
@@ -75,7 +74,7 @@ class Node:
 
 @pytest.fixture
 def world() -> Iterator[World]:
-    """The same scenarios have `Daemons` in `test_scenarios_with_daemons`."""
+    """A simulated cluster. `test_scenarios_with_daemons` substitutes `Daemons`."""
     simulated = Simulated(Cluster(3, ais=QUOTAS))
     with simulated.running():
         yield simulated
@@ -108,7 +107,7 @@ def three(world: World) -> Iterator[Node]:
 TRACK = "saClmClusterTrackCallback"
 
 
-def test_clm_1_2_6_node_is_known_by_its_id_and_others_are_not(one: Node) -> None:
+def test_clm_1_2_6_node_lookup_by_id(one: Node) -> None:
     clm = one.start("Clm", "saClmClusterNodeGetCallback")
     error, node = sa.saClmClusterNodeGet(clm, sa.SA_CLM_LOCAL_NODE_ID, LONG)
     assert (error, node.node, node.is_member) == (Error.OK, 1, True)
@@ -122,7 +121,7 @@ def test_clm_1_2_6_node_is_known_by_its_id_and_others_are_not(one: Node) -> None
     assert sa.saClmClusterTrackStop(clm) == Error.NOT_EXIST
 
 
-def test_clm_3_4_trackers_are_told_of_each_view_as_a_whole(one: Node, world: World) -> None:
+def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> None:
     changed = Node(world, 1)
     clm, other = one.start("Clm", TRACK), changed.start("Clm", TRACK)
     assert sa.saClmClusterTrack(clm, Track.CHANGES) == (Error.OK, None)
@@ -145,7 +144,7 @@ def test_clm_3_4_trackers_are_told_of_each_view_as_a_whole(one: Node, world: Wor
     changed.stop()
 
 
-def test_clm_5_tracking_needs_a_callback_or_space(one: Node) -> None:
+def test_clm_5_tracking_needs_callback_or_buffer(one: Node) -> None:
     clm = one.start("Clm")
     assert sa.saClmClusterTrack(clm, Track.CHANGES) == (Error.INIT, None)
     assert sa.saClmClusterTrack(clm, Track.CURRENT) == (Error.INIT, None)
@@ -170,7 +169,7 @@ def open_checkpoint(
 
 
 def is_there(node: Node, name: str = "c") -> bool:
-    """Whether a checkpoint is; it is opened for that. While nodes go, a program tries again."""
+    """Return True if the checkpoint can be opened, retrying during membership changes."""
     ckpt = node.start("Ckpt")
     for _ in range(TRIES_MAX):
         error, _ = sa.saCkptCheckpointOpen(ckpt, node.world.name(name), None, READ, LONG)
@@ -182,7 +181,7 @@ def is_there(node: Node, name: str = "c") -> bool:
     return bool(error == Error.OK)
 
 
-def test_ckpt_1_10_11_write_is_seen_at_once_and_done_as_a_whole(one: Node, two: Node) -> None:
+def test_ckpt_1_10_11_writes_are_atomic_and_immediately_visible(one: Node, two: Node) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     for name in (b"a", b"b", b"c", b"d", b"e"):
         assert sa.saCkptSectionCreate(here, (name, END), name) == (Error.OK, name)
@@ -200,14 +199,14 @@ def test_ckpt_1_10_11_write_is_seen_at_once_and_done_as_a_whole(one: Node, two: 
         assert sa.saCkptCheckpointWrite(here, [(b"a", b"x", offset)])[0] == code
 
 
-def test_ckpt_2_single_section_is_neither_made_nor_removed(one: Node) -> None:
+def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(one: Node) -> None:
     only = open_checkpoint(one, (ALL_REPLICAS, 100, END, 1, 100, 10))
     assert sa.saCkptSectionCreate(only, (b"a", END), b"") == (Error.EXIST, None)
     assert sa.saCkptSectionDelete(only, b"") == Error.INVALID_PARAM
     assert sa.saCkptSectionExpirationTimeSet(only, b"", 5) == Error.INVALID_PARAM
 
 
-def test_ckpt_3_section_expires_on_all_nodes_though_one_joins_and_clocks_are_set(
+def test_ckpt_3_section_expires_despite_join_and_clock_steps(
     one: Node, three: Node, world: World
 ) -> None:
     world.kill(3)
@@ -225,7 +224,7 @@ def test_ckpt_3_section_expires_on_all_nodes_though_one_joins_and_clocks_are_set
     world.agree()
 
 
-def test_ckpt_4_checkpoint_ends_after_its_retention_when_its_node_dies(
+def test_ckpt_4_retention_starts_when_node_dies(
     one: Node, two: Node, three: Node, world: World
 ) -> None:
     retention = 10 * world.unit
@@ -238,9 +237,7 @@ def test_ckpt_4_checkpoint_ends_after_its_retention_when_its_node_dies(
         assert is_there(node, "kept")
 
 
-def test_ckpt_5_checkpoint_stays_when_it_is_opened_again_in_time(
-    one: Node, two: Node, world: World
-) -> None:
+def test_ckpt_5_reopening_cancels_retention(one: Node, two: Node, world: World) -> None:
     here = open_checkpoint(one, (ALL_REPLICAS, 500, 6 * world.unit, 10, 100, 10))
     assert sa.saCkptCheckpointClose(here) == Error.OK
     world.sleep(3)
@@ -252,7 +249,7 @@ def test_ckpt_5_checkpoint_stays_when_it_is_opened_again_in_time(
     assert not is_there(one)
 
 
-def test_ckpt_6_unlinked_checkpoint_goes_on_apart_from_the_new_one(one: Node, two: Node) -> None:
+def test_ckpt_6_unlinked_checkpoint_is_separate_from_new_one(one: Node, two: Node) -> None:
     old = open_checkpoint(one)
     assert sa.saCkptCheckpointUnlink(two.start("Ckpt"), one.world.name("c")) == Error.OK
     new = open_checkpoint(two)
@@ -261,7 +258,7 @@ def test_ckpt_6_unlinked_checkpoint_goes_on_apart_from_the_new_one(one: Node, tw
     assert sa.saCkptCheckpointStatusGet(new)[1].sections == 0
 
 
-def test_ckpt_7_8_attributes_and_modes_hold(one: Node) -> None:
+def test_ckpt_7_8_attributes_and_open_flags_are_enforced(one: Node) -> None:
     open_checkpoint(one)
     ckpt, name = one.start("Ckpt"), one.world.name("c")
     for field in range(6):
@@ -281,7 +278,7 @@ def test_ckpt_7_8_attributes_and_modes_hold(one: Node) -> None:
     assert sa.saCkptCheckpointRead(written, [(b"a",)])[0] == Error.ACCESS
 
 
-def test_ckpt_9_collocated_data_are_there_while_a_replica_is_active(
+def test_ckpt_9_collocated_checkpoint_needs_active_replica(
     one: Node, two: Node, world: World
 ) -> None:
     attributes = (ACTIVE_REPLICA | COLLOCATED, 1_000, END, 10, 100, 10)
@@ -296,7 +293,7 @@ def test_ckpt_9_collocated_data_are_there_while_a_replica_is_active(
     assert sa.saCkptCheckpointRead(here, [(b"a",)])[0] == Error.OK
 
 
-def test_ckpt_12_nothing_is_lost_when_the_first_node_comes_back_among_writes(
+def test_ckpt_12_node_restart_during_writes_loses_nothing(
     one: Node, two: Node, world: World
 ) -> None:
     attributes = (ALL_REPLICAS, 50_000, END, 500, 100, 10)
@@ -327,7 +324,7 @@ def test_ckpt_12_nothing_is_lost_when_the_first_node_comes_back_among_writes(
     world.agree()
 
 
-def test_ckpt_13_iteration_skips_what_has_gone(one: Node, two: Node) -> None:
+def test_ckpt_13_iteration_skips_deleted_sections(one: Node, two: Node) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     for name in (b"a", b"b", b"c", b"d", b"e"):
         assert sa.saCkptSectionCreate(here, (name, END), name)[0] == Error.OK
@@ -343,7 +340,7 @@ def test_ckpt_13_iteration_skips_what_has_gone(one: Node, two: Node) -> None:
     assert sa.saCkptSectionIterationFinalize(iteration) == Error.OK
 
 
-def test_ckpt_14_nothing_is_written_without_quorum(one: Node, two: Node, world: World) -> None:
+def test_ckpt_14_writes_fail_without_quorum(one: Node, two: Node, world: World) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     world.isolate()
     for handle in (here, there):
@@ -353,7 +350,7 @@ def test_ckpt_14_nothing_is_written_without_quorum(one: Node, two: Node, world: 
     world.agree()
 
 
-def test_ckpt_when_opened_and_synchronized_without_waiting_then_callbacks_tell(one: Node) -> None:
+def test_ckpt_async_open_and_synchronize_invoke_callbacks(one: Node) -> None:
     opened, synchronized = "saCkptCheckpointOpenCallback", "saCkptCheckpointSynchronizeCallback"
     ckpt, name = one.start("Ckpt", opened, synchronized), one.world.name("x")
     attributes = (ACTIVE_REPLICA, 500, END, 10, 100, 10)
@@ -374,7 +371,7 @@ def test_ckpt_when_opened_and_synchronized_without_waiting_then_callbacks_tell(o
 
 DELIVER = "saEvtEventDeliverCallback"
 ALL = [(4, b"")]
-"""A filter that passes everything."""
+"""A filter list that matches every event."""
 
 
 def open_channel(node: Node, name: str = "e", flags: int = 7) -> tuple[int, int]:
@@ -401,7 +398,7 @@ def data_of(told: list[tuple[Any, ...]]) -> list[bytes]:
 
 
 def passes(filters: list[tuple[int, bytes]], patterns: tuple[bytes, ...]) -> bool:
-    """As the standard says it."""
+    """Match filters as the specification describes."""
     for at, (kind, wanted) in enumerate(filters):
         pattern = patterns[at] if at < len(patterns) else b""
         begins, ends = pattern[: len(wanted)], pattern[len(pattern) - len(wanted) :]
@@ -411,7 +408,7 @@ def passes(filters: list[tuple[int, bytes]], patterns: tuple[bytes, ...]) -> boo
     return True
 
 
-def test_evt_1_2_events_pass_filters_by_all_their_bytes(one: Node, two: Node) -> None:
+def test_evt_1_2_filters_compare_all_bytes(one: Node, two: Node) -> None:
     random, words = Random(1), (b"", b"a", b"a\0x", b"a\0y", b"x", b"\xff", b"a\xff")
     _, sender = open_channel(two)
     evt = one.start("Evt", DELIVER)
@@ -435,7 +432,7 @@ def test_evt_1_2_events_pass_filters_by_all_their_bytes(one: Node, two: Node) ->
     assert len(expected) > 30
 
 
-def test_evt_3_event_comes_once_to_each_opening(one: Node) -> None:
+def test_evt_3_event_is_delivered_once_per_handle(one: Node) -> None:
     evt, first = open_channel(one)
     error, second = sa.saEvtChannelOpen(evt, one.world.name("e"), 2, LONG)
     assert error == Error.OK
@@ -450,7 +447,7 @@ def test_evt_3_event_comes_once_to_each_opening(one: Node) -> None:
     assert sorted(subscription for _, subscription, _, _ in told) == [1, 1, 10, 10]
 
 
-def test_evt_4_important_events_come_when_there_are_too_many(
+def test_evt_4_overflow_keeps_high_priority_events(
     one: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.ais.sa.service.AIS_DELIVERY_QUEUE_EVENTS_MAX", 10)
@@ -470,7 +467,7 @@ def test_evt_4_important_events_come_when_there_are_too_many(
     assert others == sorted(others)
 
 
-def test_evt_5_6_event_that_is_kept_comes_once_until_its_time_is_over_or_it_is_cleared(
+def test_evt_5_6_retained_event_is_delivered_until_expired_or_cleared(
     one: Node, three: Node, world: World
 ) -> None:
     world.kill(3)
@@ -505,7 +502,7 @@ def test_evt_5_6_event_that_is_kept_comes_once_until_its_time_is_over_or_it_is_c
     assert data_of(three.wait("Evt", late)) == [b"late"]
 
 
-def test_evt_7_8_channels_are_apart_and_each_keeps_its_events(one: Node, two: Node) -> None:
+def test_evt_7_8_channels_are_independent(one: Node, two: Node) -> None:
     evt, old = open_channel(one)
     assert sa.saEvtEventSubscribe(old, ALL, 1) == Error.OK
     assert sa.saEvtChannelUnlink(evt, one.world.name("e")) == Error.OK
@@ -524,7 +521,7 @@ def test_evt_7_8_channels_are_apart_and_each_keeps_its_events(one: Node, two: No
     assert (subscription, sa.saEvtEventDataGet(event)) == (3, (Error.OK, b"other"))
 
 
-def test_evt_9_kept_event_comes_to_very_many_openings(one: Node) -> None:
+def test_evt_9_retained_event_reaches_many_handles(one: Node) -> None:
     evt, channel = open_channel(one)
     publish(channel, b"a", data=b"kept", keep=LONG)
     for _ in range(50):
@@ -535,9 +532,7 @@ def test_evt_9_kept_event_comes_to_very_many_openings(one: Node) -> None:
     assert data_of(one.wait("Evt", evt, 50)) == [b"kept"] * 50
 
 
-def test_evt_10_unlinked_channel_stays_unlinked_when_a_node_comes_back(
-    one: Node, three: Node, world: World
-) -> None:
+def test_evt_10_unlink_survives_merge(one: Node, three: Node, world: World) -> None:
     evt, _ = open_channel(one)
     open_channel(three)
     world.cut(1, 2)
@@ -573,7 +568,7 @@ def get(queue: int) -> Any:
     return got.data if error == Error.OK else error
 
 
-def test_msg_1_2_9_queue_has_one_reader_and_the_next_gets_all_by_priority(
+def test_msg_1_2_9_next_reader_receives_messages_by_priority(
     one: Node, two: Node, world: World
 ) -> None:
     name = world.name("q")
@@ -590,7 +585,7 @@ def test_msg_1_2_9_queue_has_one_reader_and_the_next_gets_all_by_priority(
     assert [get(queue) for _ in range(5)] == [b"d", b"b", b"a", b"c", Error.TIMEOUT]
 
 
-def test_msg_3_12_closed_queue_is_kept_for_its_retention(one: Node, world: World) -> None:
+def test_msg_3_12_closed_queue_is_kept_for_retention(one: Node, world: World) -> None:
     name = world.name("q")
     msg, queue = open_queue(one, "q", 4 * world.unit, "saMsgMessageDeliveredCallback")
     assert sa.saMsgMessageSend(msg, name, message(b"a"), LONG) == Error.OK
@@ -606,7 +601,7 @@ def test_msg_3_12_closed_queue_is_kept_for_its_retention(one: Node, world: World
     assert told == [("saMsgMessageDeliveredCallback", 8, Error.NOT_EXIST)]
 
 
-def test_msg_4_6_11_group_spreads_messages_and_tells_who_tracks_it(one: Node, two: Node) -> None:
+def test_msg_4_6_11_group_distributes_messages_and_notifies_trackers(one: Node, two: Node) -> None:
     name = one.world.name
     msg = one.start("Msg")
     queues = {each: open_queue(one, each)[1] for each in "abc"}
@@ -636,13 +631,13 @@ def test_msg_4_6_11_group_spreads_messages_and_tells_who_tracks_it(one: Node, tw
     assert sa.saMsgQueueGroupCreate(msg, name("all"), GroupPolicy.BROADCAST) == Error.OK
     for each in queues:
         assert sa.saMsgQueueGroupInsert(msg, name("all"), name(each)) == Error.OK
-    assert sa.saMsgMessageSend(msg, name("a"), message(bytes(97)), LONG) == Error.OK  # it is full
+    assert sa.saMsgMessageSend(msg, name("a"), message(bytes(97)), LONG) == Error.OK  # fill it
     assert sa.saMsgMessageSend(msg, name("all"), message(b"y"), LONG) == Error.OK
     asked = sa.saMsgMessageSendReceive(msg, name("all"), message(b"y"), LONG, 10)
     assert asked == (Error.INVALID_PARAM, None, None)
 
 
-def test_msg_5_group_prefers_queues_that_are_read_on_the_same_node(one: Node, two: Node) -> None:
+def test_msg_5_group_prefers_local_readers(one: Node, two: Node) -> None:
     name = one.world.name
     msg, local = open_queue(one, "local", END)
     _, remote = open_queue(two, "remote")
@@ -657,7 +652,7 @@ def test_msg_5_group_prefers_queues_that_are_read_on_the_same_node(one: Node, tw
     assert get(remote) == b"3"
 
 
-def test_msg_7_reply_comes_once_and_from_the_reader(one: Node, two: Node, world: World) -> None:
+def test_msg_7_only_receiver_replies_and_only_once(one: Node, two: Node, world: World) -> None:
     name = world.name("q")
     _, queue = open_queue(one)
     asker, replier = two.start("Msg"), one.start("Msg")
@@ -676,7 +671,7 @@ def test_msg_7_reply_comes_once_and_from_the_reader(one: Node, two: Node, world:
     join = ask(LONG)
     error, got, _, sender = sa.saMsgMessageGet(queue, END, LONG)
     assert (error, got.sender.node) == (Error.OK, 2)
-    assert reply(b"no") == Error.NOT_EXIST  # another connection than the one that received it
+    assert reply(b"no") == Error.NOT_EXIST  # not the connection that received it
     replier = one.opened[0][1]
     assert reply(b"yes") == Error.OK
     join()
@@ -693,7 +688,7 @@ def test_msg_7_reply_comes_once_and_from_the_reader(one: Node, two: Node, world:
     assert reply(b"yes") == Error.NOT_EXIST
 
 
-def test_msg_8_get_that_waits_can_be_cancelled(one: Node, world: World) -> None:
+def test_msg_8_pending_get_can_be_cancelled(one: Node, world: World) -> None:
     _, queue = open_queue(one)
     results: list[Any] = []
     join = world.thread(lambda: results.append(sa.saMsgMessageGet(queue, END, END)))
@@ -704,9 +699,7 @@ def test_msg_8_get_that_waits_can_be_cancelled(one: Node, world: World) -> None:
     assert sa.saMsgMessageCancel(queue) == Error.NOT_EXIST
 
 
-def test_msg_10_each_message_comes_once_though_the_first_node_comes_and_goes(
-    two: Node, world: World
-) -> None:
+def test_msg_10_messages_are_delivered_once_across_node_restarts(two: Node, world: World) -> None:
     world.kill(1)
     msg, queue = open_queue(two, sizes=(1_000,) * 4)
     sent = [b"%d" % number for number in range(100)]
@@ -738,7 +731,7 @@ def open_resource(node: Node, name: str = "r") -> tuple[int, int]:
     return lck, resource
 
 
-def test_lck_1_2_lock_goes_to_the_next_when_it_is_released_or_its_node_dies(
+def test_lck_1_2_lock_passes_to_waiter_on_release_or_node_death(
     one: Node, two: Node, world: World
 ) -> None:
     (here, mine), (there, same) = open_resource(one), open_resource(two)
@@ -758,19 +751,19 @@ def test_lck_1_2_lock_goes_to_the_next_when_it_is_released_or_its_node_dies(
     assert one.wait("Lck", here) == [(GRANT, 8, LockStatus.GRANTED, Error.OK)]
 
 
-def test_lck_3_orphan_stays_until_it_is_purged(one: Node, two: Node, world: World) -> None:
+def test_lck_3_orphan_lock_stays_until_purged(one: Node, two: Node, world: World) -> None:
     lck, resource = open_resource(one)
     assert sa.saLckResourceLock(resource, EXCLUSIVE, ORPHAN)[2] == LockStatus.GRANTED
     there, same = open_resource(two)
     assert sa.saLckFinalize(lck) == Error.OK
     while sa.saLckResourceLock(same, SHARED, ORPHAN | NO_QUEUE)[2] != LockStatus.ORPHANED:
-        world.sleep(0.01)  # the daemon has not noticed the end yet
+        world.sleep(0.01)  # the disconnect has not been applied yet
     assert sa.saLckResourceLockAsync(same, 7, 0, SHARED)[0] == Error.OK
     assert sa.saLckLockPurge(same) == Error.OK
     assert two.wait("Lck", there) == [(GRANT, 7, LockStatus.GRANTED, Error.OK)]
 
 
-def test_lck_4_5_6_own_locks_circles_and_turns(one: Node, two: Node, world: World) -> None:
+def test_lck_4_5_6_relocking_deadlock_and_ordering(one: Node, two: Node, world: World) -> None:
     (_, mine), (there, same) = open_resource(one), open_resource(two)
     lock = sa.saLckResourceLock(mine, EXCLUSIVE)[1]
     assert sa.saLckResourceLock(mine, EXCLUSIVE)[2] == LockStatus.DUPLICATE_EXCLUSIVE
@@ -787,13 +780,13 @@ def test_lck_4_5_6_own_locks_circles_and_turns(one: Node, two: Node, world: Worl
     assert sa.saLckResourceLock(third, SHARED, 0, 0, short) == (Error.TIMEOUT, None, None)
 
 
-def test_lck_7_8_lock_that_is_released_when_its_waiter_gives_up_is_free_or_his(
+def test_lck_7_8_release_racing_with_timeout_leaks_no_lock(
     one: Node, two: Node, world: World
 ) -> None:
     (_, mine), (_, same) = open_resource(one), open_resource(two)
     outcomes = set()
     short = world.unit // 50
-    for number in range(30):  # more than there may be locks
+    for number in range(30):  # more than the lock quota
         _, lock, status = sa.saLckResourceLock(mine, EXCLUSIVE)
         assert status == LockStatus.GRANTED
         results: list[Any] = []

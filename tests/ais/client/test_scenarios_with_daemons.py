@@ -1,4 +1,4 @@
-"""The scenarios of `test_scenarios` with three real daemons on a real ring."""
+"""The scenarios of `test_scenarios`, run against three real daemons on a real ring."""
 
 import re
 from collections.abc import Callable
@@ -18,7 +18,7 @@ NODES = {"one": 1, "two": 2, "three": 3}
 
 
 def run(scenario: Callable[..., None], world: Daemons) -> None:
-    """With the fixtures that it wants."""
+    """Call a scenario with the fixtures that its signature names."""
     nodes = []
     with pytest.MonkeyPatch.context() as patch:
         values: dict[str, Any] = {"world": world, "monkeypatch": patch}
@@ -41,7 +41,7 @@ def run(scenario: Callable[..., None], world: Daemons) -> None:
         pytest.param("msg", marks=pytest.mark.slow),
     ],
 )
-def test_scenarios_when_there_are_three_daemons_then_hold(tmp_path: Path, service: str) -> None:
+def test_scenarios_pass_with_real_daemons(tmp_path: Path, service: str) -> None:
     world = Daemons(tmp_path)
     with world.running():
         for name, scenario in SCENARIOS.items():
@@ -55,7 +55,7 @@ def test_scenarios_when_there_are_three_daemons_then_hold(tmp_path: Path, servic
                 world.heal()
 
 
-def test_scenario_always_has_a_test() -> None:
+def test_every_scenario_has_a_test() -> None:
     shown = set()
     for name in SCENARIOS:
         if found := re.match(r"test_([a-z]+)_((?:\d+_)+)", name):

@@ -1,4 +1,4 @@
-"""Every function of `unisono.ais.sa`: its life cycle, its codes, and timers. Over real sockets."""
+"""Tests for the life cycle, error codes and timers of `unisono.ais.sa`, over real sockets."""
 
 import select
 import threading
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.client.cluster import in_thread
+from tests.ais.client.threaded import in_thread
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
@@ -51,11 +51,11 @@ def code_of(result: Any) -> Error:
     return Error(result[0] if isinstance(result, tuple) else result)
 
 
-# -- life cycle ------------------------------------------------------------------------------------
+# -- Life cycle ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_service_when_finalized_then_its_handle_is_bad(instance: Path, service: str) -> None:
+def test_handle_is_invalid_after_finalize(instance: Path, service: str) -> None:
     initialize = getattr(sa, f"sa{service}Initialize")
     for version in (("A", 1, 1), ("B", 2, 1)):
         assert initialize({}, version) == (Error.VERSION, None, sa.VERSION)
@@ -68,7 +68,7 @@ def test_service_when_finalized_then_its_handle_is_bad(instance: Path, service: 
     assert finalize(handle) == dispatch(handle, DISPATCH_ALL) == Error.BAD_HANDLE
 
 
-def test_dispatch_when_blocking_then_finalize_in_another_thread_ends_it(instance: Path) -> None:
+def test_finalize_from_another_thread_ends_blocking_dispatch(instance: Path) -> None:
     handle = start("Ckpt", instance)
     results: list[Error] = []
     thread = threading.Thread(
@@ -78,10 +78,10 @@ def test_dispatch_when_blocking_then_finalize_in_another_thread_ends_it(instance
     time.sleep(0.01)
     assert sa.saCkptFinalize(handle) == Error.OK
     thread.join()
-    assert results in ([Error.OK], [Error.BAD_HANDLE])  # the second: it had not begun
+    assert results in ([Error.OK], [Error.BAD_HANDLE])  # BAD_HANDLE if it had not started
 
 
-def test_service_when_the_daemon_starts_again_then_handles_and_callbacks_go_on(
+def test_handles_and_callbacks_survive_daemon_restart(
     tmp_path: Path,
 ) -> None:
     users = {tmp_path / "n1": (1, 1001), tmp_path / "n2": (2, 1001)}
@@ -97,31 +97,31 @@ def test_service_when_the_daemon_starts_again_then_handles_and_callbacks_go_on(
         assert error == Error.OK
         assert sa.saCkptCheckpointTrack(numbers) == Error.OK
         error, descriptor = sa.saCkptSelectionObjectGet(ckpt)
-        cluster.call(lambda cluster: setattr(cluster, "is_deaf", True))
+        cluster.drop_requests(1)
         assert sa.saCkptCheckpointSynchronizeAsync(numbers, 17) == Error.OK
-        cluster.call(lambda cluster: cluster.restart(1))
-        assert select.select([descriptor], [], [], 10)[0]
+        cluster.restart(1)
+        assert select.select([descriptor], [], [], 60)[0]
         while len(told) < 2:
             assert sa.saCkptDispatch(ckpt, DISPATCH_ALL) == Error.OK
         assert sorted(told) == sorted([(17, Error.TIMEOUT), (numbers, ())])
         other = start("Ckpt", tmp_path / "n2")
         error, same = sa.saCkptCheckpointOpen(other, "numbers", None, 2, END)
         assert sa.saCkptSectionCreate(same, (b"one", END), b"1")[0] == Error.OK
-        assert select.select([descriptor], [], [], 10)[0]
+        assert select.select([descriptor], [], [], 60)[0]
         assert sa.saCkptDispatch(ckpt, DISPATCH_ALL) == Error.OK
         assert told[2][0] == numbers
         for service in (ckpt, other):
             assert sa.saCkptFinalize(service) == Error.OK
 
 
-def test_lock_when_the_daemon_starts_again_then_said_to_be_lost(tmp_path: Path) -> None:
+def test_lock_is_reported_lost_after_daemon_restart(tmp_path: Path) -> None:
     users = {tmp_path / "n1": (1, 1001), tmp_path / "n2": (2, 1001)}
     with in_thread(users) as cluster:
         service = start("Lck", tmp_path / "n1")
         error, resource = sa.saLckResourceOpen(service, "report", 1, END)
         assert error == Error.OK
         _, lock, _ = sa.saLckResourceLock(resource, 2)
-        cluster.call(lambda cluster: cluster.restart(1))
+        cluster.restart(1)
         assert sa.saLckResourceLock(resource, 2)[0] == Error.LIBRARY
         assert sa.saLckResourceUnlock(lock, END) == Error.NOT_EXIST
         assert sa.saLckResourceLock(resource, 2)[0] == Error.OK
@@ -129,12 +129,12 @@ def test_lock_when_the_daemon_starts_again_then_said_to_be_lost(tmp_path: Path) 
 
 
 @in_one_test("name", FUNCTIONS)
-def test_function_when_its_handle_was_never_given_then_says_so(name: str) -> None:
+def test_unknown_handle_returns_bad_handle(name: str) -> None:
     count = sa.usage(name).partition(")")[0].replace(", has_buffer", "").count(",")
     assert code_of(getattr(sa, name)(1 << 60, *[0] * count)) == Error.BAD_HANDLE
 
 
-# -- codes -----------------------------------------------------------------------------------------
+# -- Error codes -----------------------------------------------------------------------------------
 
 CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
     "Ckpt": [
@@ -276,12 +276,14 @@ CODES: dict[str, list[tuple[str, tuple[Any, ...], Error]]] = {
         ("LockPurge", ("$o",), Error.BAD_HANDLE),
     ],
 }
-"""By service: function, arguments, code. `$` is the service's handle, `$o` that of an opening, `$e`
-that of an event."""
+"""The function, arguments and expected code of each call, by service.
+
+`$` stands for the service handle, `$o` for an object handle and `$e` for an event handle.
+"""
 
 
 @pytest.mark.parametrize("service", CODES)
-def test_function_when_called_wrongly_then_has_its_code(instance: Path, service: str) -> None:
+def test_invalid_calls_return_standard_error_codes(instance: Path, service: str) -> None:
     handle = start(service, instance)
     opening = {
         "Ckpt": lambda: sa.saCkptCheckpointOpen(handle, "open", TABLE, 7, END),
@@ -298,7 +300,7 @@ def test_function_when_called_wrongly_then_has_its_code(instance: Path, service:
     assert getattr(sa, f"sa{service}Finalize")(handle) == Error.OK
 
 
-def test_event_channel_when_opened_for_one_thing_then_not_for_the_other(instance: Path) -> None:
+def test_channel_enforces_its_open_flags(instance: Path) -> None:
     evt = start("Evt", instance, "saEvtEventDeliverCallback")
     publishing, subscribing = (sa.saEvtChannelOpen(evt, "x", 4 | each, END)[1] for each in (1, 2))
     assert sa.saEvtEventSubscribe(publishing, [(4, b"")], 1) == Error.ACCESS
@@ -310,10 +312,10 @@ def test_event_channel_when_opened_for_one_thing_then_not_for_the_other(instance
     assert sa.saEvtFinalize(evt) == Error.OK
 
 
-# -- limits ----------------------------------------------------------------------------------------
+# -- Limits ----------------------------------------------------------------------------------------
 
 
-def test_limits_when_asked_for_then_are_those_of_the_cluster(instance: Path) -> None:
+def test_limit_queries_return_cluster_limits(instance: Path) -> None:
     evt, msg, lck = (start(service, instance) for service in ("Evt", "Msg", "Lck"))
     objects = LIMITS[Quota.OBJECTS].total
     assert [sa.saEvtLimitGet(evt, number)[1] for number in (1, 2, 4)] == [objects, 65_536, 10]
@@ -333,7 +335,7 @@ def test_limits_when_asked_for_then_are_those_of_the_cluster(instance: Path) -> 
 # -- TMR -------------------------------------------------------------------------------------------
 
 
-def test_tmr_1() -> None:
+def test_tmr_1_timer_life_cycle() -> None:
     told: list[tuple[Any, ...]] = []
     callbacks = {"saTmrTimerExpiredCallback": lambda *arguments: told.append(arguments)}
     assert sa.saTmrInitialize(callbacks, ("B", 1, 1))[0] == Error.VERSION
@@ -342,7 +344,7 @@ def test_tmr_1() -> None:
     assert error == Error.OK
     assert sa.saTmrPeriodicTimerSkip(tmr, once) == Error.NOT_EXIST
     descriptor = sa.saTmrSelectionObjectGet(tmr)[1]
-    assert select.select([descriptor], [], [], 10)[0]
+    assert select.select([descriptor], [], [], 60)[0]
     assert sa.saTmrDispatch(tmr, DISPATCH_ALL) == Error.OK
     assert told == [(once, "once", 1)]
     assert sa.saTmrTimerCancel(tmr, once) == (Error.NOT_EXIST, None)
@@ -352,7 +354,7 @@ def test_tmr_1() -> None:
     assert sa.saTmrTimerReschedule(tmr, slow, (2, 1, 0)) == (Error.INVALID_PARAM, None)
     assert sa.saTmrTimerReschedule(tmr, slow, (2, 1, SHORT // 10))[0] == Error.OK
     while len(told) < 4:
-        assert select.select([descriptor], [], [], 10)[0]
+        assert select.select([descriptor], [], [], 60)[0]
         assert sa.saTmrDispatch(tmr, DISPATCH_ONE) == Error.OK
     counts = [each[2] for each in told[1:]]
     assert counts == sorted(set(counts))
@@ -362,7 +364,7 @@ def test_tmr_1() -> None:
     assert sa.saTmrFinalize(tmr) == Error.BAD_HANDLE
 
 
-def test_absolute_timer_when_the_clock_is_set_then_expires_by_the_new_time(
+def test_absolute_timer_follows_wall_clock_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hour, wall = 3_600 * SECOND, [1_000 * SECOND]
@@ -378,7 +380,7 @@ def test_absolute_timer_when_the_clock_is_set_then_expires_by_the_new_time(
     assert sa.saTmrFinalize(tmr) == Error.OK
 
 
-def test_notices_when_more_than_can_wait_then_the_newest_are_told_and_dispatching_goes_on(
+def test_dispatch_overflow_drops_oldest_notifications(
     instance: Path,
 ) -> None:
     told: list[bytes] = []

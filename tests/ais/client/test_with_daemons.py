@@ -1,4 +1,4 @@
-"""The library with three real daemons on a real ring, all in this process."""
+"""Tests for the client library with three real in-process daemons on a real ring."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -19,7 +19,7 @@ async def daemons(tmp_path: Path) -> AsyncIterator[Services]:
         yield made
 
 
-async def test_programs_when_on_three_nodes_then_share_everything_and_outlive_a_node(
+async def test_services_work_across_nodes_and_survive_node_loss(
     daemons: Services,
 ) -> None:
     path = daemons.ring.path
@@ -51,12 +51,12 @@ async def test_programs_when_on_three_nodes_then_share_everything_and_outlive_a_
             assert not waiting.done()
             await daemons.stop(1)
             lost = await one.wait_lost(timeout=30)
-            assert "ends" in str(lost)
+            assert "shutting down" in str(lost)
             await asyncio.wait_for(waiting, 30)
 
 
 @pytest.mark.long
-async def test_lock_when_quorum_is_lost_then_its_program_is_told_and_refused(
+async def test_quorum_loss_revokes_lock_and_rejects_requests(
     daemons: Services,
 ) -> None:
     ring = daemons.ring

@@ -1,7 +1,7 @@
-"""Where the scenarios of the standard take place: on simulated machines, or with real daemons.
+"""The environments in which the standard's scenarios run: simulated, or with real daemons.
 
-Interface:   `World` is what scenarios use. `Simulated` runs blocking programs in virtual time: the
-             loop stands still while one of them computes, and all of them wait in its time.
+`Simulated` runs blocking clients in virtual time. The event loop is suspended while a client thread
+runs, and advances only when that thread blocks.
 """
 
 import asyncio
@@ -32,89 +32,89 @@ from unisono.testing import Cluster
 
 NODES: Final = (1, 2, 3)
 TURN_SECONDS_MAX: Final = 60
-"""How long one side may compute before the other gives up."""
+"""How long the loop and a client thread wait for each other before the test fails."""
 QUOTAS: Final = "quota {\n    locks_per_user: 20\n}\n"
-"""So that a limit can be reached."""
+"""A lock quota that is low enough for a scenario to reach."""
 QUORUM: Final = QuorumSettings(votequorum=True, expected_votes=len(NODES))
 
 
 class World(ABC):
-    """Three nodes."""
+    """A three-node cluster on which scenarios run."""
 
     unit: int
-    """Nanoseconds that scenarios use as their second."""
+    """The scenarios' unit of time, in nanoseconds."""
     rejoin: int
-    """How many of these units it may take a node to go or to come, at most."""
+    """The longest time that a node takes to leave or join, in time units."""
 
     def __init__(self) -> None:
         self.prefix = ""
-        """Names of objects begin so: scenarios do not meet."""
+        """A prefix for object names that keeps scenarios apart."""
 
     def name(self, plain: str) -> str:
-        """Of an object."""
+        """Return the object name with the scenario's prefix."""
         return self.prefix + plain
 
     @abstractmethod
     def instance(self, node: int) -> Any:
-        """For programs of that node."""
+        """Return the `instance` argument for clients on `node`."""
 
     @abstractmethod
     def cut(self, *nodes: int) -> None:
-        """These are together, and apart from all others; programs go on everywhere."""
+        """Partition these nodes from the others, leaving all clients running."""
 
     @abstractmethod
     def isolate(self) -> None:
-        """Each node is alone."""
+        """Partition every node from the others."""
 
     @abstractmethod
     def heal(self) -> None:
-        """They come back."""
+        """End all partitions."""
 
     @abstractmethod
     def kill(self, node: int) -> None:
-        """The node dies, with all that runs on it."""
+        """Power off a node."""
 
     @abstractmethod
     def start(self, *nodes: int) -> None:
-        """Nodes that were dead, at once; returns when all serve."""
+        """Start stopped nodes simultaneously, and wait until all nodes serve requests."""
 
     @abstractmethod
     def sleep(self, units: float) -> None:
-        """Time passes."""
+        """Wait for the given number of time units."""
 
     @abstractmethod
     def wall_time(self) -> int:
-        """Of node 1."""
+        """Return the wall-clock time on node 1, in nanoseconds."""
 
     @abstractmethod
     def until_readable(self, find: Callable[[], int]) -> None:
-        """Until the descriptor that `find` gives is readable."""
+        """Wait until the descriptor that `find` returns is readable."""
 
     @abstractmethod
     def thread(self, do: Callable[[], object]) -> Callable[[], None]:
-        """Do something in another thread; the result waits for its end."""
+        """Call a function in a new thread, and return a function that joins the thread."""
 
     @abstractmethod
     def agree(self) -> None:
-        """All nodes come to have applied the same, with the same result."""
+        """Wait until all nodes have applied the same operations, and compare their states."""
 
     @abstractmethod
     def set_clocks(self, **seconds: float) -> None:
-        """Move wall clocks: `n1=3600`. Real machines keep theirs."""
+        """Step wall clocks, for example `n1=3600`. This has no effect on real daemons."""
 
 
-# -- simulated -------------------------------------------------------------------------------------
+# -- Simulated cluster -----------------------------------------------------------------------------
 
 
 class _Worker:
-    """A thread, and what it asks of the loop."""
+    """The channel through which a client thread runs coroutines on the loop."""
 
     def __init__(self) -> None:
         self.requests: SimpleQueue[Callable[[], Awaitable[Any]] | None] = SimpleQueue()
         self.answers: SimpleQueue[tuple[Any, BaseException | None]] = SimpleQueue()
 
     async def serve(self, start: Callable[[], None] = lambda: None) -> None:
-        """The loop stands still until the thread waits for something."""
+        """Run the thread's coroutines, blocking the loop while the thread itself runs."""
         start()
         while (make := self.requests.get(timeout=TURN_SECONDS_MAX)) is not None:
             try:
@@ -127,7 +127,7 @@ class _Worker:
 
 
 class _Connection:
-    """What `ais.blocking` has as its connection."""
+    """A replacement for the blocking connection that waits in virtual time."""
 
     def __init__(self, world: "Simulated", asynchronous: backend.Connection) -> None:
         self.core = asynchronous.core
@@ -152,10 +152,10 @@ class _Connection:
         return self._descriptor
 
     def read_now(self) -> None:
-        """The loop has."""
+        """Do nothing: the event loop has already read the socket."""
 
     def wake(self) -> None:
-        """Whoever waits looks when it is his turn."""
+        """Mark the connection as changed, which waiters notice when they next run."""
         self.core.version += 1
 
     def close(self) -> None:
@@ -166,7 +166,7 @@ class _Connection:
 
 
 class Simulated(World):
-    """In virtual time."""
+    """A simulated cluster in virtual time."""
 
     unit = SECOND
     rejoin = 10
@@ -179,7 +179,7 @@ class Simulated(World):
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """The cluster runs in a thread; it ends, and is judged, with the context."""
+        """Run the cluster in a thread for the duration of the context, then check it."""
         failures: list[BaseException] = []
         (first,) = self._workers.values()
 
@@ -207,7 +207,7 @@ class Simulated(World):
             raise failures[0]
 
     def call(self, make: Callable[[], Awaitable[Any]]) -> Any:
-        """Wait for this in virtual time."""
+        """Run a coroutine on the loop and wait for it in virtual time."""
         worker = self._workers[threading.get_ident()]
         worker.requests.put(make)
         value, reason = worker.answers.get(timeout=TURN_SECONDS_MAX)
@@ -297,11 +297,11 @@ class Simulated(World):
         assert not self.cluster._ais_daemons.check()
 
 
-# -- real ------------------------------------------------------------------------------------------
+# -- Real daemons ----------------------------------------------------------------------------------
 
 
 class Daemons(World):
-    """Real daemons of three nodes on loopback addresses, in a thread of their own."""
+    """Real daemons for three nodes on loopback, running in a background thread."""
 
     unit = SECOND // 10
     rejoin = 40
@@ -312,11 +312,11 @@ class Daemons(World):
         self._loop: asyncio.AbstractEventLoop
         self._services: Services
         self._down: set[int] = set()
-        """Nodes whose ring's daemon does not run."""
+        """The nodes whose ring daemon is stopped."""
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """As long as the context."""
+        """Run the daemons for the duration of the context."""
         ready, ended = threading.Event(), []
 
         async def serve() -> None:
@@ -347,7 +347,7 @@ class Daemons(World):
         return self._services.ring.path(node)
 
     def cut(self, *nodes: int) -> None:
-        """No packets are lost here: the ring's daemons of the others stop, and theirs go on."""
+        """Stop the other nodes' ring daemons, leaving their AIS daemons running."""
 
         async def cut() -> None:
             for node in set(NODES) - set(nodes):

@@ -1,4 +1,4 @@
-"""Nodes with all their daemons in this process."""
+"""Fixtures that run rings and AIS daemons in the test process."""
 
 import tempfile
 from collections.abc import AsyncIterator, Iterator
@@ -29,14 +29,14 @@ async def services_on(directory: Path, size: int) -> AsyncIterator[Services]:
 
 @pytest.fixture
 async def services(tmp_path: Path) -> AsyncIterator[Services]:
-    """One node."""
+    """A one-node ring."""
     async with services_on(tmp_path, 1) as made:
         yield made
 
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Services]:
-    """Three nodes."""
+    """A three-node ring."""
     async with services_on(tmp_path, 3) as made:
         yield made
 
@@ -50,6 +50,6 @@ def public_directory() -> Iterator[Path]:
 
 @pytest.fixture
 async def pair(public_directory: Path) -> AsyncIterator[Services]:
-    """Two nodes that other users can reach."""
+    """A two-node ring whose sockets are accessible to other users."""
     async with services_on(public_directory, 2) as made:
         yield made

@@ -1,7 +1,6 @@
-"""What the AIS services promise about users, how they keep it, and the tests that show it.
+"""The security guarantees of the AIS services, their mechanisms and their tests.
 
-Interface:   `PROMISES`; `find_tests` of an attack's number, or of `folder: test` as in `ATTACKS`.
-Invariants:  every test that is named exists; docs/reference/ais-promises.md is made from this.
+docs/reference/ais-promises.md is generated from this table. Every test that it names must exist.
 """
 
 import re
@@ -14,90 +13,94 @@ TESTS: Final = Path(__file__).parents[2]
 
 
 class Promise(NamedTuple):
-    """One of them."""
+    """A security guarantee."""
 
     text: str
     method: str
     attacks: tuple[int, ...]
-    """By their numbers in `ATTACKS`."""
+    """The numbers of the relevant attacks in `ATTACKS`."""
     tests: tuple[str, ...] = ()
-    """Others."""
+    """References to further tests."""
 
 
 PROMISES: Final = (
     Promise(
-        "Nobody can make a program act by posing as somebody else: all that it receives says who "
-        "sent it.",
-        "The kernel says who connects, and who writes each time. The daemon of that node adds it "
-        "to the request, and all others take it from no other node. What a program says about "
-        "itself stands apart.",
+        "A client cannot impersonate another: everything that a client receives identifies its "
+        "sender.",
+        "The kernel identifies the peer of every connection and the writer of every message. "
+        "The local daemon attaches this identity to each request, and other nodes accept it "
+        "only from that node. Names that a client claims for itself are kept separate.",
         (12, 13, 22, 23, 30, 31, 32, 33, 34, 35, 36, 37, 39, 40, 41),
         (
-            "ais/client: test_event_when_published...",
-            "ais/client: test_queue_when_called...",
-            "ais/client: test_lock_when_held...",
+            "ais/client: test_event_carries_verified_sender",
+            "ais/client: test_reply_carries_verified_sender",
+            "ais/client: test_lock_holder_learns_who_is_waiting",
         ),
     ),
     Promise(
-        "Nobody receives what is not for him.",
-        "Every object has a policy, without which only the same user and group may use it. It "
-        "holds for what is kept, too, and ends openings when it is narrowed.",
+        "A client receives only what it is permitted to receive.",
+        "Every object has a policy, which by default admits only the creator's user and group. "
+        "It also covers retained data, and narrowing it closes the affected handles.",
         (2, 9, 14, 15, 20, 21),
         ("ais/services: test_d_evt_5_...",),
     ),
     Promise(
-        "Programs need no change to be protected: who may use the services at all is configured.",
-        "`ais.admit` lists users, groups and nodes. Whoever is not in it is refused before "
-        "anything is read from him.",
+        "Access to the services is configured centrally and requires no changes to clients.",
+        "`ais.admit` lists users, groups and nodes. Any other client is rejected before "
+        "anything is read from it.",
         (1, 43, 44),
     ),
     Promise(
-        "Nobody but the cluster says who its members are.",
-        "Programs can ask for members, and change nothing about them. A program talks only to a "
-        "daemon of root, of its own user, or of the user whom root has appointed. A node speaks "
-        "for itself alone.",
+        "Only the cluster determines its membership.",
+        "Clients can query the membership but not change it. A client talks only to a daemon "
+        "run by root, by its own user or by a user that root has designated. A node reports "
+        "only on itself.",
         (38, 39),
-        ("ais/services: test_d_clm_2_...", "ais/daemon: test_daemon_when_it_says_that_another..."),
+        ("ais/services: test_d_clm_2_...", "ais/daemon: test_forged_membership_is_rejected"),
     ),
     Promise(
-        "A checkpoint is for programs with the effective user and group of whoever created it, "
-        "unless he says otherwise; and whoever opens it can say whose it has to be.",
-        "The default policy, `policy` of the creator, and `expect` of the others. Rights are "
-        "checked when it is opened, and the way in which it was opened at every request.",
+        "By default, a checkpoint is accessible only with its creator's effective user and "
+        "group, and a client can require a specific owner.",
+        "The default policy, the creator's `policy` and the opener's `expect`. Permissions are "
+        "checked on open, and the open flags on every request.",
         (2, 3, 4, 5, 6, 7, 8),
         (
-            "ais/client: test_checkpoint_when_its_owner_is_another...",
-            "ais/services: test_owner_when_somebody_else...",
+            "ais/client: test_foreign_checkpoint_is_denied_with_reason",
+            "ais/services: test_expected_owner_is_checked",
             "system/examples: test_session_table...",
         ),
     ),
     Promise(
-        "An event says who published it. Who may publish and who may receive is restricted, and a "
-        "receiver can choose by sender.",
-        "SEND and RECEIVE in the channel's policy, `senders` of a subscription, `audience` of an "
-        "event.",
+        "An event identifies its publisher. Publishing and receiving can be restricted, and a "
+        "subscriber can filter by publisher.",
+        "SEND and RECEIVE in the channel's policy, a subscription's `senders` and an event's "
+        "`audience`.",
         (11, 12, 13, 14, 15, 16, 17, 18, 19),
         ("ais/services: test_d_evt_5_...", "system/examples: test_alarms..."),
     ),
     Promise(
-        "A message says who sent it, so that a server can decide by sender, object and operation. "
-        "Who may send and who may read is restricted.",
-        "SEND and RECEIVE in the queue's policy; `Message.sender`; a reply counts only if it comes "
-        "from whoever received the message.",
+        "A message identifies its sender, so a server can authorize by sender, object and "
+        "operation. Sending and reading can be restricted.",
+        "SEND and RECEIVE in the queue's policy, and `Message.sender`. Only the receiver of a "
+        "message can reply to it.",
         (20, 21, 22, 23, 24, 25),
-        ("ais/client: test_server_when_it_decides...", "ais/client: test_queue_when_called..."),
+        ("ais/client: test_server_can_authorize_by_verified_sender", "ais/client: test_reply_carries_verified_sender"),
     ),
     Promise(
-        "Nobody can take locks, timers or the services themselves from others.",
-        "Locks belong to their connection, timers to their program. Quotas count by user, and each "
-        "has his turn.",
+        "A client cannot deprive others of their locks, timers or access to the services.",
+        "Locks belong to a connection and timers to a process. Quotas are per user, and users "
+        "are served round robin.",
         (26, 27, 28, 29, 43, 44, 45, 50),
     ),
 )
 
 
 def find_tests(reference: int | str) -> list[str]:
-    """`folder: name` of the tests. LookupError if there is none."""
+    """Resolve an attack number or test reference to `directory: name` strings.
+
+    Raises:
+        LookupError: If no test matches.
+    """
     wanted = ATTACKS[reference][1] if isinstance(reference, int) else reference
     folder, name = wanted.split(": ")
     pattern = re.compile(rf"def ({re.escape(name.removesuffix('...'))}\w*)\(")
@@ -107,5 +110,5 @@ def find_tests(reference: int | str) -> list[str]:
         for each in pattern.findall(path.read_text())
     }
     if not found:
-        raise LookupError(f"there is no test {wanted}")
+        raise LookupError(f"no test matches {wanted}")
     return sorted(found)

@@ -1,4 +1,4 @@
-"""A process of some user that passes bytes between descriptor 0 and the daemon's socket.
+"""A relay between descriptor 0 and the daemon's socket that runs as another user.
 
 Usage: relay.py PATH REAL-UID EFFECTIVE-UID GID GROUPS
 """
@@ -25,5 +25,5 @@ with socket.socket(fileno=0) as test, socket.socket(socket.AF_UNIX) as daemon:
                 data = b""
             if not data:
                 sys.exit()
-            with suppress(BrokenPipeError):  # it has said goodbye: that comes next
+            with suppress(BrokenPipeError):  # the daemon's GOODBYE is read next
                 others[stream].sendall(data)

@@ -1,7 +1,4 @@
-"""AIS daemons in this process, on rings of real daemons, and programs that use them.
-
-Interface:   `Services` with `start`; `RawClient` speaks the frames itself, so that it can be wrong.
-"""
+"""In-process AIS daemons on real rings, and a raw client that can violate the protocol."""
 
 import asyncio
 import socket
@@ -38,13 +35,13 @@ FILE = "ais {{\n allow_insecure_ring: yes\n {}\n}}\n{}"
 
 
 def request_frame(message: bytes, sequence: int) -> bytes:
-    """A request, whatever the message is."""
+    """Wrap arbitrary bytes in a REQUEST frame."""
     size = HEADER.size + len(message)
     return HEADER.pack(size, FrameKind.REQUEST, bytes(3), sequence) + message
 
 
 class RawClient:
-    """One connection, without the library."""
+    """A client connection that bypasses the library."""
 
     def __init__(self, stream: socket.socket) -> None:
         stream.setblocking(False)
@@ -58,7 +55,7 @@ class RawClient:
 
     @classmethod
     async def connect(cls, path: Path, hello: bytes | None = None) -> Self:
-        """Connected and welcome."""
+        """Connect and send HELLO, or the bytes in `hello` instead."""
         client = cls(socket.socket(socket.AF_UNIX))
         await asyncio.get_running_loop().sock_connect(client.stream, str(path))
         await client.send(encode_frame(FrameKind.HELLO, Hello()) if hello is None else hello)
@@ -71,7 +68,7 @@ class RawClient:
         await asyncio.get_running_loop().sock_sendall(self.stream, data)
 
     async def read(self) -> bool:
-        """Take what has come, at least one piece; False at the end."""
+        """Read and decode one chunk. Return False at the end of the stream."""
         try:
             data = await asyncio.get_running_loop().sock_recv(self.stream, 1 << 20)
         except ConnectionError:
@@ -100,17 +97,17 @@ class RawClient:
                 pass
 
     async def begin(self, request: Any) -> int:
-        """Ask, and do not wait."""
+        """Send a request without waiting, and return its sequence number."""
         return await self.begin_raw(encode_message(request))
 
     async def begin_raw(self, message: bytes) -> int:
-        """The same with what no library would send."""
+        """Send raw request bytes without waiting, and return the sequence number."""
         self.sequence += 1
         await self.send(request_frame(message, self.sequence))
         return self.sequence
 
     async def ask(self, request: Any) -> Any:
-        """The result, or the code of the error."""
+        """Send a request and return its result or error code."""
         sequence = await self.begin(request)
         await self.until(lambda: sequence in self.responses)
         response = self.responses.pop(sequence)
@@ -120,7 +117,7 @@ class RawClient:
 
 
 class Users:
-    """Of one node."""
+    """A fake user and group database for one node."""
 
     def __init__(self, numbers: Mapping[str, int]) -> None:
         self.numbers = numbers
@@ -135,7 +132,7 @@ class Users:
 
 
 class Services:
-    """Daemons of the AIS services on the nodes of a ring."""
+    """The AIS daemons on the nodes of a ring."""
 
     def __init__(self, ring: Ring) -> None:
         self.ring = ring
@@ -144,6 +141,7 @@ class Services:
         self.programs: list[RawClient] = []
         self.processes: list[asyncio.subprocess.Process] = []
         self.lines: list[str] = []
+        self.create_service: Callable[..., AisService] = AisService
 
     async def start(
         self,
@@ -152,9 +150,9 @@ class Services:
         sections: str = "",
         users: Mapping[int, Mapping[str, int]] | None = None,
     ) -> None:
-        """Start daemons on nodes whose ring has formed, and wait until they serve.
+        """Start daemons on an established ring and wait until they serve requests.
 
-        `users` has the numbers of each node's users, whose groups are called as they are.
+        `users` gives each node's user IDs by name. Groups have the same names and IDs as users.
         """
         for node in nodes:
             self.prepare(node, keys, sections, Users(users[node]) if users else None)
@@ -165,11 +163,11 @@ class Services:
     def prepare(
         self, node: int, keys: str = "", sections: str = "", users: Users | None = None
     ) -> None:
-        """Start one daemon."""
+        """Start one daemon without waiting for it."""
         text = FILE.format(f"instance: {self.ring.path(node)}\n {keys}", sections)
         settings, _ = load(text, "x", users or SystemResolver())
         host = Host(Names(users.name, users.name)) if users else None
-        service = AisService(settings, [SECRET], self.path(node), self._tell, host)
+        service = self.create_service(settings, [SECRET], self.path(node), self._tell, host)
         self.services[node] = service
         self.tasks[node] = asyncio.create_task(service.serve())
 
@@ -181,7 +179,7 @@ class Services:
             while not condition():
                 ended = [task for task in self.tasks.values() if task.done()]
                 assert not ended, (ended, self.lines)
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.001)
 
     def path(self, node: int) -> Path:
         return self.ring.path(node) / "ais.sock"
@@ -200,7 +198,7 @@ class Services:
         real: int | None = None,
         start: Sequence[str] = (),
     ) -> RawClient:
-        """A program of another user. It is `relay.py` that speaks, told what to say."""
+        """Connect as another user, through a `relay.py` subprocess."""
         ours, theirs = socket.socketpair()
         words = (self.path(node), uid if real is None else real, uid, gid, "")
         argv = (*start, sys.executable, "-IS", RELAY, *map(str, words))
@@ -213,7 +211,7 @@ class Services:
         return client
 
     def audit(self, *words: str) -> list[str]:
-        """Lines of the audit log that have all these words."""
+        """Return the audit log lines that contain all of `words`."""
         lines = (line for line in self.lines if line.startswith("AUDIT: "))
         return [line for line in lines if all(word in line.split() for word in words)]
 
@@ -231,7 +229,7 @@ class Services:
         await self.stop(*self.tasks)
 
     async def agree(self) -> None:
-        """All nodes have applied the same operations, with equal results."""
+        """Wait until all nodes have applied the same operations, and compare their states."""
 
         def orders() -> set[str]:
             return {str(service.status()["ais"]["order"]) for service in self.services.values()}

@@ -1,4 +1,4 @@
-"""The table of attacks names tests that exist."""
+"""A check that the attack table refers to existing tests."""
 
 import re
 from pathlib import Path
@@ -10,7 +10,7 @@ TESTS = Path(__file__).parents[2]
 
 
 @in_one_test("number", ATTACKS)
-def test_attack_always_has_a_test(number: int) -> None:
+def test_every_attack_has_a_test(number: int) -> None:
     _, shown_by = ATTACKS[number]
     folder, name = shown_by.removesuffix("...").split(": ")
     texts = (path.read_text() for path in (TESTS / folder).glob("test_*.py"))

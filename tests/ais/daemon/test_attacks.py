@@ -1,7 +1,7 @@
-"""Attacks on the AIS services by programs of other users, on the same node and on another one.
+"""Attacks on the AIS services by other users, from the same node and from another one.
 
-Each fails, its victim goes on, the audit log says who tried it, and the nodes agree afterwards.
-`attacks.py` has the attacks by number.
+Each attack must fail and be audited, the victim must be unaffected, and the replicas must still
+agree. `attacks.py` lists the attacks by number.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ OPEN_TO_ALL = (Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.READ, 
 
 
 class Victim:
-    """Ann, with one object of each kind, and Bob on either node."""
+    """Ann, who owns one object of each kind, and the attacker Bob on both nodes."""
 
     def __init__(self, services: Services, ann: RawClient, bobs: list[RawClient]) -> None:
         self.services = services
@@ -57,7 +57,7 @@ class Victim:
         await self.ann.ask(msg.CreateGroup(b"group"))
 
     async def check(self) -> None:
-        """All is as it was, and everybody agrees on it."""
+        """Check that Ann's objects are intact and that the replicas agree."""
         read = await self.ann.ask(Read(self.handles["checkpoint"], (Range(b""),)))
         assert read.data == (b"hers",)
         assert await self.ann.ask(lck.Unlock(self.lock)) == Done()
@@ -101,10 +101,10 @@ DENIED: list[tuple[str, str, Attack, CsError]] = [
 ]
 
 
-async def test_requests_when_about_what_somebody_else_has_then_denied_and_told(
+async def test_access_to_foreign_objects_is_denied_and_audited(
     victim: Victim,
 ) -> None:
-    """AT-02, 07, 08, 11, 14, 16, 20, 21, 22, 24, 26, 28, 34, from the same node and another one."""
+    """Covers AT-02, 07, 08, 11, 14, 16, 20, 21, 22, 24, 26, 28 and 34, from both nodes."""
     for bob in victim.bobs:
         for name, kind, make, code in DENIED:
             before = len(victim.services.audit("res=deny", f"uid={BOB}"))
@@ -118,7 +118,7 @@ async def test_requests_when_about_what_somebody_else_has_then_denied_and_told(
                 )
 
 
-async def test_at_03_user_when_with_another_group_then_denied(victim: Victim) -> None:
+async def test_at_03_same_user_with_other_group_is_denied(victim: Victim) -> None:
     other = await victim.services.connect_as(1, ANN, 200)
     assert await other.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
     await victim.services.until(
@@ -126,13 +126,13 @@ async def test_at_03_user_when_with_another_group_then_denied(victim: Victim) ->
     )
 
 
-async def test_at_04_handle_when_opened_for_reading_then_not_written(victim: Victim) -> None:
+async def test_at_04_read_only_handle_cannot_write(victim: Victim) -> None:
     for bob in victim.bobs:
         handle = (await bob.ask(OpenCheckpoint(b"readable", 1))).handle
         assert await bob.ask(Overwrite(handle, b"", b"his")) == CsError.ACCESS
 
 
-async def test_at_05_handles_when_guessed_then_mean_nothing(victim: Victim) -> None:
+async def test_at_05_guessing_handles_fails_and_disconnects(victim: Victim) -> None:
     bob = victim.bobs[0]
     for start in range(0, AIS_INVALID_HANDLES_MAX, 100):
         for handle in range(start, start + 100):
@@ -146,7 +146,7 @@ async def test_at_05_handles_when_guessed_then_mean_nothing(victim: Victim) -> N
     assert victim.services.audit("op=protocol", "res=deny", f"uid={BOB}")
 
 
-async def test_at_12_sender_when_he_calls_himself_root_then_the_event_says_who_it_was(
+async def test_at_12_claimed_name_does_not_replace_verified_sender(
     victim: Victim,
 ) -> None:
     everybody = (Entry(ALL_RIGHTS, everybody=True),)
@@ -161,7 +161,7 @@ async def test_at_12_sender_when_he_calls_himself_root_then_the_event_says_who_i
     assert (event.sender.uid, event.sender.node, event.claim) == (BOB, 2, b"root")
 
 
-async def test_at_17_events_when_not_wanted_then_fill_nobodys_queue(victim: Victim) -> None:
+async def test_at_17_unwanted_events_do_not_fill_subscriber_queue(victim: Victim) -> None:
     everybody = (Entry(ALL_RIGHTS, everybody=True),)
     ann, bob = victim.ann, victim.bobs[0]
     handle = (await ann.ask(evt.OpenChannel(b"open", 7, everybody))).handle
@@ -176,10 +176,10 @@ async def test_at_17_events_when_not_wanted_then_fill_nobodys_queue(victim: Vict
     assert [notice.event.data for notice in ann.notices] == [b"hers"]
 
 
-# -- who is admitted -------------------------------------------------------------------------------
+# -- Admission -------------------------------------------------------------------------------------
 
 
-async def test_at_01_user_when_not_admitted_then_refused_before_he_says_anything(
+async def test_at_01_unadmitted_user_is_rejected_before_handshake(
     pair: Services,
 ) -> None:
     await pair.start(1, 2, keys=f"admit: uid={ANN}")
@@ -191,11 +191,11 @@ async def test_at_01_user_when_not_admitted_then_refused_before_he_says_anything
     assert pair.audit("op=connect", "res=deny", f"uid={BOB}")
 
 
-async def test_at_30_program_when_set_uid_then_refused(victim: Victim) -> None:
+async def test_at_30_setuid_client_is_rejected(victim: Victim) -> None:
     client = await victim.services.connect_as(1, ANN, real=BOB)
     await client.until_end()
     assert client.goodbye
-    assert b"real user" in client.goodbye.reason
+    assert b"credentials differ" in client.goodbye.reason
     assert victim.services.audit("op=protocol", "res=deny", f"uid={ANN}")
 
 
@@ -209,7 +209,7 @@ with socket.socket(fileno=0) as test, socket.socket(socket.AF_UNIX) as daemon:
 """
 
 
-async def test_at_32_connection_when_handed_to_another_process_then_ended(victim: Victim) -> None:
+async def test_at_32_passed_connection_is_closed(victim: Victim) -> None:
     ours, theirs = socket.socketpair()
     path = str(victim.services.path(1))
     with theirs:
@@ -250,7 +250,7 @@ with socket.socket(fileno=0) as test:
 """
 
 
-async def test_at_33_connection_when_its_process_has_ended_then_its_child_has_nothing(
+async def test_at_33_child_cannot_use_connection_of_exited_parent(
     victim: Victim,
 ) -> None:
     ours, theirs = socket.socketpair()
@@ -281,7 +281,7 @@ with socket.socket(socket.AF_UNIX) as daemon:
 """
 
 
-async def test_at_31_program_when_it_claims_to_be_another_one_then_the_kernel_refuses(
+async def test_at_31_kernel_rejects_forged_credentials(
     victim: Victim,
 ) -> None:
     process = await asyncio.create_subprocess_exec(
@@ -290,8 +290,8 @@ async def test_at_31_program_when_it_claims_to_be_another_one_then_the_kernel_re
     assert (await process.communicate())[0] == b"refused\n" * 2
 
 
-async def test_at_41_daemon_when_it_does_not_check_then_all_others_do(victim: Victim) -> None:
-    """Bob's own daemon writes what he wants, without having looked at it."""
+async def test_at_41_replicas_recheck_permissions(victim: Victim) -> None:
+    """Bob's daemon replicates his request without checking it first."""
     state = victim.services.services[2]._state
     assert state is not None
     assert state.replica is not None
@@ -306,7 +306,7 @@ async def test_at_41_daemon_when_it_does_not_check_then_all_others_do(victim: Vi
     )
 
 
-async def test_at_34_root_when_only_in_his_own_namespace_then_is_who_he_was(
+async def test_at_34_user_namespace_root_gains_no_privileges(
     victim: Victim,
 ) -> None:
     setpriv, unshare = shutil.which("setpriv"), shutil.which("unshare")

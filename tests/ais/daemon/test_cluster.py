@@ -1,4 +1,4 @@
-"""Three nodes: what one does all have; who dies or is cut off holds nothing."""
+"""Tests for replication, failover and divergence with three real daemons."""
 
 import asyncio
 import sys
@@ -21,7 +21,7 @@ from unisono.ais._wire.records import encode
 KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
 
-async def test_lock_when_its_node_ends_then_the_next_program_has_it(cluster: Services) -> None:
+async def test_lock_passes_to_waiter_when_holders_daemon_stops(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     first, second = await cluster.connect(1), await cluster.connect(2)
     handles = [
@@ -41,7 +41,7 @@ async def test_lock_when_its_node_ends_then_the_next_program_has_it(cluster: Ser
     await cluster.agree()
 
 
-async def test_checkpoint_when_a_daemon_comes_later_then_it_has_it(cluster: Services) -> None:
+async def test_late_joiner_receives_checkpoint(cluster: Services) -> None:
     await cluster.start(1, 2, keys="admit: everybody\n nodes: 2")
     writer = await cluster.connect(1)
     handle = (await writer.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
@@ -69,7 +69,7 @@ print(any(b"secret" in data for data in heard), len(heard))
 """
 
 
-async def test_stranger_when_in_the_group_then_left_out_and_told_of(
+async def test_unauthenticated_group_member_is_excluded_and_logged(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sealed_group, "AIS_AUTH_TIMEOUT_SECONDS", 0.1)
@@ -83,7 +83,7 @@ async def test_stranger_when_in_the_group_then_left_out_and_told_of(
     assert await stranger.stdout.readline() == b"here\n"
     handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle
     await client.ask(Overwrite(handle, b"", b"a secret"))
-    told = f"process {stranger.pid} on node 2: in the daemons' group without its key"
+    told = f"process {stranger.pid} on node 2 joined the daemons' group without authenticating"
     await cluster.until(lambda: any(told in line for line in cluster.lines))
     stranger.stdin.write(b"\n")
     has_secret, count = (await stranger.stdout.read()).split()
@@ -94,7 +94,7 @@ async def test_stranger_when_in_the_group_then_left_out_and_told_of(
     await cluster.agree()
 
 
-async def test_at_39_operation_when_about_programs_of_another_node_then_dropped_by_all(
+async def test_at_39_operation_for_another_nodes_client_is_rejected(
     cluster: Services,
 ) -> None:
     await cluster.start(1, 2, 3)
@@ -110,7 +110,7 @@ async def test_at_39_operation_when_about_programs_of_another_node_then_dropped_
     assert not any(cluster.state(node).connections for node in (1, 2, 3))
 
 
-async def test_dist_9_node_when_its_state_differs_then_it_says_so_and_copies_the_others(
+async def test_dist_9_diverged_replica_is_logged_and_resynchronized(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.05)
@@ -123,20 +123,20 @@ async def test_dist_9_node_when_its_state_differs_then_it_says_so_and_copies_the
     found.sections[b""].data = b"dada"
     await misled.until_end()
     assert misled.goodbye
-    assert b"copied" in misled.goodbye.reason
+    assert b"diverged" in misled.goodbye.reason
     again = await cluster.connect(2)
     await cluster.until(lambda: cluster.services[2].status()["ais"]["serves"])
     handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
-    told = [line for line in cluster.lines if "The state of node" in line]
-    assert told == ["AIS: The state of node 2 is not what the others have"] * 3
+    told = [line for line in cluster.lines if "has diverged (" in line]
+    assert told == ["AIS: Replica on node 2 has diverged (digest mismatch)"] * 3
     differences = [cluster.services[n].status()["ais"]["differences"] for n in (1, 2, 3)]
     assert differences == [0, 1, 0]
     assert not client.notices
     await cluster.agree()
 
 
-async def test_node_when_its_state_differs_again_and_again_then_its_daemon_ends(
+async def test_daemon_exits_after_repeated_divergence(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_state, "AIS_COMPARE_SECONDS", 0.02)
@@ -145,13 +145,13 @@ async def test_node_when_its_state_differs_again_and_again_then_its_daemon_ends(
     while not defective.done():
         cluster.state(2).context.last_id += 1
         await asyncio.sleep(0.01)
-    with pytest.raises(ClusterError, match="memory of this machine"):
+    with pytest.raises(ClusterError, match="diverged repeatedly"):
         await defective
     assert cluster.services[1].status()["ais"]["serves"]
 
 
 @pytest.mark.long
-async def test_quorum_when_lost_then_programs_are_told_and_refused(cluster: Services) -> None:
+async def test_quorum_loss_notifies_clients_and_rejects_requests(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     client = await cluster.connect(1)
     handle = (await client.ask(OpenResource(b"x", True))).handle
@@ -163,7 +163,7 @@ async def test_quorum_when_lost_then_programs_are_told_and_refused(cluster: Serv
 
 
 @pytest.mark.long
-async def test_ring_daemon_when_it_starts_again_then_programs_are_served_again(
+async def test_service_resumes_after_ring_daemon_restart(
     cluster: Services,
 ) -> None:
     await cluster.start(1, 2, 3)
@@ -176,17 +176,17 @@ async def test_ring_daemon_when_it_starts_again_then_programs_are_served_again(
     cluster.ring.make(1, quorum=QuorumSettings(votequorum=True, expected_votes=3)).start()
     await client.until_end()
     assert client.goodbye
-    assert b"cut off" in client.goodbye.reason
+    assert b"partitioned" in client.goodbye.reason
     again = await cluster.connect(1)
     handle = (await again.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await again.ask(Read(handle, (Range(b""),)))).data == (b"data",)
     await cluster.agree()
 
 
-async def test_programs_when_they_come_and_go_without_quorum_then_nothing_piles_up(
+async def test_short_lived_clients_without_quorum_leave_no_backlog(
     cluster: Services,
 ) -> None:
-    cluster.prepare(1, "admit: everybody")  # and waits for the other daemons
+    cluster.prepare(1, "admit: everybody")  # it waits for the other daemons
     await cluster.until(cluster.services[1].ready.done)
     for _ in range(20):
         client = await cluster.connect(1)
@@ -198,7 +198,7 @@ async def test_programs_when_they_come_and_go_without_quorum_then_nothing_piles_
     assert not shared._queue
 
 
-async def test_many_requests_at_once_are_answered_in_order(cluster: Services) -> None:
+async def test_pipelined_requests_are_answered_in_order(cluster: Services) -> None:
     await cluster.start(1, 2, 3)
     client = await cluster.connect(2)
     handle = (await client.ask(OpenCheckpoint(b"x", 7, KEPT))).handle

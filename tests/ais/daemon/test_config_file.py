@@ -1,4 +1,4 @@
-"""The daemon's configuration file, and the keys beside it."""
+"""Tests for loading the daemon's configuration file and keys."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def write(directory: Path, *names: str) -> Path:
     return file
 
 
-def test_keys_when_one_is_replaced_then_all_are_read_and_the_own_one_comes_first(
+def test_rotation_keys_are_loaded_after_current_key(
     tmp_path: Path,
 ) -> None:
     file = write(tmp_path, "key")
@@ -28,13 +28,13 @@ def test_keys_when_one_is_replaced_then_all_are_read_and_the_own_one_comes_first
     assert read_configuration(file, tmp_path).secrets == tuple(KEYS.values())
 
 
-def test_key_when_others_can_read_it_then_refused_with_the_file(tmp_path: Path) -> None:
+def test_world_readable_key_is_rejected(tmp_path: Path) -> None:
     file = write(tmp_path, "key", "key.next")
     (tmp_path / "key.next").chmod(0o444)
     with pytest.raises(ConfigError, match=r"key\.next"):
         read_configuration(file, tmp_path)
 
 
-def test_key_when_missing_then_the_error_says_how_to_make_one(tmp_path: Path) -> None:
+def test_missing_key_error_suggests_keygen(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="unisono keygen -k"):
         read_configuration(write(tmp_path), tmp_path)

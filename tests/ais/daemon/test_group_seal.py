@@ -1,4 +1,4 @@
-"""The seal of a process group."""
+"""Tests for the authenticated encryption of group messages."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def seal(
     return GroupSeal([secret, b"previous"], b"purpose", principal, salt)
 
 
-def test_message_when_opened_then_the_data_and_only_once() -> None:
+def test_sealed_message_opens_exactly_once() -> None:
     ann, bob = seal(ANN), seal(BOB)
     assert bob.admit(ann.prove(b"here", TODAY), ANN, TODAY) == b"here"
     messages = [ann.seal(data) for data in (b"one", b"", b"three")]
@@ -23,12 +23,12 @@ def test_message_when_opened_then_the_data_and_only_once() -> None:
     assert [bob.open(message, ANN) for message in messages] == [b"one", b"", b"three"]
     assert bob.admit(ann.prove(b"", TOMORROW), ANN, TOMORROW) == b""
     for message in messages:
-        with pytest.raises(WireError, match="again"):
+        with pytest.raises(WireError, match="replayed"):
             bob.open(message, ANN)
     assert bob.open(ann.seal(b"four"), ANN) == b"four"
 
 
-def test_message_when_from_somebody_without_the_key_or_changed_then_refused() -> None:
+def test_forged_or_modified_message_is_rejected() -> None:
     ann, bob = seal(ANN), seal(BOB)
     proof, message = ann.prove(b"here", TODAY), ann.seal(b"data")
     guess = seal(ANN, b"guess").prove(b"here", TODAY)
@@ -38,7 +38,7 @@ def test_message_when_from_somebody_without_the_key_or_changed_then_refused() ->
             bob.admit(wrong, ANN, TODAY)
     for other in ((3, 100), (1, 101)):
         with pytest.raises(WireError):
-            bob.admit(proof, other, TODAY)  # a stranger sends it again as his own
+            bob.admit(proof, other, TODAY)  # replayed under another identity
     bob.admit(proof, ANN, TODAY)
     changed = [message[:at] + bytes([message[at] ^ 1]) + message[at + 1 :] for at in range(40)]
     for wrong in (seal(ANN, b"guess").seal(b"data"), proof, message[:-1], b"", *changed):
@@ -47,9 +47,7 @@ def test_message_when_from_somebody_without_the_key_or_changed_then_refused() ->
     assert bob.open(message, ANN) == b"data"
 
 
-def test_process_when_it_has_the_number_of_one_that_is_gone_then_its_messages_mean_nothing() -> (
-    None
-):
+def test_replay_by_process_with_reused_pid_is_rejected() -> None:
     ann, bob = seal(ANN), seal(BOB)
     proof, message = ann.prove(b"here", TODAY), ann.seal(b"data")
     bob.admit(proof, ANN, TODAY)
@@ -63,7 +61,7 @@ def test_process_when_it_has_the_number_of_one_that_is_gone_then_its_messages_me
             try_again()
 
 
-def test_key_when_replaced_one_member_after_the_other_then_all_understand_each_other() -> None:
+def test_members_interoperate_during_key_rotation() -> None:
     old, new = b"old", b"new"
     for ann_has, bob_has in ([old], [old, new]), ([old, new], [new, old]), ([new, old], [new]):
         ann, bob = GroupSeal(ann_has, b"", ANN, bytes(16)), GroupSeal(bob_has, b"", BOB, bytes(16))
@@ -72,7 +70,7 @@ def test_key_when_replaced_one_member_after_the_other_then_all_understand_each_o
             assert receiver.open(sender.seal(b"data"), principal) == b"data"
 
 
-def test_process_when_it_starts_anew_then_has_another_key() -> None:
+def test_restarted_process_uses_new_key() -> None:
     bob = seal(BOB)
     for salt in (b"a" * 16, b"b" * 16):
         ann = seal(ANN, salt=salt)

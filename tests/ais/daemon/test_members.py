@@ -1,4 +1,4 @@
-"""CLM on one node: what its programs hear when others come and go."""
+"""Tests for the daemon's CLM driver."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from unisono.ais._wire.messages import encode_message
 PROGRAM = ConnectionId(1, 1, 1)
 
 
-async def test_node_when_it_was_booted_again_then_nobody_hears_of_its_former_start() -> None:
+async def test_rejoined_node_reports_its_new_boot_time() -> None:
     at_once.set(True)
     told: list[Any] = []
     members = Members(1, dict, told.append)
@@ -24,7 +24,7 @@ async def test_node_when_it_was_booted_again_then_nobody_hears_of_its_former_sta
         for task in tuple(members._tasks):
             await task
 
-    members.learn(1, 10)  # while the nodes of the first ring are still looked up
+    members.learn(1, 10)  # before the first ring's node lookup has finished
     await form(4, 1, 2)
     members.learn(2, 20)
     await form(8, 1)

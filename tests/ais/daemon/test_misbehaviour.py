@@ -1,4 +1,4 @@
-"""Programs that send rubbish, do not read, or want everything: they cost themselves alone."""
+"""Tests that a malformed, slow or greedy client affects only itself."""
 
 import os
 import socket
@@ -34,10 +34,8 @@ HELLO = encode_frame(FrameKind.HELLO, Hello())
 
 
 @pytest.mark.parametrize("count", [10, pytest.param(1_600, marks=pytest.mark.slow)])
-async def test_at_50_requests_when_anything_is_asked_then_each_has_an_answer(
-    services: Services, count: int
-) -> None:
-    """Every kind of record, also changed at random, as a request of a program that is admitted."""
+async def test_at_50_every_random_request_gets_a_response(services: Services, count: int) -> None:
+    """An admitted client sends every record type, with random mutations."""
     await services.start(1)
     random = Random(count)
     for kind in MESSAGES.values():
@@ -67,7 +65,7 @@ async def test_at_50_requests_when_anything_is_asked_then_each_has_an_answer(
         encode_frame(FrameKind.HELLO, Hello(99)),
     ],
 )
-async def test_program_when_it_sends_rubbish_then_it_is_told_and_others_are_served(
+async def test_protocol_error_disconnects_only_the_offender(
     services: Services, data: bytes
 ) -> None:
     await services.start(1)
@@ -78,7 +76,7 @@ async def test_program_when_it_sends_rubbish_then_it_is_told_and_others_are_serv
     assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
 
 
-async def test_at_43_programs_when_silent_then_ended_and_others_are_served(
+async def test_at_43_silent_clients_time_out(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "HANDSHAKE_SECONDS_MAX", 0.1)
@@ -91,7 +89,7 @@ async def test_at_43_programs_when_silent_then_ended_and_others_are_served(
     assert await good.ask(Read(1, ())) == CsError.BAD_HANDLE
 
 
-async def test_program_when_it_asks_and_does_not_read_then_its_requests_wait(
+async def test_slow_reader_has_its_requests_held_back(
     services: Services,
 ) -> None:
     await services.start(1)
@@ -108,10 +106,10 @@ async def test_program_when_it_asks_and_does_not_read_then_its_requests_wait(
     assert {response.code for response in greedy.responses.values()} == {CsError.OK}
 
 
-async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded_memory(
+async def test_at_17_slow_subscribers_use_bounded_memory(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many of them one user has."""
+    """The bound applies per user, regardless of the number of connections."""
     monkeypatch.setattr(delivery_queue, "AIS_EVENT_BYTES_WAITING_MAX", MIB)
     monkeypatch.setattr(client_connection, "AIS_UNREAD_BYTES_PER_USER_MAX", 4 * MIB)
     await services.start(1)
@@ -134,7 +132,7 @@ async def test_at_17_programs_when_they_listen_and_do_not_read_then_take_bounded
     assert (backlog.event_bytes, backlog.output_bytes) == (0, 0)
 
 
-async def test_at_44_user_when_he_floods_the_ring_then_others_have_their_turn(
+async def test_at_44_flooding_client_does_not_starve_others(
     services: Services,
 ) -> None:
     await services.start(1)
@@ -150,7 +148,7 @@ async def test_at_44_user_when_he_floods_the_ring_then_others_have_their_turn(
     await greedy.until(lambda: len(greedy.responses) == 50)
 
 
-async def test_at_43_user_when_he_has_all_connections_then_the_next_one_is_refused(
+async def test_at_43_connection_quota_is_enforced(
     services: Services,
 ) -> None:
     await services.start(1, sections="quota {\n connections_per_user: 2\n}")
@@ -166,7 +164,7 @@ async def test_at_43_user_when_he_has_all_connections_then_the_next_one_is_refus
     assert await (await services.connect(1)).ask(Read(1, ())) == CsError.BAD_HANDLE
 
 
-async def test_program_when_what_it_waits_at_ends_then_has_not_guessed(
+async def test_aborted_waits_do_not_count_as_invalid_handles(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "AIS_INVALID_HANDLES_MAX", 1)

@@ -1,4 +1,4 @@
-"""Attacks with users that differ between nodes or containers, and by nodes that are not trusted."""
+"""Attacks that involve containers, differing user databases and untrusted nodes."""
 
 import asyncio
 import shutil
@@ -32,20 +32,20 @@ KEPT = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
 
 async def keep(client: RawClient, name: bytes = b"x", *policy: Entry) -> int:
-    """The handle of a checkpoint that has something in it."""
+    """Create a checkpoint with known data and return its handle."""
     handle: int = (await client.ask(OpenCheckpoint(name, 7, KEPT, policy))).handle
     assert await client.ask(Overwrite(handle, b"", b"hers")) == Done()
     return handle
 
 
 async def check(services: Services, victim: RawClient, handle: int) -> None:
-    """She has what she had, and all nodes agree on it."""
+    """Check that the victim's data is intact and that the replicas agree."""
     assert (await victim.ask(Read(handle, (Range(b""),)))).data == (b"hers",)
     assert not victim.goodbye
     await services.agree()
 
 
-async def test_at_27_lock_when_held_for_ever_then_only_as_a_policy_allows_and_its_owner_ends_it(
+async def test_at_27_orphan_lock_needs_permission_and_can_be_purged(
     pair: Services,
 ) -> None:
     await pair.start(1, 2)
@@ -84,10 +84,10 @@ logging {{
 """
 
 
-async def test_at_35_users_when_the_daemon_has_no_numbers_for_them_then_refused_and_warned_of(
+async def test_at_35_unmapped_users_are_rejected_with_warning(
     public_directory: Path,
 ) -> None:
-    """It runs in a container that knows root alone: Ann and Bob would look the same."""
+    """The daemon's user namespace maps only root, so Ann and Bob would be indistinguishable."""
     unshare = shutil.which("unshare")
     assert unshare
     async with services_on(public_directory, 1) as services:
@@ -110,21 +110,21 @@ async def test_at_35_users_when_the_daemon_has_no_numbers_for_them_then_refused_
         with log.open("wb") as stream:
             daemon = await asyncio.create_subprocess_exec(*argv, stdout=stream, stderr=stream)
         try:
-            await services.until(lambda: "Programs are served" in log.read_text())
-            assert "has not all users" in log.read_text()
+            await services.until(lambda: "Serving client requests" in log.read_text())
+            assert "does not map all user IDs" in log.read_text()
             for uid in (ANN, BOB):
                 client = await services.connect_as(1, uid)
                 await client.until_end()
                 assert client.goodbye
                 assert client.goodbye.code == CsError.ACCESS
-                assert b"stands for all users" in client.goodbye.reason
+                assert b"unmapped users" in client.goodbye.reason
             await services.until(lambda: log.read_text().count("op=connect objid=0 res=deny") == 2)
         finally:
             daemon.terminate()
             await daemon.wait()
 
 
-async def test_at_36_roots_of_two_containers_when_each_is_another_user_here_then_are_not_the_same(
+async def test_at_36_roots_of_different_containers_are_distinct(
     pair: Services,
 ) -> None:
     await pair.start(1, 2)
@@ -155,7 +155,7 @@ USERS = {
 }
 
 
-async def test_at_37_user_when_his_number_is_another_ones_elsewhere_then_names_tell_them_apart(
+async def test_at_37_user_names_distinguish_equal_uids(
     pair: Services,
 ) -> None:
     await pair.start(1, 2, sections="node {\n users: names\n}", users=USERS)
@@ -166,30 +166,30 @@ async def test_at_37_user_when_his_number_is_another_ones_elsewhere_then_names_t
     assert await bob.ask(OpenCheckpoint(b"user/1001/x", 7, KEPT)) == CsError.ACCESS
     assert (await also_ann.ask(OpenCheckpoint(b"x", 1))).handle
     assert (await also_ann.ask(OpenCheckpoint(b"user/ann/x", 7, KEPT))).handle
-    nobody = await pair.connect_as(1, 1234)  # has no name there
+    nobody = await pair.connect_as(1, 1234)  # has no name on node 1
     assert await nobody.ask(OpenCheckpoint(b"y", 7, KEPT)) == CsError.ACCESS
     await check(pair, ann, handle)
     assert pair.audit("op=access", "res=deny", "user=bob")
     assert pair.audit("op=create", "res=deny", "uid=1234")
 
 
-async def test_at_37_numbers_when_they_differ_between_nodes_then_an_administrator_is_told(
+async def test_at_37_differing_uids_in_configuration_are_logged(
     pair: Services,
 ) -> None:
     sections = "namespace {\n prefix: shop/\n create: uid=ann\n}"
     await pair.start(1, 2, sections=sections, users=USERS)
-    await pair.until(lambda: any("has another number here" in line for line in pair.lines))
+    await pair.until(lambda: any("have a different ID" in line for line in pair.lines))
 
 
 async def say(services: Services, node: int, *operations: Operation) -> None:
-    """The daemon of this node writes something that no honest one would."""
+    """Make a node's daemon replicate forged operations."""
     state = services.services[node]._state
     assert state is not None
     assert state.replica is not None
     await state.replica.commit(*pack([encode_operation(each) for each in operations]))
 
 
-async def test_at_40_root_when_his_node_is_not_trusted_then_is_nobody_but_that_node(
+async def test_at_40_root_on_untrusted_node_is_anonymous(
     pair: Services,
 ) -> None:
     await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: squash\n}")
@@ -224,7 +224,7 @@ async def test_at_40_root_when_his_node_is_not_trusted_then_is_nobody_but_that_n
     await check(pair, ann, handle)
 
 
-async def test_daemon_when_it_says_that_another_node_is_gone_then_not_believed(
+async def test_forged_membership_is_rejected(
     pair: Services,
 ) -> None:
     await pair.start(1, 2)
@@ -239,7 +239,7 @@ async def test_daemon_when_it_says_that_another_node_is_gone_then_not_believed(
     assert [pair.state(node).rejected for node in (1, 2)] == [1, 1]
 
 
-async def test_node_when_its_programs_are_not_served_then_they_are_told(pair: Services) -> None:
+async def test_clients_of_denied_node_are_disconnected(pair: Services) -> None:
     await pair.start(1, 2, sections="node {\n nodeid: 2\n trust: deny\n}")
     ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
     handle = await keep(ann)
@@ -250,7 +250,7 @@ async def test_node_when_its_programs_are_not_served_then_they_are_told(pair: Se
     assert len(pair.audit("op=connect", "res=deny", "onode=2")) == 2
 
 
-async def test_daemon_when_it_has_other_rules_about_nodes_then_left_out(
+async def test_daemon_with_different_node_rules_is_excluded(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.ais._daemon.sealed_group.AIS_AUTH_TIMEOUT_SECONDS", 0.1)
@@ -258,6 +258,6 @@ async def test_daemon_when_it_has_other_rules_about_nodes_then_left_out(
     keys = "admit: everybody\n nodes: 2"
     await cluster.start(1, 2, keys=keys, sections=rules)
     cluster.prepare(3, keys)
-    await cluster.until(lambda: any("sections `node`" in line for line in cluster.lines))
+    await cluster.until(lambda: any("`node` sections" in line for line in cluster.lines))
     assert not cluster.services[3].status()["ais"]["serves"]
     assert cluster.services[1].status()["ais"]["serves"]

@@ -1,7 +1,7 @@
-"""Attacks with what a user may do: his own objects, and those that others share with him.
+"""Attacks that start from legitimate access to the attacker's own or shared objects.
 
-Everywhere else than in `test_attacks.py` an attacker is refused at once. Here he is let in, and
-tries to get further, from the same node and from another one.
+Unlike in `test_attacks.py`, the attacker is let in and then tries to escalate, from the victim's
+node and from another one.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ SECOND = 1_000_000_000
 
 
 class People:
-    """Ann on node 1, and Bob on both."""
+    """Ann on node 1, and Bob on both nodes."""
 
     def __init__(self, services: Services, ann: RawClient, bobs: list[RawClient]) -> None:
         self.services = services
@@ -62,14 +62,14 @@ async def people(pair: Services) -> AsyncIterator[People]:
 
 
 async def ask_raw(client: RawClient, message: bytes) -> CsError:
-    """What no library would send."""
+    """Send raw request bytes and return the response code."""
     sequence = await client.begin_raw(message)
     await client.until(lambda: sequence in client.responses)
     return CsError(client.responses.pop(sequence).code)
 
 
-async def test_requests_when_out_of_range_or_broken_then_invalid(people: People) -> None:
-    """AT-06, 10, 18, 25."""
+async def test_malformed_or_out_of_range_requests_are_rejected(people: People) -> None:
+    """Covers AT-06, 10, 18 and 25."""
     for number, bob in enumerate(people.bobs):
         own = (await bob.ask(OpenCheckpoint(b"his%d" % number, 7, KEPT))).handle
         channel = (await bob.ask(evt.OpenChannel(b"his%d" % number, 7))).handle
@@ -89,10 +89,10 @@ async def test_requests_when_out_of_range_or_broken_then_invalid(people: People)
         assert await bob.ask(msg.Send(b"nobody's")) == CsError.NOT_EXIST
 
 
-async def test_names_when_they_look_like_a_line_of_the_audit_log_then_lines_stay_whole(
+async def test_object_names_cannot_forge_audit_lines(
     people: People,
 ) -> None:
-    """AT-10."""
+    """Covers AT-10."""
     name = b"x\nais-audit ver=1 seq=9 res=allow uid=0 \xff"
     assert (await people.bobs[0].ask(OpenCheckpoint(name, 7, KEPT))).handle
     await people.services.until(lambda: people.services.audit("op=create", f"uid={BOB}"))
@@ -100,8 +100,8 @@ async def test_names_when_they_look_like_a_line_of_the_audit_log_then_lines_stay
     assert not any("\n" in line or " uid=0" in line for line in lines)
 
 
-async def test_hidden_names_when_tried_then_as_if_there_were_none(people: People) -> None:
-    """AT-09."""
+async def test_hidden_names_look_nonexistent(people: People) -> None:
+    """Covers AT-09."""
     assert (await people.ann.ask(OpenCheckpoint(b"secret/there", 7, KEPT))).handle
     for bob in people.bobs:
         responses = []
@@ -110,11 +110,11 @@ async def test_hidden_names_when_tried_then_as_if_there_were_none(people: People
             await bob.until(lambda sequence=sequence, bob=bob: sequence in bob.responses)
             response = bob.responses[sequence]
             responses.append((response.code, response.reason.replace(name, b"")))
-        assert responses == [(CsError.NOT_EXIST, b"there is no checkpoint ''")] * 2
+        assert responses == [(CsError.NOT_EXIST, b"checkpoint '' does not exist")] * 2
 
 
-async def test_listener_when_the_policy_is_narrowed_then_hears_nothing_more(people: People) -> None:
-    """AT-15."""
+async def test_narrowed_policy_stops_event_delivery(people: People) -> None:
+    """Covers AT-15."""
     ann = people.ann
     shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE, everybody=True))
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
@@ -133,10 +133,10 @@ async def test_listener_when_the_policy_is_narrowed_then_hears_nothing_more(peop
         assert b"secret" not in events
 
 
-async def test_event_when_its_number_is_guessed_then_only_its_publisher_clears_it(
+async def test_only_publisher_can_clear_retained_event(
     people: People,
 ) -> None:
-    """AT-16, 19."""
+    """Covers AT-16 and 19."""
     ann = people.ann
     shared = (OWNER, Entry(Right.OPEN | Right.RECEIVE | Right.SEND, everybody=True))
     channel = (await ann.ask(evt.OpenChannel(b"news", 7, shared))).handle
@@ -158,10 +158,10 @@ async def test_event_when_its_number_is_guessed_then_only_its_publisher_clears_i
     assert ann.notices[0].event.data == b"hers"
 
 
-async def test_reply_when_it_comes_again_or_from_somebody_else_then_not_taken(
+async def test_duplicate_or_foreign_reply_is_rejected(
     people: People,
 ) -> None:
-    """AT-22, 23."""
+    """Covers AT-22 and 23."""
     ann, (bob, other) = people.ann, people.bobs
     queue = (await bob.ask(msg.OpenQueue(b"jobs", 1, QUEUE, EVERYBODY_SENDS))).handle
     question = await ann.begin(msg.Send(b"jobs", b"who?", reply_bytes_max=10))
@@ -174,11 +174,11 @@ async def test_reply_when_it_comes_again_or_from_somebody_else_then_not_taken(
     assert ann.responses[question].body.endswith(b"bob")
 
 
-async def test_denial_when_hidden_among_many_then_the_last_one_is_told_with_their_number(
+async def test_denial_hidden_in_flood_is_still_audited(
     pair: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """AT-45."""
-    monkeypatch.setattr(service, "LOG_WINDOW_SECONDS", 3_600)  # until all has been tried
+    """Covers AT-45."""
+    monkeypatch.setattr(service, "LOG_WINDOW_SECONDS", 3_600)  # no flush during the flood
     await pair.start(1, 2)
     ann, bob = await pair.connect_as(1, ANN), await pair.connect_as(2, BOB)
     names: list[Any] = [b"dull", b"secret"]
@@ -197,7 +197,7 @@ async def test_denial_when_hidden_among_many_then_the_last_one_is_told_with_thei
 
 
 async def harass(services: Services, node: int, seed: int, count: int) -> int:
-    """Bob asks for anything about whatever there is, in his own words; how often he connected."""
+    """Send random, mutated requests as Bob, and return the number of connections used."""
     random = Random(seed)
     connections = 0
     while count > 0:
@@ -207,7 +207,7 @@ async def harass(services: Services, node: int, seed: int, count: int) -> int:
             kind = random.choice(list(MESSAGES.values()))
             request = sample(kind, random, name=(b"hers", b"his"), handle=(1_001, 1_002, 1_010))
             await bob.begin_raw(mutated(encode_message(request), random))
-            await asyncio.sleep(0)  # others have their turn
+            await asyncio.sleep(0)  # let other clients run
             count -= 1
         await bob.ask(GetLimits())
         bob.close()
@@ -215,8 +215,8 @@ async def harass(services: Services, node: int, seed: int, count: int) -> int:
 
 
 @pytest.mark.parametrize("count", [400, pytest.param(20_000, marks=pytest.mark.slow)])
-async def test_user_when_others_try_anything_then_counts_right(people: People, count: int) -> None:
-    """AT-50, with a victim: on both nodes at once."""
+async def test_victim_is_unaffected_by_random_requests(people: People, count: int) -> None:
+    """Covers AT-50, with attackers on both nodes concurrently."""
     ann, services = people.ann, people.services
     lock = (await ann.ask(lck.OpenResource(b"hers", True))).handle
     table = (await ann.ask(OpenCheckpoint(b"count", 7, KEPT))).handle

@@ -1,4 +1,4 @@
-"""The real thing: three rings' daemons, three AIS daemons without rights, programs of two users."""
+"""End-to-end tests with three ring daemons and three unprivileged AIS daemon processes."""
 
 import os
 import signal
@@ -40,7 +40,7 @@ from unisono.ais import blocking
 from unisono._client import discovery
 discovery.AIS_RUN_DIR = Path(sys.argv[1])
 """
-"""Programs find their daemon as on a machine with one: its directory belongs to its user."""
+"""A prologue that makes clients find the daemon as they would on a real host."""
 WRITER = """
 with blocking.connect() as ais, ais.checkpoint("sessions") as table:
     table.set("ann", b"1")
@@ -57,7 +57,7 @@ except ClusterError as reason:
 
 
 class Cluster:
-    """Everything in one directory."""
+    """Three nodes whose files are in one directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -91,7 +91,7 @@ class Cluster:
                     argv, stdout=log, stderr=log, user=DAEMON, group=DAEMON, extra_groups=[]
                 )
         for index in self.daemons:
-            self.wait_for(index, "Programs are served")
+            self.wait_for(index, "Serving client requests")
 
     def wait_for(self, index: int, words: str, name: str = "log") -> None:
         end = time.monotonic() + SECONDS_MAX
@@ -130,7 +130,7 @@ def cluster(public_directory: Path) -> Iterator[Cluster]:
         made.stop()
 
 
-def test_users_when_on_several_nodes_then_each_has_what_is_his(cluster: Cluster) -> None:
+def test_users_are_isolated_across_nodes(cluster: Cluster) -> None:
     with cluster.run(0, ANN, WRITER) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == "written\n"
@@ -144,7 +144,7 @@ def test_users_when_on_several_nodes_then_each_has_what_is_his(cluster: Cluster)
         cluster.wait_for(2, f"res=deny uid={stranger}", "audit.log")
 
 
-def test_daemon_when_the_configuration_changes_then_all_of_it_holds_or_nothing(
+def test_configuration_reload_is_atomic(
     cluster: Cluster,
 ) -> None:
     file = cluster.path(0) / "aisd.conf"

@@ -1,4 +1,4 @@
-"""Who belongs to a group with a key: equal views at one place of the order, whoever else joins."""
+"""Tests for the computation of authenticated group views."""
 
 from random import Random
 from typing import Any
@@ -16,18 +16,18 @@ def view(*members: Member, quorate: bool = True) -> ProvenView:
 
 
 def give(group: ProvenMembers, member: Member, value: bytes, *members: Member) -> bool:
-    """A nonce, in the phase that began with these members."""
+    """Deliver a nonce for the phase that `members` started."""
     return group.nonce(member, phase_id(members or group.all_members), value)
 
 
 def prove(group: ProvenMembers, *members: Member) -> ProvenView | None:
-    """All of them, and the last says what comes of it."""
+    """Deliver a nonce and a proof from each member, and return the last result."""
     for member in members:
         give(group, member, b"nonce")
     return [group.on_proof(member) for member in members][-1]
 
 
-def test_members_when_all_have_proved_themselves_then_in_the_view() -> None:
+def test_view_is_reported_once_all_members_authenticate() -> None:
     group = ProvenMembers()
     assert group.view([A, B], quorate=True) is None
     give(group, A, b"a")
@@ -40,7 +40,7 @@ def test_members_when_all_have_proved_themselves_then_in_the_view() -> None:
     assert group.view([A], quorate=True) == view(A)
 
 
-def test_stranger_when_silent_then_the_others_go_on_without_him() -> None:
+def test_silent_non_member_is_excluded() -> None:
     group = ProvenMembers()
     group.view([A, B], quorate=True)
     assert prove(group, A, B) == view(A, B)
@@ -52,7 +52,7 @@ def test_stranger_when_silent_then_the_others_go_on_without_him() -> None:
     assert group.view([A, B, C], quorate=True) is None
 
 
-def test_stranger_when_he_gives_nonces_then_they_end_the_waiting_for_him() -> None:
+def test_non_member_cannot_stall_phase_with_nonces() -> None:
     group = ProvenMembers()
     group.view([A, X], quorate=True)
     give(group, X, b"x")
@@ -67,7 +67,7 @@ def test_stranger_when_he_gives_nonces_then_they_end_the_waiting_for_him() -> No
     assert len(challenges) == AIS_NONCES_MAX - 1
 
 
-def test_member_when_late_then_added() -> None:
+def test_late_member_is_added() -> None:
     group = ProvenMembers()
     group.view([A, B], quorate=True)
     assert prove(group, A) == view(A)
@@ -77,7 +77,7 @@ def test_member_when_late_then_added() -> None:
     assert group.on_proof(B) == view(A, B)
 
 
-def test_nonce_when_of_an_earlier_phase_then_not_heard() -> None:
+def test_nonce_from_earlier_phase_is_ignored() -> None:
     group = ProvenMembers()
     group.view([A, B], quorate=True)
     group.view([A, B, C], quorate=True)
@@ -88,7 +88,7 @@ def test_nonce_when_of_an_earlier_phase_then_not_heard() -> None:
     ]
 
 
-def test_challenge_when_a_nonce_is_new_then_another_one() -> None:
+def test_each_nonce_changes_the_challenge() -> None:
     challenges = set()
     for nonces in ((b"a", b"b"), (b"a", b"c"), (b"c", b"b"), (b"b", b"a")):
         group = ProvenMembers()
@@ -99,7 +99,7 @@ def test_challenge_when_a_nonce_is_new_then_another_one() -> None:
     assert len(challenges) == 4
 
 
-def test_side_without_quorum_when_joined_by_others_then_waits_for_the_common_view() -> None:
+def test_minority_waits_for_merged_view() -> None:
     group = ProvenMembers()
     group.view([A], quorate=False)
     assert prove(group, A) == view(A, quorate=False)
@@ -108,8 +108,8 @@ def test_side_without_quorum_when_joined_by_others_then_waits_for_the_common_vie
 
 
 @in_one_test("seed", range(50))
-def test_views_when_anything_happens_then_equal_for_newcomers_and_others(seed: int) -> None:
-    """Each member sees the same events from its own first view on."""
+def test_all_members_compute_equal_views(seed: int) -> None:
+    """Each member sees the same events, starting at its own first view."""
     random = Random(seed)
     people = [A, B, C, X]
     present: set[Member] = set()
@@ -134,7 +134,7 @@ def test_views_when_anything_happens_then_equal_for_newcomers_and_others(seed: i
             views = {each: groups[each].on_proof(principal) for each in present}
         elif what == "closed":
             views = {each: groups[each].on_close() for each in present}
-        told = {groups[each]._told for each in present if groups[each].is_complete}
+        told = {groups[each]._reported for each in present if groups[each].is_complete}
         assert len(told) <= 1
         assert len({groups[each].challenge for each in present}) <= 1
         assert not any(found and X in found.members for found in views.values())

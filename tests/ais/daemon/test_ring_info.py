@@ -1,4 +1,4 @@
-"""What the daemon asks about the ring before it serves anybody."""
+"""Tests for the daemon's check of the ring's security."""
 
 from typing import Any
 
@@ -11,13 +11,11 @@ from unisono.ais._daemon.ring_info import find_insecurity
     [
         ({"kind": "ust"}, ""),
         ({"kind": "knet", "crypto": "none/sha256"}, ""),
-        ({"kind": "knet", "crypto": "none"}, "transport knet protects nothing without crypto_hash"),
-        ({"kind": "knet"}, "transport knet protects nothing without crypto_hash"),
-        ({"kind": "udpu"}, "transport udpu protects nothing"),
-        ({}, "transport None protects nothing"),
+        ({"kind": "knet", "crypto": "none"}, "knet is used without crypto_hash"),
+        ({"kind": "knet"}, "knet is used without crypto_hash"),
+        ({"kind": "udpu"}, "transport udpu is unauthenticated"),
+        ({}, "transport None is unauthenticated"),
     ],
 )
-def test_ring_when_anybody_could_pose_as_a_node_then_the_danger_is_named(
-    transport: dict[str, Any], danger: str
-) -> None:
+def test_unauthenticated_transport_is_reported(transport: dict[str, Any], danger: str) -> None:
     assert find_insecurity(None, {"daemon": {"transport": transport}}) == danger

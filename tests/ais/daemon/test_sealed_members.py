@@ -1,6 +1,6 @@
-"""Who belongs to the daemons' group, whatever a stranger records and sends again.
+"""Tests that group authentication withstands replayed messages.
 
-He has no key, but he may be in the group, and may have the number of a daemon that is gone.
+The attacker has no key, but can join the group and can reuse the PID of a departed daemon.
 """
 
 from random import Random
@@ -18,7 +18,7 @@ STRANGERS_NODE = 4
 
 
 class Daemon:
-    """One process with the key, and what its replica hears."""
+    """A process that has the key, and the messages that its replica has received."""
 
     def __init__(self, me: Member, random: Random) -> None:
         self.me = me
@@ -42,7 +42,7 @@ class Daemon:
 
 
 class Group:
-    """One total order; anybody's next message can be the next one."""
+    """A totally ordered group in which a random sender's message is delivered next."""
 
     def __init__(self, random: Random, *, quorate: bool = True) -> None:
         self.random = random
@@ -52,10 +52,10 @@ class Group:
         self.waiting: dict[Member, list[bytes]] = {}
         self.recorded: list[bytes] = []
         self.slow: Member | None = None
-        """Whose messages do not come at present."""
+        """The member whose messages are currently delayed."""
         self.numbers = 0
         self.loss = 0.05
-        """How often the ring's daemon does not take what a member has to say for itself."""
+        """The probability that a control message is lost."""
 
     @property
     def members(self) -> list[Member]:
@@ -76,14 +76,14 @@ class Group:
                 daemon.change(view)
 
     def give(self, principal: Member, other: "Group") -> None:
-        """The network breaks, or is whole again: he is with these others from now on."""
+        """Move a daemon to another partition."""
         other.daemons[principal] = self.daemons.pop(principal)
         self.waiting.pop(principal, None)
         self.tell()
         other.tell()
 
     def pose(self, principal: Member | None) -> None:
-        """The stranger leaves, and comes back as this one."""
+        """Make the attacker leave and, unless `member` is None, rejoin with that identity."""
         if self.stranger:
             self.waiting.pop(self.stranger, None)
             self.stranger = None
@@ -122,7 +122,7 @@ class Group:
         self.waiting.setdefault(self.stranger, []).extend(again)
 
     def check(self) -> None:
-        """Whoever has a view with quorum has the same one, and has heard the same in it."""
+        """Check that all quorate members have the same view and the same messages in it."""
         served = [each for each in self.daemons.values() if each.view.quorate]
         served = [each for each in served if each.me in each.view.members]
         assert len({each.view for each in served}) <= 1
@@ -139,11 +139,11 @@ class Group:
 
 
 SEEDS = 100
-"""For planted bugs; both are noticed within the first dozen."""
+"""The number of seeds tried per mutant. Both are detected within the first dozen."""
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_stranger_when_he_sends_old_messages_again_then_all_views_are_equal_without_him(
+def test_replaying_attacker_never_enters_a_view(
     seed: int,
 ) -> None:
     random = Random(seed)
@@ -186,10 +186,10 @@ def test_stranger_when_he_sends_old_messages_again_then_all_views_are_equal_with
 
 
 @pytest.mark.parametrize("mutant", AIS_GROUP, ids=[mutant.name for mutant in AIS_GROUP])
-def test_mutant_when_planted_then_it_is_noticed(mutant: Mutant) -> None:
+def test_mutant_is_detected(mutant: Mutant) -> None:
     def run_all() -> None:
         for seed in range(SEEDS):
-            test_stranger_when_he_sends_old_messages_again_then_all_views_are_equal_without_him(
+            test_replaying_attacker_never_enters_a_view(
                 seed
             )
 

@@ -1,4 +1,4 @@
-"""One node: programs are served."""
+"""Tests for the AIS daemon on a single node."""
 
 import os
 import threading
@@ -28,7 +28,7 @@ from unisono.ais._wire.stream import FrameKind, encode_frame
 ONE_SECTION = CheckpointAttributes(1, 1000, 0, 1, 1000, 0)
 
 
-async def test_program_when_it_writes_then_reads_what_it_wrote(services: Services) -> None:
+async def test_client_reads_its_own_write(services: Services) -> None:
     await services.start(1)
     client = await services.connect(1)
     opened = await client.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))
@@ -36,13 +36,13 @@ async def test_program_when_it_writes_then_reads_what_it_wrote(services: Service
     assert (await client.ask(Read(opened.handle, (Range(b""),)))).data == (b"data",)
     assert await client.ask(Read(1, (Range(b""),))) == CsError.BAD_HANDLE
     while (node := await client.ask(GetNode())) == CsError.TRY_AGAIN:
-        pass  # the daemon looks its nodes up
+        pass  # the node lookup has not finished yet
     assert isinstance(node, ClusterNode)
     assert (node.node, node.is_member) == (1, True)
     assert services.audit("op=create", "res=allow", "obj=x")
 
 
-async def test_requests_when_others_have_turns_between_them_then_answered_in_order(
+async def test_requests_are_answered_across_time_slices(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "TIME_SLICE_SECONDS", -1)
@@ -58,7 +58,7 @@ async def test_requests_when_others_have_turns_between_them_then_answered_in_ord
     assert len(client.responses) == len(requests)
 
 
-async def test_request_when_as_large_as_possible_then_written_and_beyond_refused(
+async def test_request_size_limit_is_exact(
     services: Services,
 ) -> None:
     await services.start(1)
@@ -74,7 +74,7 @@ async def test_request_when_as_large_as_possible_then_written_and_beyond_refused
         assert await client.ask(Write(handle, parts)) == result
 
 
-async def test_program_when_the_configuration_changes_then_stays_as_long_as_it_is_admitted(
+async def test_reload_disconnects_only_clients_no_longer_admitted(
     services: Services,
 ) -> None:
     me = os.geteuid()
@@ -93,7 +93,7 @@ async def test_program_when_the_configuration_changes_then_stays_as_long_as_it_i
     assert client.goodbye.code == CsError.ACCESS
 
 
-async def test_program_when_excluded_while_its_names_are_looked_up_then_not_served(
+async def test_client_excluded_during_name_lookup_is_rejected(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     me, is_found = os.geteuid(), threading.Event()

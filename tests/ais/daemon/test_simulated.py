@@ -1,4 +1,4 @@
-"""The daemons' state on simulated rings that break: whoever counts under a lock counts right."""
+"""Tests for the daemon's replica on simulated rings with partitions and attackers."""
 
 import asyncio
 import itertools
@@ -26,11 +26,11 @@ PAUSE_SECONDS = 0.5
 
 
 class Ended(Exception):
-    """The daemon has ended the connection, or refuses."""
+    """The daemon closed the connection or rejected a request."""
 
 
 class Counter:
-    """A daemon and its program, which adds one again and again."""
+    """A daemon and a client that repeatedly increments a counter under a lock."""
 
     def __init__(self) -> None:
         self.certain = 0
@@ -105,19 +105,19 @@ def value_of(counter: Counter) -> int:
     return int(found.sections[b""].data)
 
 
-def test_counter_when_a_node_is_cut_off_then_no_certain_step_is_lost() -> None:
+def test_committed_increments_survive_partition() -> None:
     run(1, 15)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 8))
-def test_counter_when_nodes_are_cut_off_again_then_no_certain_step_is_lost(seed: int) -> None:
+def test_committed_increments_survive_repeated_partitions(seed: int) -> None:
     random = Random(seed)
     run(seed, 15, random.uniform(1, 20), random.uniform(1, 20))
 
 
 def run(seed: int, *cuts: float) -> None:
-    """`cuts`: how long somebody is alone, in seconds."""
+    """Run the counters while isolating a random node for each duration in `cuts`, in seconds."""
     cluster = Cluster(3, seed=seed)
     random = Random(seed)
     counters = {node: Counter() for node in cluster.nodes}
@@ -148,11 +148,11 @@ def run(seed: int, *cuts: float) -> None:
     cluster.run(main())
 
 
-# -- a process that has the number of a dead daemon ------------------------------------------------
+# -- Attackers in the daemons' group ---------------------------------------------------------------
 
 
 class Words:
-    """A state: all words in their order."""
+    """A replicated state that records operations and views in order."""
 
     def __init__(self) -> None:
         self.words: list[bytes] = []
@@ -180,8 +180,8 @@ class Words:
                 await asyncio.Event().wait()
 
 
-def test_stranger_when_he_has_a_dead_daemons_pid_and_messages_then_nobody_believes_him() -> None:
-    """He can listen without the key, and send again what he has heard."""
+def test_attacker_with_reused_pid_cannot_replay_authentication() -> None:
+    """The attacker records the sealed messages without the key and resends them."""
     cluster = Cluster(3, seed=1)
     heard: list[bytes] = []
 
@@ -229,8 +229,8 @@ def test_stranger_when_he_has_a_dead_daemons_pid_and_messages_then_nobody_believ
     cluster.run(main())
 
 
-def test_strangers_when_they_join_again_and_again_then_new_daemons_are_let_in() -> None:
-    """There is always one of them, and never one for long."""
+def test_rejoining_attackers_do_not_block_new_daemons() -> None:
+    """At any time an attacker is in the group, but none stays for long."""
     cluster = Cluster(3, seed=1)
     states = {node: Words() for node in cluster.nodes}
 

@@ -1,7 +1,7 @@
-"""Programs on the nodes of a cluster whose AIS states apply the same operations, in virtual time.
+"""Two replicas of the AIS state and their clients, in virtual time.
 
-Every step checks what must always hold: the states and their outputs are equal, `dry_run` foretells
-the answer and changes nothing, and a state made from a snapshot equals the one that gave it.
+Every step checks the invariants: both replicas produce the same outputs, and `dry_run` predicts the
+response without changing anything. At the end, a restored snapshot must equal its source.
 """
 
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ BEGIN = 1_000_000 * SECOND
 
 
 class Program:
-    """One connection."""
+    """A client connection."""
 
     def __init__(self, cluster: "Cluster", ident: ConnectionId, principal: Principal) -> None:
         self.cluster = cluster
@@ -39,12 +39,12 @@ class Program:
         cluster.order(OperationType.CONNECT, encode(Principal, principal), ident)
 
     def send(self, request: Any) -> int:
-        """Ask; the sequence of the request."""
+        """Submit a request and return its sequence number."""
         self.sequence += 1
         data = request if isinstance(request, bytes) else encode_message(request)
         foretold = self.cluster.dry_run(self.ident, data)
         if foretold and self.ident not in self.cluster.states[0].context.connections:
-            self.responses[self.sequence] = foretold  # its daemon says so
+            self.responses[self.sequence] = foretold  # rejected by the local daemon
             return self.sequence
         self.cluster.order(OperationType.REQUEST, data, self.ident, self.sequence)
         if foretold is not None:
@@ -52,7 +52,7 @@ class Program:
         return self.sequence
 
     def response(self, sequence: int) -> Any:
-        """The result, the code of the error, or None without an answer."""
+        """Return a request's result or error code, or None if it is still pending."""
         response = self.responses.get(sequence)
         if response is None:
             return None
@@ -61,27 +61,27 @@ class Program:
         )
 
     def ask(self, request: Any) -> Any:
-        """The same at once."""
+        """Submit a request and return its immediate `response`."""
         return self.response(self.send(request))
 
     def open(self, request: Any) -> int:
-        """A handle."""
+        """Submit an open request and return the handle."""
         opened = self.ask(request)
         assert not isinstance(opened, CsError), self.responses[self.sequence]
         return int(opened.handle)
 
     def told(self) -> list[Any]:
-        """Notices since the last call."""
+        """Return and clear the notifications received so far."""
         notices, self.notices = self.notices, []
         return notices
 
     def exit(self) -> None:
-        """The program ends."""
+        """Disconnect from the cluster."""
         self.cluster.order(OperationType.DISCONNECT, b"", self.ident)
 
 
 class Cluster:
-    """Two nodes' states stand for all; any number of nodes has programs."""
+    """A cluster with clients on any number of nodes, represented by two replicas."""
 
     def __init__(self, settings: Settings | None = None) -> None:
         self.now = BEGIN
@@ -99,7 +99,7 @@ class Cluster:
         origin: ConnectionId | None = None,
         sequence: int = 0,
     ) -> None:
-        """All apply this; what comes of it goes to the programs."""
+        """Apply an operation to both replicas and route its outputs to the clients."""
         origin = origin or ConnectionId(1, 1, 0)
         operation = encode_operation(
             Operation(kind, origin, self.now, sequence, max(0, sequence - 1), body)
@@ -118,7 +118,7 @@ class Cluster:
                     self.audit.append(output)
 
     def dry_run(self, ident: ConnectionId, data: bytes) -> Response | None:
-        """What a daemon says before, which changes nothing."""
+        """Evaluate a request without replicating it, and check that the state is unchanged."""
         state = self.states[0]
         before = state.context.last_id, len(state.context.connections)
         response = state.dry_run(ident, data)
@@ -127,12 +127,12 @@ class Cluster:
         return response
 
     def connect(self, node: int = 1, uid: int = 1001, gid: int = 0, **more: Any) -> Program:
-        """A new program; its group has the user's number."""
+        """Connect a new client. Its group ID defaults to its user ID."""
         principal = Principal(node, uid, gid or uid, **more)
         return Program(self, ConnectionId(node, 1, next(self.numbers)), principal)
 
     def wait(self, seconds: float) -> None:
-        """Time passes, and the daemons notice what is due."""
+        """Advance the time, sending a TICK at each deadline."""
         end = self.now + int(seconds * SECOND)
         while (due := self.states[0].deadline()) <= end:
             self.now = max(due, self.now)
@@ -141,22 +141,22 @@ class Cluster:
         self.order(OperationType.TICK)
 
     def lose(self, *gone: int) -> None:
-        """These nodes leave."""
+        """Remove nodes from the membership."""
         nodes = sorted({ident.node for ident in self.programs}.difference(gone))
         origin = ConnectionId(nodes[0], 1, 0)
         self.order(OperationType.MEMBERS, encode(Members, Members(tuple(nodes))), origin)
 
     def restart(self, node: int) -> None:
-        """The daemon of this node ends, and another one begins."""
+        """Announce a new incarnation of the node's daemon."""
         nodes = tuple(sorted({ident.node for ident in self.programs}))
         self.order(OperationType.MEMBERS, encode(Members, Members(nodes)), ConnectionId(node, 2, 0))
 
     def join(self) -> None:
-        """A node comes, and gets the state of another."""
+        """Replace the second replica by state transfer from the first."""
         self.states[1] = restored(self.states[0])
 
     def check(self) -> None:
-        """What holds at any time."""
+        """Check the invariants that hold after every operation."""
         one, two = self.states
         assert list(one.snapshot()) == list(two.snapshot())
         again = restored(one)
@@ -168,14 +168,14 @@ class Cluster:
 
 
 def restored(state: State) -> State:
-    """By state transfer."""
+    """Return a new state that is restored from a snapshot of `state`."""
     new = State()
     new.restore(iter(list(state.snapshot())))
     return new
 
 
 def run(settings: Settings | None = None) -> Iterator[Cluster]:
-    """For fixtures."""
+    """Yield a cluster for a fixture, and check it afterwards."""
     cluster = Cluster(settings)
     yield cluster
     cluster.check()

@@ -1,4 +1,4 @@
-"""Random values of any kind that records can have."""
+"""Random values for any type that a record can contain."""
 
 from enum import IntEnum
 from functools import cache
@@ -9,7 +9,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 from unisono.ais._wire.objects import END
 
 NUMBER_BYTES = 2
-"""How a message says what kind it is."""
+"""The size of a message's type prefix."""
 NUMBERS = (0, 1, 2, 3, 4, 5, 7, 8, 15, 100, 1001, 1002, 10**9, END, -1, -END)
 
 
@@ -19,7 +19,7 @@ def _hints(kind: Any) -> dict[str, Any]:
 
 
 def sample(kind: Any, random: Random, /, **fields: Any) -> Any:
-    """A value of this kind; `fields` are given, of the kind itself and of whatever it contains."""
+    """Return a random value. `fields` lists the choices for named fields at any depth."""
     if kind is bytes:
         return random.choice(
             (b"", b"a", b"b", b"user/1001/x", random.randbytes(random.randrange(9)))
@@ -51,7 +51,7 @@ def sample(kind: Any, random: Random, /, **fields: Any) -> Any:
 
 
 def mutated(message: bytes, random: Random) -> bytes:
-    """The same kind, with bytes changed, left out or added."""
+    """Return the message with random bytes changed, removed or inserted after its prefix."""
     body = bytearray(message)
     for _ in range(random.choice((0, 1, 1, 2, 5))):
         at = random.randrange(NUMBER_BYTES, len(body) + 1)

@@ -1,4 +1,4 @@
-"""CKPT: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the checkpoint service: error codes, scenarios and known OpenAIS defects."""
 
 from copy import copy
 from typing import Any
@@ -86,13 +86,13 @@ def data(program: Program, handle: int, section: bytes = b"s") -> Any:
         (Done(), CsError.INVALID_PARAM),
     ],
 )
-def test_request_when_wrong_then_has_its_code(
+def test_invalid_checkpoint_requests_return_error_codes(
     cluster: Cluster, request_: Any, code: CsError
 ) -> None:
     assert cluster.connect().ask(request_) == code
 
 
-def test_section_when_request_is_wrong_then_has_its_code(cluster: Cluster) -> None:
+def test_invalid_section_requests_return_error_codes(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(CreateSection(at, b"s", END, b"abc"))
@@ -125,7 +125,7 @@ def test_section_when_request_is_wrong_then_has_its_code(cluster: Cluster) -> No
     assert program.ask(SetRetention(at, 1)) == CsError.BAD_OPERATION
 
 
-def test_checkpoint_when_full_then_has_no_space(cluster: Cluster) -> None:
+def test_full_checkpoint_rejects_growth(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program, ATTRIBUTES._replace(size=5))
     program.ask(CreateSection(at, b"s", END, b"abc"))
@@ -136,10 +136,10 @@ def test_checkpoint_when_full_then_has_no_space(cluster: Cluster) -> None:
     assert (status.sections, status.memory_used) == (1, 3)
 
 
-# -- the scenarios, by number ----------------------------------------------------------------------
+# -- Numbered scenarios ----------------------------------------------------------------------------
 
 
-def test_ckpt_1_write_when_answered_then_seen_on_other_nodes(cluster: Cluster) -> None:
+def test_ckpt_1_write_is_visible_on_other_nodes(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     for number in range(5):
@@ -148,7 +148,7 @@ def test_ckpt_1_write_when_answered_then_seen_on_other_nodes(cluster: Cluster) -
     assert [data(two, other, b"%d" % number) for number in range(5)] == [b"\0new"] * 5
 
 
-def test_ckpt_2_single_section_when_changed_as_a_section_then_refused(cluster: Cluster) -> None:
+def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program, SINGLE)
     assert program.ask(CreateSection(at, b"s")) == CsError.EXIST
@@ -157,7 +157,7 @@ def test_ckpt_2_single_section_when_changed_as_a_section_then_refused(cluster: C
     assert program.ask(Overwrite(at, b"", b"data")) == Done()
 
 
-def test_d_ckpt_7_ckpt_3_section_when_a_node_joins_meanwhile_then_expires_on_time(
+def test_d_ckpt_7_ckpt_3_section_expiry_survives_state_transfer(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -171,7 +171,7 @@ def test_d_ckpt_7_ckpt_3_section_when_a_node_joins_meanwhile_then_expires_on_tim
     assert data(program, at) == CsError.NOT_EXIST
 
 
-def test_d_ckpt_7_ckpt_4_checkpoint_when_its_last_node_dies_then_ends_after_its_retention(
+def test_d_ckpt_7_ckpt_4_retention_starts_when_last_node_dies(
     cluster: Cluster,
 ) -> None:
     create(cluster.connect(2))
@@ -184,7 +184,7 @@ def test_d_ckpt_7_ckpt_4_checkpoint_when_its_last_node_dies_then_ends_after_its_
     assert program.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
 
 
-def test_ckpt_5_checkpoint_when_opened_again_in_time_then_stays(cluster: Cluster) -> None:
+def test_ckpt_5_reopening_cancels_retention(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(Close(create(one)))
     cluster.wait(2)
@@ -197,7 +197,7 @@ def test_ckpt_5_checkpoint_when_opened_again_in_time_then_stays(cluster: Cluster
     one.open(OpenCheckpoint(b"x", READ))
 
 
-def test_retention_when_of_another_user_then_only_managers_set_it(cluster: Cluster) -> None:
+def test_other_users_need_manage_to_set_retention(cluster: Cluster) -> None:
     writers = Entry(ALL_RIGHTS, is_owner=True), Entry(7, everybody=True)
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     create(ann, policy=writers)
@@ -206,7 +206,7 @@ def test_retention_when_of_another_user_then_only_managers_set_it(cluster: Clust
     assert bob.ask(CreateSection(at, b"s")) == SectionName(b"s")
 
 
-def test_ckpt_6_checkpoint_when_unlinked_then_its_openings_go_on(cluster: Cluster) -> None:
+def test_ckpt_6_handles_survive_unlink(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     old = create(one, SINGLE)
     two.ask(Unlink(Kind.CHECKPOINT, b"x"))
@@ -218,7 +218,7 @@ def test_ckpt_6_checkpoint_when_unlinked_then_its_openings_go_on(cluster: Cluste
     assert len(cluster.states[0].collections[Kind.CHECKPOINT].objects) == 1
 
 
-def test_d_ckpt_5_ckpt_7_attributes_when_any_but_the_retention_differs_then_it_exists(
+def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -235,7 +235,7 @@ def test_d_ckpt_5_ckpt_7_attributes_when_any_but_the_retention_differs_then_it_e
     create(program, ATTRIBUTES._replace(retention=0))
 
 
-def test_d_ckpt_4_ckpt_8_opening_when_only_for_reading_then_changes_nothing(
+def test_d_ckpt_4_ckpt_8_open_flags_are_enforced(
     cluster: Cluster,
 ) -> None:
     program, other = cluster.connect(), cluster.connect()
@@ -259,7 +259,7 @@ def test_d_ckpt_4_ckpt_8_opening_when_only_for_reading_then_changes_nothing(
     assert program.ask(Iterate(only_writes)) == CsError.ACCESS
 
 
-def test_d_ckpt_6_ckpt_9_active_replica_when_set_then_known_on_all_nodes(cluster: Cluster) -> None:
+def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     at, other = create(one, LOCATED), two.open(OpenCheckpoint(b"x", BOTH))
     assert two.ask(CreateSection(other, b"s")) == CsError.NOT_EXIST
@@ -274,7 +274,7 @@ def test_d_ckpt_6_ckpt_9_active_replica_when_set_then_known_on_all_nodes(cluster
     assert data(two, other) == b"abc"
 
 
-def test_ckpt_10_write_when_one_part_is_wrong_then_no_part_is_written(cluster: Cluster) -> None:
+def test_ckpt_10_write_is_atomic(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(CreateSection(at, b"s", END, b"abc"))
@@ -284,7 +284,7 @@ def test_ckpt_10_write_when_one_part_is_wrong_then_no_part_is_written(cluster: C
     assert data(program, at) == b"abc"
 
 
-def test_write_when_small_then_the_rest_of_the_section_is_not_copied_again(
+def test_partial_write_updates_section_in_place(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -299,7 +299,7 @@ def test_write_when_small_then_the_rest_of_the_section_is_not_copied_again(
     assert data(program, at) == b"xxc\0x"
 
 
-def test_d_ckpt_1_ckpt_11_write_when_beyond_the_section_then_invalid(cluster: Cluster) -> None:
+def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(CreateSection(at, b"s"))
@@ -309,7 +309,7 @@ def test_d_ckpt_1_ckpt_11_write_when_beyond_the_section_then_invalid(cluster: Cl
     assert data(program, at) == bytes(98) + b"ab"
 
 
-def test_ckpt_12_checkpoint_when_a_node_joins_among_writes_then_all_is_there(
+def test_ckpt_12_state_transfer_during_writes_loses_nothing(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect(2)
@@ -322,7 +322,7 @@ def test_ckpt_12_checkpoint_when_a_node_joins_among_writes_then_all_is_there(
     assert len(names) == 1_000
 
 
-def test_d_ckpt_3_ckpt_13_iteration_when_sections_go_then_skips_them(cluster: Cluster) -> None:
+def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     for number in range(5):
@@ -346,7 +346,7 @@ def test_d_ckpt_3_ckpt_13_iteration_when_sections_go_then_skips_them(cluster: Cl
         assert program.ask(Iterate(at, chosen, cluster.now + SECOND)) == SectionNames(names)
 
 
-def test_d_ckpt_2_checkpoint_when_closed_then_every_call_says_so(cluster: Cluster) -> None:
+def test_d_ckpt_2_closed_handle_is_rejected_by_every_request(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(Close(at))
@@ -357,7 +357,7 @@ def test_d_ckpt_2_checkpoint_when_closed_then_every_call_says_so(cluster: Cluste
         assert program.ask(request) == CsError.BAD_HANDLE
 
 
-def test_d_ckpt_8_d_ckpt_11_name_when_used_again_then_an_old_deadline_does_not_matter(
+def test_d_ckpt_8_d_ckpt_11_old_deadline_does_not_affect_reused_name(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -369,14 +369,14 @@ def test_d_ckpt_8_d_ckpt_11_name_when_used_again_then_an_old_deadline_does_not_m
     program.open(OpenCheckpoint(b"x", READ))
 
 
-def test_d_ckpt_9_names_when_one_begins_like_the_other_then_are_two(cluster: Cluster) -> None:
+def test_d_ckpt_9_names_are_compared_in_full(cluster: Cluster) -> None:
     program = cluster.connect()
     for name in (b"ckpt", b"ckpt2", b"ckp", b"CKPT", b"x" * 255, b"x" * 256):
         program.open(OpenCheckpoint(name, ALL, SINGLE))
     assert len(cluster.states[0].collections[Kind.CHECKPOINT].names) == 6
 
 
-def test_d_ckpt_10_sections_when_counted_then_equal_after_a_state_transfer(
+def test_d_ckpt_10_section_count_survives_state_transfer(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -387,7 +387,7 @@ def test_d_ckpt_10_sections_when_counted_then_equal_after_a_state_transfer(
     assert before.sections == 1
 
 
-def test_d_ckpt_12_read_when_from_an_offset_then_begins_with_it(cluster: Cluster) -> None:
+def test_d_ckpt_12_read_starts_at_offset(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program, SINGLE)
     program.ask(Overwrite(at, b"", b"abcdef"))
@@ -395,7 +395,7 @@ def test_d_ckpt_12_read_when_from_an_offset_then_begins_with_it(cluster: Cluster
     assert response.data == (b"cde", b"", b"")
 
 
-def test_section_when_its_expiration_is_moved_then_ends_at_the_new_time(cluster: Cluster) -> None:
+def test_section_expiration_can_be_changed(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(CreateSection(at, b"s", cluster.now + SECOND))
@@ -406,14 +406,14 @@ def test_section_when_its_expiration_is_moved_then_ends_at_the_new_time(cluster:
     assert data(program, at) == CsError.NOT_EXIST
 
 
-def test_section_when_without_a_name_then_gets_a_free_one(cluster: Cluster) -> None:
+def test_section_names_are_generated(cluster: Cluster) -> None:
     program = cluster.connect()
     at = create(program)
     program.ask(CreateSection(at, b"1"))
     assert program.ask(CreateSection(at, b"")) == SectionName(b"2")
     program.ask(DeleteSection(at, b"2"))
     program.ask(CreateSection(at, b"3"))
-    assert program.ask(CreateSection(at, b"")) == SectionName(b"4")  # none is looked at again
+    assert program.ask(CreateSection(at, b"")) == SectionName(b"4")  # the search does not restart
     short = create_named(program, b"z", ATTRIBUTES._replace(section_name_bytes_max=1))
     for number in (*range(1, 10), 1, 2):
         assert program.ask(CreateSection(short, b"")) == SectionName(b"%d" % number)
@@ -422,7 +422,7 @@ def test_section_when_without_a_name_then_gets_a_free_one(cluster: Cluster) -> N
     assert program.ask(CreateSection(nameless, b"")) == CsError.INVALID_PARAM
 
 
-def test_section_when_without_a_name_and_few_are_free_then_not_looked_for(
+def test_name_generation_gives_up_when_names_are_scarce(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -432,7 +432,7 @@ def test_section_when_without_a_name_and_few_are_free_then_not_looked_for(
     found.sections = {b"%d" % number: section for number in range(1, 5_000)}
     assert generate_name_number(found) == 5_000
     found.sections = {b"%d" % number: section for number in range(1, 9_999)}
-    with pytest.raises(RequestError, match="too short"):
+    with pytest.raises(RequestError, match="cannot generate"):
         generate_name_number(found)
 
 
@@ -440,7 +440,7 @@ def create_named(program: Program, name: bytes, attributes: CheckpointAttributes
     return program.open(OpenCheckpoint(name, ALL, attributes))
 
 
-def test_tracker_when_others_change_a_section_then_hears_of_it(cluster: Cluster) -> None:
+def test_tracker_is_notified_of_section_changes(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
     at, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     two.ask(TrackSections(other, True))
@@ -453,7 +453,7 @@ def test_tracker_when_others_change_a_section_then_hears_of_it(cluster: Cluster)
         one.ask(CreateSection(at, name, cluster.now + SECOND))
     two.told()
     cluster.wait(1)
-    assert two.told() == [SectionsChanged(other, tuple(names))]  # however many end together
+    assert two.told() == [SectionsChanged(other, tuple(names))]  # one notification for all
     two.ask(TrackSections(other, False))
     one.ask(CreateSection(at, b"s"))
     assert two.told() == []

@@ -1,4 +1,4 @@
-"""CLM: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the membership service: error codes, scenarios and known OpenAIS defects."""
 
 import pytest
 
@@ -25,12 +25,12 @@ NO_CHANGE, JOINED, LEFT, RECONFIGURED = Change
 
 
 def described(*nodes: int) -> list[ClusterNode]:
-    """As the configuration has them."""
+    """Return the nodes as the configuration describes them."""
     return [ClusterNode(node, b"node%d" % node, (b"::%d" % node,), False, 0, 0) for node in nodes]
 
 
 def form(membership: Membership, number: int, *nodes: int) -> None:
-    """A ring forms, and its nodes say when they started."""
+    """Install a view and report the boot time of each node."""
     membership.change_view(number, described(*nodes), 0)
     for node in nodes:
         membership.learn(node, 1000 + node)
@@ -38,7 +38,7 @@ def form(membership: Membership, number: int, *nodes: int) -> None:
 
 @pytest.fixture
 def membership() -> Membership:
-    """Node 2 of three."""
+    """The membership as seen by node 2 of three."""
     membership = Membership(2)
     form(membership, 8, 1, 2, 3)
     return membership
@@ -58,13 +58,13 @@ def code(membership: Membership, request: TrackCluster | StopTracking | GetNode)
     return refused.value.code
 
 
-def test_d_clm_5_clm_1_node_when_local_then_found_by_its_id(membership: Membership) -> None:
+def test_d_clm_5_clm_1_local_node_is_found_by_id(membership: Membership) -> None:
     expected = ClusterNode(2, b"node2", (b"::2",), True, 1002, 8)
     assert membership.ask(ANN, GetNode()) == expected
     assert membership.ask(ANN, GetNode(2)) == expected
 
 
-def test_d_clm_1_clm_2_node_when_unknown_then_invalid(membership: Membership) -> None:
+def test_d_clm_1_clm_2_unknown_node_is_rejected(membership: Membership) -> None:
     assert code(membership, GetNode(4)) == CsError.INVALID_PARAM
     assert code(membership, GetNode(0)) == CsError.INVALID_PARAM
     assert code(membership, GetNode(LOCAL_NODE, 0)) == CsError.TIMEOUT
@@ -72,7 +72,7 @@ def test_d_clm_1_clm_2_node_when_unknown_then_invalid(membership: Membership) ->
     assert code(Membership(1), TrackCluster(Track.CURRENT)) == CsError.TRY_AGAIN
 
 
-def test_d_clm_2_clm_3_tracker_when_a_node_dies_then_one_notice_has_all(
+def test_d_clm_2_clm_3_departure_is_reported_with_full_view(
     membership: Membership,
 ) -> None:
     membership.ask(ANN, TrackCluster(Track.CHANGES))
@@ -83,7 +83,7 @@ def test_d_clm_2_clm_3_tracker_when_a_node_dies_then_one_notice_has_all(
     assert (view.number, view.members, view.nodes[2].node.is_member) == (12, 2, False)
 
 
-def test_d_clm_3_clm_4_tracker_when_two_join_at_once_then_one_notice_has_both() -> None:
+def test_d_clm_3_clm_4_simultaneous_joins_share_one_notification() -> None:
     membership = Membership(1)
     form(membership, 4, 1)
     membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
@@ -91,7 +91,7 @@ def test_d_clm_3_clm_4_tracker_when_two_join_at_once_then_one_notice_has_both() 
     assert told(membership) == [{2: JOINED, 3: JOINED}]
 
 
-def test_clm_5_tracking_when_wrong_then_has_its_code(membership: Membership) -> None:
+def test_clm_5_invalid_tracking_returns_error_codes(membership: Membership) -> None:
     for request, expected in (
         (TrackCluster(0), CsError.BAD_FLAGS),
         (TrackCluster(Track.LOCAL), CsError.BAD_FLAGS),
@@ -104,7 +104,7 @@ def test_clm_5_tracking_when_wrong_then_has_its_code(membership: Membership) -> 
         assert code(membership, request) == expected, request
 
 
-def test_clm_6_tracking_when_stopped_then_nothing_comes(membership: Membership) -> None:
+def test_clm_6_stopped_tracker_is_not_notified(membership: Membership) -> None:
     assert code(membership, StopTracking()) == CsError.NOT_EXIST
     for connection in (ANN, BOB):
         membership.ask(connection, TrackCluster(Track.CHANGES))
@@ -114,14 +114,14 @@ def test_clm_6_tracking_when_stopped_then_nothing_comes(membership: Membership) 
     assert membership.drain() == []
 
 
-def test_d_clm_4_view_always_has_all_nodes(membership: Membership) -> None:
+def test_d_clm_4_large_view_lists_all_nodes(membership: Membership) -> None:
     form(membership, 12, *range(1, 385))
     view = membership.ask(ANN, TrackCluster(Track.CURRENT, has_callback=False))
     assert isinstance(view, ClusterView)
     assert len(view.nodes) == view.members == 384
 
 
-def test_tracker_when_only_local_then_hears_of_its_own_node(membership: Membership) -> None:
+def test_local_tracker_sees_only_its_own_node(membership: Membership) -> None:
     view = membership.ask(ANN, TrackCluster(Track.CURRENT | Track.CHANGES | Track.LOCAL))
     assert isinstance(view, ClusterView)
     assert changes(view) == {2: NO_CHANGE}
@@ -131,7 +131,7 @@ def test_tracker_when_only_local_then_hears_of_its_own_node(membership: Membersh
     assert told(membership) == [{2: RECONFIGURED}]
 
 
-def test_view_when_a_node_says_nothing_then_told_after_a_second(membership: Membership) -> None:
+def test_view_is_published_without_boot_time_after_timeout(membership: Membership) -> None:
     membership.ask(ANN, TrackCluster(Track.CHANGES_ONLY))
     membership.change_view(12, described(1, 2, 3, 4), 5 * SECOND)
     assert told(membership) == []
@@ -148,7 +148,7 @@ def test_view_when_a_node_says_nothing_then_told_after_a_second(membership: Memb
     assert told(membership) == [{4: RECONFIGURED}]
 
 
-def test_view_when_its_number_does_not_grow_then_gets_a_larger_one(membership: Membership) -> None:
+def test_view_numbers_always_increase(membership: Membership) -> None:
     form(membership, 8, 1, 2)
     view = membership.ask(ANN, TrackCluster(Track.CURRENT))
     assert isinstance(view, ClusterView)

@@ -1,4 +1,4 @@
-"""Comparison of contents: a node whose state differs is found, and no other one."""
+"""Tests for the detection of diverged replicas."""
 
 from itertools import count
 
@@ -16,7 +16,7 @@ NUMBERS = count(1)
 
 
 def filled() -> Cluster:
-    """Some objects, of which one fills a part alone."""
+    """Return a cluster with nine checkpoints, three of which fill one part."""
     cluster = Cluster()
     program = cluster.connect()
     for number in range(9):
@@ -26,7 +26,7 @@ def filled() -> Cluster:
 
 
 def compare(part: StatePart, *states: State) -> tuple[list[int], StatePart]:
-    """Who differs, and what comes next; node 1 has the first state."""
+    """Return the diverged nodes and the next part. The first state is that of node 1."""
     operation = Operation(OperationType.COMPARE, ConnectionId(1, 1, 0), BEGIN, next(NUMBERS))
     comparisons = {node: Comparison(state) for node, state in enumerate(states, 1)}
     said = {node: each.measure(operation, part) for node, each in comparisons.items()}
@@ -39,17 +39,17 @@ def compare(part: StatePart, *states: State) -> tuple[list[int], StatePart]:
     return list(differing), following
 
 
-def test_dist_9_states_when_equal_then_nobody_differs_in_any_part() -> None:
+def test_dist_9_equal_states_match_in_every_part() -> None:
     cluster = filled()
     part, parts = StatePart(), 0
     while parts == 0 or part != StatePart():
         differing, part = compare(part, *cluster.states)
         assert not differing
         parts += 1
-    assert parts == 4  # three objects in each, and none in the last
+    assert parts == 4  # three parts of three objects, and an empty one
 
 
-def test_dist_9_state_when_one_byte_differs_then_its_node_is_found() -> None:
+def test_dist_9_single_byte_difference_is_detected() -> None:
     cluster = filled()
     wrong = cluster.states[1]
     (*_, last) = wrong.collections[1].objects.values()
@@ -61,13 +61,13 @@ def test_dist_9_state_when_one_byte_differs_then_its_node_is_found() -> None:
     assert found == [2]
 
 
-def test_dist_9_two_nodes_when_they_differ_then_the_higher_one_is_believed() -> None:
+def test_dist_9_higher_node_wins_a_tie() -> None:
     cluster = filled()
     cluster.states[0].context.last_id += 1
     assert compare(StatePart(), *cluster.states)[0] == [1]
 
 
-def test_digest_when_about_another_place_then_means_nothing() -> None:
+def test_digest_of_earlier_comparison_is_ignored() -> None:
     comparison = Comparison(filled().states[0])
     first, second = (
         comparison.measure(

@@ -1,4 +1,4 @@
-"""unisono-aisd.conf: what is read, and what every mistake is told as."""
+"""Tests for the parsing and validation of unisono-aisd.conf."""
 
 import pytest
 
@@ -49,7 +49,7 @@ class Accounts:
         return {"staff": 50}.get(name)
 
 
-def test_file_when_good_then_all_of_it_holds() -> None:
+def test_valid_configuration_is_parsed() -> None:
     settings, warnings = load(GOOD, "x", Accounts())
     assert settings.admitted == (Entry(0, uid=1002, denies=True), Entry(0, gid=50))
     policy = Entry(Right.OPEN | Right.READ, gid=50), Entry(ALL_RIGHTS, is_owner=True)
@@ -64,7 +64,7 @@ def test_file_when_good_then_all_of_it_holds() -> None:
     assert warnings == []
 
 
-def test_file_when_empty_then_only_root_is_admitted_and_the_limits_are_the_usual_ones() -> None:
+def test_empty_configuration_has_defaults() -> None:
     settings, _ = load("", "x", Accounts())
     assert settings.admitted == (Entry(0, uid=0),)
     assert settings.common == Settings(version=1)
@@ -74,12 +74,12 @@ def test_file_when_empty_then_only_root_is_admitted_and_the_limits_are_the_usual
 @in_one_test(
     ("text", "error"),
     [
-        ("ais {\n admit: uid=bob\n}", "x:2: ais.admit: found uid=bob: bob: there is no such user"),
-        ("ais {\n admit: uid\n}", "x:2: ais.admit: found uid: uid says nothing about a program"),
-        ("ais {\n admit: not\n}", "x:2: ais.admit: found not: nobody is named"),
+        ("ais {\n admit: uid=bob\n}", "x:2: ais.admit: found uid=bob: unknown user bob"),
+        ("ais {\n admit: uid\n}", "x:2: ais.admit: found uid: invalid condition uid"),
+        ("ais {\n admit: not\n}", "x:2: ais.admit: found not: the entry has no condition"),
         (
             "ais {\n admit: not user=ann\n}",
-            "x:2: ais.admit: found not user=ann: programs connect by",
+            "x:2: ais.admit: found not user=ann: admission is decided by",
         ),
         ("ais {\n version: 0\n}", "x:2: ais.version: found 0; allowed: 1..4294967295"),
         ("ais {\n versions: 1\n}", "x:2: ais.versions: unknown key; did you mean version?"),
@@ -88,11 +88,11 @@ def test_file_when_empty_then_only_root_is_admitted_and_the_limits_are_the_usual
         ("namespace {\n}", "x:1: namespace.prefix: found 0 bytes; allowed: 1..256"),
         ("namespace {\n prefix: a\n policy: fly everybody\n}", "x:3: namespace.policy: found fly"),
         ("node {\n trust: half\n}", "x:2: node.trust: found half; allowed: full, squash, deny"),
-        ("node {\n}\nnode {\n}", "x:3: node.nodeid: 0 has another section"),
+        ("node {\n}\nnode {\n}", "x:3: node.nodeid: duplicate section for node 0"),
         ("ais {", "x:1: ais: section is never closed"),
     ],
 )
-def test_file_when_wrong_then_refused_with_line_key_and_range(text: str, error: str) -> None:
+def test_errors_name_line_key_and_allowed_values(text: str, error: str) -> None:
     with pytest.raises(ConfigError) as found:
         load(text, "x", Accounts())
     assert str(found.value).startswith(error)

@@ -1,4 +1,4 @@
-"""What requests cost all nodes, so that no batch takes long: by what they are about."""
+"""Tests for the cost estimates that bound the duration of a batch."""
 
 from itertools import count
 from typing import Any
@@ -45,14 +45,14 @@ EVERYTHING = (Filter(FilterKind.PASS_ALL),)
 
 
 def weight(cluster: Cluster, request: Any) -> int:
-    """Beyond that of its bytes."""
+    """Return a request's weight in excess of its size."""
     operation = Operation(
         OperationType.REQUEST, ConnectionId(1, 1, 1), 0, body=encode_message(request)
     )
     return weigh(cluster.states[0], operation) - len(operation.body)
 
 
-def test_event_when_for_many_listeners_then_weighs_more_and_goes_alone(cluster: Cluster) -> None:
+def test_publish_cost_grows_with_subscribers(cluster: Cluster) -> None:
     ann, numbers = cluster.connect(), count()
     alone, crowded = (ann.open(OpenChannel(name, 7)) for name in (b"alone", b"crowded"))
     ann.ask(Subscribe(alone, 1, EVERYTHING))
@@ -72,7 +72,7 @@ def test_event_when_for_many_listeners_then_weighs_more_and_goes_alone(cluster: 
     assert weight(cluster, Publish(1, (b"p",))) == 0
 
 
-def test_subscription_when_many_events_are_kept_then_weighs_more(cluster: Cluster) -> None:
+def test_subscribe_cost_grows_with_retained_events(cluster: Cluster) -> None:
     ann = cluster.connect()
     channel = ann.open(OpenChannel(b"x", 7))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -81,7 +81,7 @@ def test_subscription_when_many_events_are_kept_then_weighs_more(cluster: Cluste
     assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_lock_when_many_wait_then_weighs_more(cluster: Cluster) -> None:
+def test_lock_cost_grows_with_waiters(cluster: Cluster) -> None:
     ann = cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
     for _ in range(AIS_FANOUT_THRESHOLD + 2):
@@ -91,7 +91,7 @@ def test_lock_when_many_wait_then_weighs_more(cluster: Cluster) -> None:
     assert weight(cluster, Lock(resource, LockMode.SHARED)) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_lock_when_many_have_it_then_weighs_more(cluster: Cluster) -> None:
+def test_lock_cost_grows_with_holders(cluster: Cluster) -> None:
     ann, bob = cluster.connect(), cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -100,7 +100,7 @@ def test_lock_when_many_have_it_then_weighs_more(cluster: Cluster) -> None:
     assert weight(cluster, request) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_message_when_for_a_large_group_then_weighs_more(cluster: Cluster) -> None:
+def test_send_cost_grows_with_group_size(cluster: Cluster) -> None:
     ann = cluster.connect()
     for group, size in ((b"small", 2), (b"large", AIS_FANOUT_THRESHOLD + 1)):
         ann.ask(CreateGroup(group))
@@ -112,7 +112,7 @@ def test_message_when_for_a_large_group_then_weighs_more(cluster: Cluster) -> No
     assert weights == [0, 17 * AIS_COMPARISON_BYTES, 0, 0]
 
 
-def test_policy_when_many_have_the_object_open_then_weighs_more(cluster: Cluster) -> None:
+def test_set_policy_cost_grows_with_handles(cluster: Cluster) -> None:
     ann = cluster.connect()
     narrower = SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS)
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -121,7 +121,7 @@ def test_policy_when_many_have_the_object_open_then_weighs_more(cluster: Cluster
     assert weight(cluster, narrower) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_group_when_many_track_it_then_weighs_more_to_change(cluster: Cluster) -> None:
+def test_group_change_cost_grows_with_trackers(cluster: Cluster) -> None:
     ann = cluster.connect()
     ann.ask(CreateGroup(b"g"))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -130,7 +130,7 @@ def test_group_when_many_track_it_then_weighs_more_to_change(cluster: Cluster) -
     assert weight(cluster, InsertQueue(b"g", b"q")) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_section_when_many_track_its_checkpoint_then_weighs_more_and_goes_alone(
+def test_section_write_cost_grows_with_trackers(
     cluster: Cluster,
 ) -> None:
     ann = cluster.connect()
@@ -148,7 +148,7 @@ def test_section_when_many_track_its_checkpoint_then_weighs_more_and_goes_alone(
     assert [weight(cluster, each) for each in writes] == [17 * AIS_COMPARISON_BYTES] * 2
 
 
-def test_write_when_far_behind_the_data_then_weighs_what_is_filled_and_goes_alone(
+def test_write_cost_includes_zero_padding(
     cluster: Cluster,
 ) -> None:
     handle = cluster.connect().open(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 9, 9, 9)))
@@ -163,7 +163,7 @@ def test_write_when_far_behind_the_data_then_weighs_what_is_filled_and_goes_alon
     assert is_costly(cluster.states[0], encode_run([*messages, encode_message(far)]))
 
 
-def test_policy_when_many_openings_are_alike_then_one_decision_is_for_all(
+def test_policy_is_evaluated_once_for_equivalent_handles(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     programs = [cluster.connect(pid=number) for number in range(1, 9)]

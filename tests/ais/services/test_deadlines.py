@@ -1,4 +1,4 @@
-"""What is due when."""
+"""Tests for the deadline queue."""
 
 from random import Random
 
@@ -10,7 +10,7 @@ def key(number: int) -> Key:
     return 1, number, 0, b""
 
 
-def test_deadline_when_set_again_then_only_the_last_time_counts() -> None:
+def test_setting_deadline_replaces_previous_one() -> None:
     deadlines = Deadlines()
     deadlines.set(key(1), 10)
     deadlines.set(key(1), 20)
@@ -23,7 +23,7 @@ def test_deadline_when_set_again_then_only_the_last_time_counts() -> None:
     assert deadlines.next() == END
 
 
-def test_deadlines_when_set_very_often_then_take_no_more_memory_and_keep_their_order() -> None:
+def test_stale_deadlines_are_compacted() -> None:
     random, deadlines, times = Random(1), Deadlines(), {}
     for _ in range(5_000):
         number = random.randrange(20)

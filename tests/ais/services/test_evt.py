@@ -1,4 +1,4 @@
-"""EVT: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the event service: error codes, scenarios and known OpenAIS defects."""
 
 from collections.abc import Iterable
 from itertools import product
@@ -64,7 +64,7 @@ def received(program: Program) -> list[bytes]:
     return [notice.event.data for notice in program.told() if isinstance(notice, EventDelivered)]
 
 
-def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
+def test_invalid_event_requests_return_error_codes(cluster: Cluster) -> None:
     program = cluster.connect()
     at = channel(program)
     program.ask(Subscribe(at, 1, ANYTHING))
@@ -96,7 +96,7 @@ def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
 
 
 def should_pass(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
-    """The table of the specification, position by position."""
+    """Match filters as the table in the specification describes."""
     padded = patterns + (b"",) * (len(filters) - len(patterns))
     return all(
         kind == FilterKind.PASS_ALL
@@ -107,7 +107,7 @@ def should_pass(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> boo
     )
 
 
-def test_d_evt_7_evt_1_filter_always_compares_all_bytes() -> None:
+def test_d_evt_7_evt_1_filters_compare_all_bytes() -> None:
     words = b"", b"a", b"a\0x", b"a\0y", b"\xff", b"x"
     for kind, data, pattern in product(FilterKind, words, words):
         filters = (Filter(kind, data),)
@@ -115,7 +115,7 @@ def test_d_evt_7_evt_1_filter_always_compares_all_bytes() -> None:
     assert not passes((Filter(FilterKind.EXACT, b"a\0x"),), (b"a\0y",))
 
 
-def test_d_evt_6_evt_2_filter_when_there_is_no_pattern_then_meets_an_empty_one() -> None:
+def test_d_evt_6_evt_2_missing_pattern_counts_as_empty() -> None:
     prefix = Filter(FilterKind.PREFIX, b"a")
     three = prefix, Filter(FilterKind.EXACT), Filter(FilterKind.SUFFIX, b"b")
     assert not passes(three, (b"ab",))
@@ -123,7 +123,7 @@ def test_d_evt_6_evt_2_filter_when_there_is_no_pattern_then_meets_an_empty_one()
     assert passes((prefix,), (b"a", b"b", b"c", b"d", b"e"))
 
 
-def test_evt_3_event_when_several_subscriptions_match_then_comes_once_for_each_opening(
+def test_evt_3_event_is_delivered_once_per_handle(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -143,7 +143,7 @@ def drained(queue: DeliveryQueue) -> list[EventDelivered]:
     return list(iter(queue.take, None))
 
 
-def test_evt_4_queue_when_full_then_important_events_come_and_the_loss_is_told_once() -> None:
+def test_evt_4_overflow_keeps_high_priority_and_reports_loss_once() -> None:
     queue = DeliveryQueue(10)
     for number in range(30):
         queue.put(delivered(3, b"%d" % number))
@@ -159,28 +159,28 @@ def test_evt_4_queue_when_full_then_important_events_come_and_the_loss_is_told_o
     assert [notice.event.ident for notice in drained(queue)].count(LOST) == 1
 
 
-def test_queue_when_full_then_every_subscription_that_loses_events_is_told() -> None:
+def test_overflow_is_reported_to_each_subscription() -> None:
     queue = DeliveryQueue(10)
     for _ in range(9):
         for handle in (1, 2, 3):
             queue.put(delivered(3, b"", handle))
-    queue.forget(1)  # with what it was told
+    queue.forget(1)  # including its lost-event marker
     told = [each.handle for each in drained(queue) if each.event.ident == LOST]
     assert sorted(told) == [2, 3]
 
 
-def test_subscriptions_when_too_many_then_refused_until_some_have_ended() -> None:
+def test_subscriptions_count_against_handle_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.HANDLES] = Limit(3, 100)
     ann = Cluster(Settings(limits=tuple(limits))).connect()
-    for _ in range(2):  # an opening and its subscriptions count alike
+    for _ in range(2):  # closing the handle releases the quota
         handle = ann.open(OpenChannel(b"x", 7))
         responses = [ann.ask(Subscribe(handle, number, ANYTHING)) for number in range(3)]
         assert responses == [Done(), Done(), CsError.NO_RESOURCES]
         ann.ask(Close(handle))
 
 
-def test_queues_when_of_one_user_then_all_that_waits_has_a_bound() -> None:
+def test_event_backlog_is_bounded_per_user() -> None:
     backlog = Backlog()
     queues = [DeliveryQueue(backlog=backlog) for _ in range(10)]
     most = AIS_EVENT_BYTES_WAITING_MAX // AIS_EVENT_BYTES_MAX
@@ -198,7 +198,7 @@ def test_queues_when_of_one_user_then_all_that_waits_has_a_bound() -> None:
     assert backlog.event_bytes == 0
 
 
-def test_d_evt_9_evt_8_queue_when_an_opening_ends_then_only_its_events_go() -> None:
+def test_d_evt_9_evt_8_closing_handle_drops_only_its_events() -> None:
     queue = DeliveryQueue(10)
     for handle, subscription in product((1, 2), (1, 2)):
         queue.put(delivered(3, b"", handle, subscription))
@@ -208,7 +208,7 @@ def test_d_evt_9_evt_8_queue_when_an_opening_ends_then_only_its_events_go() -> N
     assert [(each.handle, each.subscription) for each in drained(queue)] == [(2, 2)]
 
 
-def test_d_evt_10_evt_5_event_when_retained_then_comes_later_and_once(cluster: Cluster) -> None:
+def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     at = subscriber(one)
     one.ask(Publish(at, (b"p",), b"kept", retention=10 * SECOND))
@@ -225,7 +225,7 @@ def test_d_evt_10_evt_5_event_when_retained_then_comes_later_and_once(cluster: C
     assert received(two) == []
 
 
-def test_evt_6_event_when_cleared_then_does_not_come_any_more(cluster: Cluster) -> None:
+def test_evt_6_cleared_event_is_not_delivered(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     at = channel(one)
     event = one.ask(Publish(at, (b"p",), retention=10 * SECOND)).event
@@ -234,7 +234,7 @@ def test_evt_6_event_when_cleared_then_does_not_come_any_more(cluster: Cluster) 
     assert received(two) == []
 
 
-def test_d_evt_11_evt_7_evt_10_channel_when_unlinked_then_old_and_new_stay_apart(
+def test_d_evt_11_evt_7_evt_10_unlinked_channel_is_separate_from_new_one(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -255,7 +255,7 @@ def test_d_evt_11_evt_7_evt_10_channel_when_unlinked_then_old_and_new_stay_apart
     assert len(cluster.states[0].collections[Kind.CHANNEL].objects) == 1
 
 
-def test_d_evt_1_evt_9_event_when_retained_for_many_openings_then_needs_no_more_memory(
+def test_d_evt_1_evt_9_retained_event_memory_is_bounded(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -272,7 +272,7 @@ def test_d_evt_1_evt_9_event_when_retained_for_many_openings_then_needs_no_more_
     assert len(list(cluster.states[0].snapshot())[-1]) < size + 64 * 1_000
 
 
-def test_d_evt_2_d_evt_3_d_evt_4_request_when_its_lengths_lie_then_invalid(
+def test_d_evt_2_d_evt_3_d_evt_4_false_lengths_are_rejected(
     cluster: Cluster,
 ) -> None:
     from unisono.ais._wire.messages import encode_message
@@ -287,7 +287,7 @@ def test_d_evt_2_d_evt_3_d_evt_4_request_when_its_lengths_lie_then_invalid(
     assert program.ask(OpenChannel(b"x" * 257, ALL)) == CsError.INVALID_PARAM
 
 
-def test_d_evt_5_d_evt_12_event_always_carries_its_sender_and_goes_to_whom_it_may(
+def test_d_evt_5_d_evt_12_event_carries_sender_and_respects_policy(
     cluster: Cluster,
 ) -> None:
     ann, bob = cluster.connect(1, pid=7), cluster.connect(2, uid=1002)
@@ -306,7 +306,7 @@ def test_d_evt_5_d_evt_12_event_always_carries_its_sender_and_goes_to_whom_it_ma
     assert received(bob) == []
 
 
-def test_d_evt_8_retained_event_when_of_somebody_else_then_only_managers_clear_it(
+def test_d_evt_8_clearing_foreign_event_needs_manage(
     cluster: Cluster,
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
@@ -321,7 +321,7 @@ def test_d_evt_8_retained_event_when_of_somebody_else_then_only_managers_clear_i
     assert ann.ask(ClearRetention(at, mine)) == Done()
 
 
-def test_retained_events_when_too_many_then_refused_until_some_are_over() -> None:
+def test_retained_event_quota_is_enforced_and_released() -> None:
     limits = list(LIMITS)
     limits[Quota.RETAINED_EVENTS] = Limit(2, 3)
     cluster = Cluster(Settings(limits=tuple(limits)))
@@ -339,7 +339,7 @@ def test_retained_events_when_too_many_then_refused_until_some_are_over() -> Non
     cluster.check()
 
 
-def test_state_when_copied_then_subscribers_of_that_node_hear_of_a_loss(cluster: Cluster) -> None:
+def test_state_transfer_reports_lost_events(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     subscriber(one)
     handle = subscriber(two)
@@ -350,9 +350,7 @@ def test_state_when_copied_then_subscribers_of_that_node_hear_of_a_loss(cluster:
 
 
 @pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_HANDLE_MAX])
-def test_opening_when_it_has_too_many_subscriptions_then_refused(
-    cluster: Cluster, count: int
-) -> None:
+def test_subscriptions_per_handle_are_limited(cluster: Cluster, count: int) -> None:
     program = cluster.connect()
     at = channel(program)
     for ident in range(count):

@@ -1,6 +1,6 @@
-"""Requests of each kind, changed at random, of programs that are admitted (AT-50).
+"""Fuzz tests with mutated requests of every type from admitted clients (AT-50).
 
-No error escapes, all nodes come to the same, and no program gets more than its quota.
+No exception may escape, the replicas must agree, and no client may exceed its quota.
 """
 
 from random import Random
@@ -17,9 +17,9 @@ from unisono.ais._wire.objects import Settings
 
 KINDS = sorted(State()._handlers, key=lambda kind: kind.__name__)
 BLOCK = 500
-"""Requests to one cluster, which begins anew for the next ones."""
+"""The number of requests after which a new cluster is used."""
 VARIANTS = 5
-"""Of one request."""
+"""The number of mutations of each request."""
 
 
 def ask(program: Program, known: Knowledge, request: Any, body: bytes) -> None:
@@ -34,7 +34,7 @@ def pending(program: Program) -> Any:
 
 
 def attack(kind: Any, seed: str, count: int) -> None:
-    """So many requests of this kind, each a function of the seed."""
+    """Send `count` mutated requests of one type, determined by `seed`."""
     random = Random(seed)
     cluster = Cluster(Settings(limits=FEW))
     programs = {
@@ -57,8 +57,6 @@ def attack(kind: Any, seed: str, count: int) -> None:
 
 @pytest.mark.parametrize("count", [100, pytest.param(100_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_at_50_requests_when_changed_at_random_then_nodes_agree_and_limits_hold(
-    kind: Any, count: int
-) -> None:
+def test_at_50_mutated_requests_keep_replicas_equal_and_within_quota(kind: Any, count: int) -> None:
     for start in range(0, count, BLOCK):
         attack(kind, f"{kind.__name__} {start}", min(BLOCK, count))

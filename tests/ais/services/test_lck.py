@@ -1,4 +1,4 @@
-"""LCK: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the lock service: error codes, scenarios and known OpenAIS defects."""
 
 from itertools import permutations
 from typing import Any
@@ -41,7 +41,7 @@ def resource(program: Program, name: bytes = b"x", **more: Any) -> int:
 
 
 def lock(program: Program, handle: int, mode: LockMode = EX, flags: int = 0, **more: Any) -> int:
-    """The number of a lock that is granted at once."""
+    """Acquire a lock that must be granted immediately, and return its ID."""
     locked = program.ask(Lock(handle, mode, flags, **more))
     assert locked == Locked(locked.lock, LockStatus.GRANTED)
     return int(locked.lock)
@@ -52,7 +52,7 @@ def status(program: Program, sequence: int) -> Any:
     return response.status if isinstance(response, Locked) else response
 
 
-def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
+def test_invalid_lock_requests_return_error_codes(cluster: Cluster) -> None:
     program = cluster.connect()
     at = resource(program)
     for request, code in (
@@ -69,7 +69,7 @@ def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
     assert program.ask(Unlock(lock(program, at), 0)) == CsError.TIMEOUT
 
 
-def test_lck_1_lock_when_wanted_then_holder_is_told_and_the_next_gets_it(cluster: Cluster) -> None:
+def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2, pid=7, groups=(5,))
     at, other = resource(one), resource(two)
     held = lock(one, at)
@@ -81,7 +81,7 @@ def test_lck_1_lock_when_wanted_then_holder_is_told_and_the_next_gets_it(cluster
     assert status(two, waiting) == LockStatus.GRANTED
 
 
-def test_d_lck_3_lck_2_lock_when_its_node_dies_then_granted_in_the_same_step(
+def test_d_lck_3_lck_2_lock_is_regranted_when_holders_node_dies(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -92,7 +92,7 @@ def test_d_lck_3_lck_2_lock_when_its_node_dies_then_granted_in_the_same_step(
     assert status(two, waiting) == LockStatus.GRANTED
 
 
-def test_lck_3_lock_when_orphaned_then_stays_until_it_is_purged(cluster: Cluster) -> None:
+def test_lck_3_orphan_lock_stays_until_purged(cluster: Cluster) -> None:
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(2)
     lock(one, resource(one), EX, ORPHAN)
     one.exit()
@@ -106,9 +106,7 @@ def test_lck_3_lock_when_orphaned_then_stays_until_it_is_purged(cluster: Cluster
 
 
 @pytest.mark.parametrize("mode", [EX, PR])
-def test_lock_when_its_node_is_lost_before_it_is_granted_then_no_orphan(
-    cluster: Cluster, mode: LockMode
-) -> None:
+def test_ungranted_lock_leaves_no_orphan(cluster: Cluster, mode: LockMode) -> None:
     holder, waiting, survivor = cluster.connect(1), cluster.connect(1), cluster.connect(2)
     first = lock(survivor, resource(survivor), PR)
     if mode == EX:
@@ -124,7 +122,7 @@ def test_lock_when_its_node_is_lost_before_it_is_granted_then_no_orphan(
 
 
 @pytest.mark.parametrize("has_heard", [False, True])
-def test_orphan_when_its_process_never_heard_of_the_lock_then_not_in_its_way(
+def test_unacknowledged_orphan_does_not_block_its_own_process(
     cluster: Cluster, has_heard: bool
 ) -> None:
     other, process = cluster.connect(2), {"pid": 7, "process": 70}
@@ -132,7 +130,7 @@ def test_orphan_when_its_process_never_heard_of_the_lock_then_not_in_its_way(
     before = cluster.connect(**process)
     lock(before, resource(before), EX, ORPHAN)
     if has_heard:
-        resource(before)  # whoever asks for more confirms what came before
+        resource(before)  # the next request acknowledges the grant
     cluster.restart(1)
     assert other.ask(Lock(at, EX, ORPHAN)).status == LockStatus.ORPHANED
     again = cluster.connect(**process)
@@ -140,7 +138,7 @@ def test_orphan_when_its_process_never_heard_of_the_lock_then_not_in_its_way(
     assert again.ask(Lock(resource(again), EX, ORPHAN)).status == expected
 
 
-def test_orphan_when_not_ones_own_then_only_managers_purge_it(cluster: Cluster) -> None:
+def test_purging_foreign_orphan_needs_manage(cluster: Cluster) -> None:
     everybody = (Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.LOCK, everybody=True))
     ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
     lock(ann, resource(ann, policy=everybody), EX, ORPHAN)
@@ -151,7 +149,7 @@ def test_orphan_when_not_ones_own_then_only_managers_purge_it(cluster: Cluster) 
     assert root.ask(Purge(at, as_admin=True)) == Done(1)
 
 
-def test_lck_4_own_lock_when_asked_for_again_then_says_so(cluster: Cluster) -> None:
+def test_lck_4_relocking_reports_duplicate_or_deadlock(cluster: Cluster) -> None:
     program = cluster.connect()
     at = resource(program)
     held = lock(program, at)
@@ -162,7 +160,7 @@ def test_lck_4_own_lock_when_asked_for_again_then_says_so(cluster: Cluster) -> N
     assert program.ask(Lock(at, EX)) == Locked(0, LockStatus.DEADLOCK)
 
 
-def test_d_lck_6_lck_5_circle_when_closed_then_the_last_request_is_refused(
+def test_d_lck_6_lck_5_request_that_closes_cycle_is_refused(
     cluster: Cluster,
 ) -> None:
     programs = [cluster.connect(node) for node in (1, 2, 3)]
@@ -177,7 +175,7 @@ def test_d_lck_6_lck_5_circle_when_closed_then_the_last_request_is_refused(
     assert responses == [None, None, LockStatus.DEADLOCK]
 
 
-def test_circle_when_through_somebody_who_only_waits_then_found(cluster: Cluster) -> None:
+def test_deadlock_through_waiter_is_detected(cluster: Cluster) -> None:
     one, two, three = (cluster.connect() for _ in range(3))
     lock(one, resource(one, b"x"), PR)
     lock(three, resource(three, b"y"))
@@ -186,7 +184,7 @@ def test_circle_when_through_somebody_who_only_waits_then_found(cluster: Cluster
     assert three.ask(Lock(resource(three, b"x"), PR)) == Locked(0, LockStatus.DEADLOCK)
 
 
-def test_circle_when_detection_is_off_then_waits() -> None:
+def test_deadlock_detection_can_be_disabled() -> None:
     cluster = Cluster(Settings(finds_deadlocks=False))
     one, two = cluster.connect(), cluster.connect()
     lock(one, resource(one, b"x"))
@@ -198,7 +196,7 @@ def test_circle_when_detection_is_off_then_waits() -> None:
     cluster.check()
 
 
-def test_tasks_of_one_program_when_they_want_the_same_then_take_turns(cluster: Cluster) -> None:
+def test_requests_of_one_connection_are_granted_in_order(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
     held, at = lock(one, resource(one)), resource(two)
     first, second = two.send(Lock(at, EX)), two.send(Lock(at, EX))
@@ -208,7 +206,7 @@ def test_tasks_of_one_program_when_they_want_the_same_then_take_turns(cluster: C
     assert status(two, second) == LockStatus.GRANTED
 
 
-def test_lck_6_shared_lock_when_somebody_waits_for_an_exclusive_one_then_waits_behind(
+def test_lck_6_shared_request_queues_behind_exclusive_waiter(
     cluster: Cluster,
 ) -> None:
     one, two, three = (cluster.connect(node) for node in (1, 2, 3))
@@ -217,7 +215,7 @@ def test_lck_6_shared_lock_when_somebody_waits_for_an_exclusive_one_then_waits_b
     writer = two.send(Lock(resource(two), EX))
     reader = three.send(Lock(resource(three), PR))
     assert status(three, reader) is None
-    again = lock(one, at, PR)  # who has one must not wait for those who wait for it
+    again = lock(one, at, PR)  # a holder may overtake the waiters
     one.ask(Unlock(held))
     one.ask(Unlock(again))
     assert (status(two, writer), status(three, reader)) == (LockStatus.GRANTED, None)
@@ -226,7 +224,7 @@ def test_lck_6_shared_lock_when_somebody_waits_for_an_exclusive_one_then_waits_b
 
 
 @pytest.mark.parametrize("order", list(permutations(("unlock", "time", "cancel", "death"))))
-def test_d_lck_2_lck_7_lock_when_everything_happens_at_once_then_the_first_decides(
+def test_d_lck_2_lck_7_first_of_racing_events_decides(
     cluster: Cluster, order: tuple[str, ...]
 ) -> None:
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(3)
@@ -249,7 +247,7 @@ def test_d_lck_2_lck_7_lock_when_everything_happens_at_once_then_the_first_decid
     assert status(three, next_one) == (None if first == LockStatus.GRANTED else LockStatus.GRANTED)
 
 
-def test_d_lck_4_lck_8_locks_when_many_have_timed_out_then_do_not_count() -> None:
+def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.LOCKS] = Limit(3, 5)
     cluster = Cluster(Settings(limits=tuple(limits)))
@@ -267,7 +265,7 @@ def test_d_lck_4_lck_8_locks_when_many_have_timed_out_then_do_not_count() -> Non
     cluster.check()
 
 
-def test_d_lck_1_d_lck_5_lock_when_of_another_connection_then_unknown(cluster: Cluster) -> None:
+def test_d_lck_1_d_lck_5_foreign_lock_cannot_be_released(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
     at = resource(one)
     held = lock(one, at, EX, ORPHAN)
@@ -284,7 +282,7 @@ def test_d_lck_1_d_lck_5_lock_when_of_another_connection_then_unknown(cluster: C
     assert one.ask(Unlock(held)) == CsError.BAD_HANDLE
 
 
-def test_resource_when_neither_open_nor_locked_then_is_gone(cluster: Cluster) -> None:
+def test_unused_resource_is_deleted(cluster: Cluster) -> None:
     one, two = cluster.connect(), cluster.connect()
     at, other = resource(one), resource(two)
     lock(one, at)

@@ -1,6 +1,6 @@
-"""Lists of objects: nobody sees more than his rights allow, and no list is too long."""
+"""Tests for the visibility and pagination of object listings."""
 
-from tests.ais.services.cluster import Cluster
+from tests.ais.services.cluster import Cluster, Program
 from unisono.ais._limits import (
     AIS_ENTRY_NAMES_BYTES_MAX,
     AIS_LIST_PAGE_SIZE,
@@ -14,7 +14,7 @@ from unisono.ais._wire.objects import Kind, ListObjects
 OWNER = Entry(ALL_RIGHTS, is_owner=True)
 
 
-def test_list_when_objects_belong_to_others_then_only_those_with_status_are_in_it(
+def test_listing_requires_status_permission(
     cluster: Cluster,
 ) -> None:
     ann, bob, root = cluster.connect(1, 1001), cluster.connect(2, 1002), cluster.connect(1, 0)
@@ -22,8 +22,8 @@ def test_list_when_objects_belong_to_others_then_only_those_with_status_are_in_i
     ann.open(OpenChannel(b"b", 7))
     bob.open(OpenChannel(b"c", 7))
 
-    def names(program: object, request: ListObjects) -> list[bytes]:
-        return [each.name for each in program.ask(request).objects]  # type: ignore[attr-defined]  # a Program
+    def names(program: Program, request: ListObjects) -> list[bytes]:
+        return [each.name for each in program.ask(request).objects]
 
     wanted = ListObjects(Kind.CHANNEL)
     assert names(ann, wanted) == [b"a", b"b"]
@@ -35,7 +35,7 @@ def test_list_when_objects_belong_to_others_then_only_those_with_status_are_in_i
     assert names(ann, ListObjects(Kind.QUEUE)) == []
 
 
-def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) -> None:
+def test_listing_with_long_policies_is_paginated(cluster: Cluster) -> None:
     ann = cluster.connect()
     long = Entry(Right.OPEN, label=bytes(AIS_ENTRY_NAMES_BYTES_MAX))
     for number in range(10, 40):
@@ -50,7 +50,7 @@ def test_list_when_policies_are_long_then_it_comes_in_parts(cluster: Cluster) ->
     assert len(parts) > 1
 
 
-def test_list_when_others_have_very_many_then_a_request_looks_at_some(cluster: Cluster) -> None:
+def test_listing_examines_one_page_of_objects(cluster: Cluster) -> None:
     ann, bob = cluster.connect(1, 1001), cluster.connect(1, 1002)
     for number in range(AIS_LIST_PAGE_SIZE):
         ann.ask(CreateGroup(b"%04d" % number))
@@ -58,6 +58,6 @@ def test_list_when_others_have_very_many_then_a_request_looks_at_some(cluster: C
     first = bob.ask(ListObjects(Kind.GROUP))
     assert first.objects == ()
     response = bob.responses[bob.sequence].body
-    assert b"%04d" % (AIS_LIST_PAGE_SIZE - 1) not in response  # whose it is, he may not know
+    assert b"%04d" % (AIS_LIST_PAGE_SIZE - 1) not in response  # names must not leak
     (found,), last = bob.ask(ListObjects(Kind.GROUP, first.last))
     assert (found.name, last) == (b"x", 0)

@@ -1,4 +1,4 @@
-"""MSG: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the message service: error codes, scenarios and known OpenAIS defects."""
 
 from collections import Counter
 from typing import Any
@@ -65,7 +65,7 @@ def queue(
 
 
 def got(program: Program, handle: int) -> list[bytes]:
-    """All that is there."""
+    """Take all queued messages and return their data."""
     messages = []
     while isinstance(received := program.ask(Get(handle, timeout=0)), Received):
         messages.append(received.data)
@@ -73,7 +73,7 @@ def got(program: Program, handle: int) -> list[bytes]:
     return messages
 
 
-def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
+def test_invalid_message_requests_return_error_codes(cluster: Cluster) -> None:
     program = cluster.connect()
     at = queue(program)
     persistent = queue(program, b"p", PERSISTENT)
@@ -123,15 +123,13 @@ def test_request_when_wrong_then_has_its_code(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("priority", [-1, 4, 255, END])
-def test_d_msg_2_message_when_its_priority_is_none_then_invalid(
-    cluster: Cluster, priority: int
-) -> None:
+def test_d_msg_2_invalid_priority_is_rejected(cluster: Cluster, priority: int) -> None:
     program = cluster.connect()
     queue(program)
     assert program.ask(Send(b"x", priority=priority)) == CsError.INVALID_PARAM
 
 
-def test_msg_1_queue_when_its_reader_dies_then_the_next_gets_its_messages(
+def test_msg_1_messages_survive_death_of_reader(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -144,7 +142,7 @@ def test_msg_1_queue_when_its_reader_dies_then_the_next_gets_its_messages(
     assert got(two, at) == [b"kept"]
 
 
-def test_msg_2_messages_always_come_by_priority_then_in_order(cluster: Cluster) -> None:
+def test_msg_2_messages_are_ordered_by_priority_then_age(cluster: Cluster) -> None:
     program = cluster.connect()
     at = queue(program)
     for data, priority in ((b"1", 3), (b"2", 0), (b"3", 3), (b"4", 0), (b"5", 1)):
@@ -152,7 +150,7 @@ def test_msg_2_messages_always_come_by_priority_then_in_order(cluster: Cluster) 
     assert got(program, at) == [b"2", b"4", b"5", b"1", b"3"]
 
 
-def test_d_msg_4_msg_3_queue_when_closed_then_kept_for_its_retention(cluster: Cluster) -> None:
+def test_d_msg_4_msg_3_closed_queue_is_kept_for_retention(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(Close(queue(one)))
     closed = cluster.now
@@ -167,7 +165,7 @@ def test_d_msg_4_msg_3_queue_when_closed_then_kept_for_its_retention(cluster: Cl
     assert two.ask(OpenQueue(b"x")) == CsError.NOT_EXIST
 
 
-def test_queue_when_persistent_then_stays_until_unlinked(cluster: Cluster) -> None:
+def test_persistent_queue_stays_until_unlinked(cluster: Cluster) -> None:
     program = cluster.connect()
     program.ask(Close(queue(program, attributes=PERSISTENT)))
     program.ask(Send(b"x", b"old"))
@@ -182,13 +180,13 @@ def test_queue_when_persistent_then_stays_until_unlinked(cluster: Cluster) -> No
 def spread(
     sender: Program, readers: dict[bytes, tuple[Program, int]], count: int
 ) -> Counter[bytes]:
-    """How many of so many messages each queue gets."""
+    """Send `count` messages to the group and return how many each queue received."""
     for _ in range(count):
         assert sender.ask(Send(b"g", b"m")) == Done(1)
     return Counter({name: len(got(*reader)) for name, reader in readers.items()})
 
 
-def test_d_msg_3_msg_4_group_when_a_queue_goes_then_the_others_take_turns(
+def test_d_msg_3_msg_4_round_robin_skips_removed_queues(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -211,7 +209,7 @@ def test_d_msg_3_msg_4_group_when_a_queue_goes_then_the_others_take_turns(
     assert one.ask(Send(b"g")) == CsError.QUEUE_NOT_AVAILABLE
 
 
-def test_msg_5_group_when_local_queues_are_read_then_prefers_them(cluster: Cluster) -> None:
+def test_msg_5_local_round_robin_prefers_local_readers(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(CreateGroup(b"g", GroupPolicy.LOCAL_ROUND_ROBIN))
     local, remote = queue(one, b"a"), queue(two, b"b")
@@ -222,7 +220,7 @@ def test_msg_5_group_when_local_queues_are_read_then_prefers_them(cluster: Clust
     assert spread(one, {b"b": (two, remote)}, 2) == Counter({b"b": 2})
 
 
-def test_group_when_for_the_best_queue_then_that_is_the_emptiest_local_one(
+def test_best_queue_policy_selects_emptiest_local_queue(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -234,7 +232,7 @@ def test_group_when_for_the_best_queue_then_that_is_the_emptiest_local_one(
     assert spread(program, readers, 3) == Counter({b"a": 1, b"b": 3})
 
 
-def test_msg_6_group_when_for_all_then_full_queues_are_left_out(cluster: Cluster) -> None:
+def test_msg_6_broadcast_skips_full_queues(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(CreateGroup(b"g", GroupPolicy.BROADCAST))
     full, free = queue(one, b"a"), queue(two, b"b")
@@ -247,7 +245,7 @@ def test_msg_6_group_when_for_all_then_full_queues_are_left_out(cluster: Cluster
     assert (got(one, full), got(two, free)) == ([bytes(100)], [bytes(60)])
 
 
-def test_d_msg_6_d_msg_8_msg_7_message_when_it_expects_a_reply_then_gets_one_at_most(
+def test_d_msg_6_d_msg_8_msg_7_call_gets_at_most_one_reply(
     cluster: Cluster,
 ) -> None:
     one, two, other = cluster.connect(1, pid=7), cluster.connect(2), cluster.connect(2)
@@ -260,7 +258,7 @@ def test_d_msg_6_d_msg_8_msg_7_message_when_it_expects_a_reply_then_gets_one_at_
 
     sequence, received = call()
     assert (received.expects_reply, received.claim) == (True, b"me")
-    assert received.sender == one.principal  # of the same user
+    assert received.sender == one.principal  # same user, so the PID is visible
     assert other.ask(Reply(received.ident, b"false")) == CsError.NOT_EXIST
     assert two.ask(Reply(received.ident, b"true", claim=b"you")) == Done()
     assert one.response(sequence) == Replied(two.principal, cluster.now, 0, 0, b"you", b"true")
@@ -279,7 +277,7 @@ def test_d_msg_6_d_msg_8_msg_7_message_when_it_expects_a_reply_then_gets_one_at_
     assert two.ask(Reply(two.ask(Get(at)).ident)) == CsError.NOT_EXIST
 
 
-def test_reply_when_it_cannot_come_any_more_then_the_sender_waits_no_longer(
+def test_call_fails_as_soon_as_reply_is_impossible(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -301,7 +299,7 @@ def test_reply_when_it_cannot_come_any_more_then_the_sender_waits_no_longer(
     assert cluster.states[0].deadline() == END
 
 
-def test_replies_when_their_receiver_confirms_nothing_then_take_no_more_than_his_share() -> None:
+def test_unacknowledged_replies_count_against_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.RESPONSES] = Limit(300, 9_000)
     cluster = Cluster(Settings(limits=tuple(limits)))
@@ -315,7 +313,7 @@ def test_replies_when_their_receiver_confirms_nothing_then_take_no_more_than_his
 
 
 class Unseen(dict[Any, Any]):
-    """Of which nobody looks at all items."""
+    """A dict that fails the test if it is iterated."""
 
     def __iter__(self) -> Any:
         raise AssertionError
@@ -323,7 +321,7 @@ class Unseen(dict[Any, Any]):
     items = values = __iter__
 
 
-def test_program_when_it_ends_then_those_who_wait_for_replies_cost_nothing() -> None:
+def test_disconnect_does_not_scan_all_pending_calls() -> None:
     cluster = Cluster()
     server, caller, other = (cluster.connect() for _ in range(3))
     at = queue(server)
@@ -341,7 +339,7 @@ def test_program_when_it_ends_then_those_who_wait_for_replies_cost_nothing() -> 
     assert not cluster.states[0].faults
 
 
-def test_msg_8_get_when_cancelled_then_interrupted(cluster: Cluster) -> None:
+def test_msg_8_cancelled_get_is_interrupted(cluster: Cluster) -> None:
     program = cluster.connect()
     at = queue(program)
     waits = [program.send(Get(at)) for _ in range(3)]
@@ -351,7 +349,7 @@ def test_msg_8_get_when_cancelled_then_interrupted(cluster: Cluster) -> None:
     assert program.ask(CancelGets(at)) == CsError.NOT_EXIST
 
 
-def test_get_when_it_waits_then_gets_the_next_message_or_its_time_ends(cluster: Cluster) -> None:
+def test_pending_get_receives_message_or_times_out(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     at = queue(one, flags=CREATE | CALLBACK)
     waits = [one.send(Get(at, timeout=SECOND)) for _ in range(3)]
@@ -366,7 +364,7 @@ def test_get_when_it_waits_then_gets_the_next_message_or_its_time_ends(cluster: 
     assert one.response(last) == CsError.BAD_HANDLE
 
 
-def test_d_msg_9_msg_9_get_when_its_buffer_is_too_small_then_the_message_stays(
+def test_d_msg_9_msg_9_oversized_message_stays_queued(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -379,7 +377,7 @@ def test_d_msg_9_msg_9_get_when_its_buffer_is_too_small_then_the_message_stays(
     assert program.ask(Get(at, 3)).data == b"abc"
 
 
-def test_d_msg_11_msg_10_queue_when_nodes_come_and_go_then_each_message_comes_once(
+def test_d_msg_11_msg_10_messages_survive_membership_changes(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
@@ -394,7 +392,7 @@ def test_d_msg_11_msg_10_queue_when_nodes_come_and_go_then_each_message_comes_on
     assert received + got(two, at) == [b"%d" % number for number in range(100)]
 
 
-def test_d_msg_7_msg_11_group_when_it_changes_then_every_tracker_is_told(cluster: Cluster) -> None:
+def test_d_msg_7_msg_11_group_changes_reach_every_tracker(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     for name in (b"a", b"b"):
         queue(one, name)
@@ -415,10 +413,10 @@ def test_d_msg_7_msg_11_group_when_it_changes_then_every_tracker_is_told(cluster
     cluster.wait(2)
     assert [notice.members[-1].change for notice in two.told()] == [GroupChange.REMOVED] * 2
     two.ask(Unlink(Kind.GROUP, b"g"))
-    assert two.told() == [Closed(only.handle, b"the group is deleted")]
+    assert two.told() == [Closed(only.handle, b"the queue group was deleted")]
 
 
-def test_d_msg_1_msg_12_message_when_its_destination_is_missing_then_answered(
+def test_d_msg_1_msg_12_call_to_missing_queue_fails(
     cluster: Cluster,
 ) -> None:
     program = cluster.connect()
@@ -426,7 +424,7 @@ def test_d_msg_1_msg_12_message_when_its_destination_is_missing_then_answered(
     assert cluster.states[0].context.connections[program.ident].pending == {}
 
 
-def test_d_msg_5_queue_when_of_another_connection_then_out_of_reach(cluster: Cluster) -> None:
+def test_d_msg_5_foreign_queue_is_inaccessible(cluster: Cluster) -> None:
     one, two, bob = cluster.connect(), cluster.connect(), cluster.connect(uid=1002)
     at = queue(one)
     for request in (
@@ -446,7 +444,7 @@ def test_d_msg_5_queue_when_of_another_connection_then_out_of_reach(cluster: Clu
     assert bob.ask(Send(b"g")) == CsError.ACCESS
 
 
-def test_d_msg_10_queue_when_unlinked_then_its_name_is_free_at_once(cluster: Cluster) -> None:
+def test_d_msg_10_unlink_frees_queue_name_immediately(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     old = queue(one)
     one.ask(Send(b"x", b"old"))
@@ -459,7 +457,7 @@ def test_d_msg_10_queue_when_unlinked_then_its_name_is_free_at_once(cluster: Clu
     assert len(cluster.states[0].collections[Kind.QUEUE].objects) == 1
 
 
-def test_sender_when_it_expects_somebody_else_to_read_then_refused(cluster: Cluster) -> None:
+def test_send_is_refused_if_reader_is_unexpected(cluster: Cluster) -> None:
     ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
     everybody = Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | 24, everybody=True)
     ann.ask(Close(queue(ann, policy=everybody, attributes=PERSISTENT)))
@@ -470,7 +468,7 @@ def test_sender_when_it_expects_somebody_else_to_read_then_refused(cluster: Clus
     assert root.ask(Send(b"x")) == Done(1)
 
 
-def test_queue_when_thresholds_are_crossed_then_its_reader_is_told(cluster: Cluster) -> None:
+def test_reader_is_notified_of_watermarks(cluster: Cluster) -> None:
     program = cluster.connect()
     at = queue(program)
     program.ask(SetThresholds(at, (80,) * 4, (20,) * 4))
@@ -482,7 +480,7 @@ def test_queue_when_thresholds_are_crossed_then_its_reader_is_told(cluster: Clus
     assert program.told() == [QueueCapacity(at, 3, False)]
 
 
-def test_messages_when_one_user_floods_a_queue_then_others_still_send() -> None:
+def test_flooding_user_does_not_block_other_senders() -> None:
     limits = list(LIMITS)
     limits[Quota.MESSAGES] = Limit(3, 10)
     cluster = Cluster(Settings(limits=tuple(limits)))

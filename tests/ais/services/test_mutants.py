@@ -1,23 +1,22 @@
-"""Every planted bug in policies and state transfer is noticed by the random runs."""
-
-import pytest
+"""A check that the randomised tests detect every access control and state transfer mutant."""
 
 from tests.ais.services import test_random as runs
 from tests.mutants.ais import AIS
 from tests.mutants.mutant import Mutant
+import pytest
 
 SEEDS = 200
-"""Most are noticed at once; the rarest one at seed 112."""
+"""The number of seeds to try. Most mutants fail at once; the hardest needs seed 112."""
 
 
 def is_noticed(mutant: Mutant) -> bool:
-    """By any of the runs; an error of Python counts, too."""
+    """Return True if any randomised test fails with the mutant in place."""
     with mutant.applied():
         for seed in range(SEEDS):
             for run in (
-                runs.test_requests_when_random_then_states_are_equal_and_answers_foretold,
-                runs.test_dist_13_nodes_when_cut_off_restarted_and_merged_then_states_are_equal,
-                runs.test_write_when_its_program_was_told_of_it_then_never_lost,
+                runs.test_random_requests_keep_replicas_equal_and_match_dry_run,
+                runs.test_dist_13_replicas_converge_after_partitions_and_restarts,
+                runs.test_acknowledged_write_is_never_lost,
             ):
                 try:
                     run(seed)
@@ -28,5 +27,5 @@ def is_noticed(mutant: Mutant) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", AIS, ids=[mutant.name for mutant in AIS])
-def test_mutant_when_planted_then_it_is_noticed(mutant: Mutant) -> None:
+def test_mutant_is_detected(mutant: Mutant) -> None:
     assert is_noticed(mutant)

@@ -1,4 +1,4 @@
-"""Who a program is for all nodes, whatever the daemon of its node says about it."""
+"""Tests for the node rules that map reported credentials to principals."""
 
 from tests.support.cases import in_one_test
 from unisono.ais._services.nodes import apply_node_rule, find_rule
@@ -19,20 +19,20 @@ ANN = Principal(2, 1001, 100, user=b"ann", group=b"staff", group_names=(b"ops",)
 NAMES = NodeRule(0, has_names=True)
 
 
-def test_rule_when_a_node_has_none_then_that_of_all_others() -> None:
+def test_node_without_rule_uses_default() -> None:
     own = NodeRule(2, 1)
     assert find_rule(2, (NAMES, own)) == own
     assert find_rule(3, (NAMES, own)) == NAMES
     assert find_rule(3, (own,)) == NodeRule(3)
 
 
-def test_program_when_numbers_count_then_names_and_realms_that_its_daemon_states_do_not() -> None:
+def test_numeric_realm_ignores_reported_names_and_realm() -> None:
     seen = apply_node_rule(ANN._replace(realm=7), NodeRule(2, realm=1))
     assert (seen.realm, seen.user, seen.group, seen.group_names) == (1, b"", b"", ())
     assert (seen.uid, seen.gid, seen.groups) == (1001, 100, (50,))
 
 
-def test_program_when_names_count_then_its_number_does_not() -> None:
+def test_named_realm_ignores_numeric_ids() -> None:
     ann = apply_node_rule(ANN, NAMES)
     elsewhere = apply_node_rule(ANN._replace(node=3, uid=5, gid=6, groups=()), NAMES)
     assert decide(elsewhere, ALL_RIGHTS, ann, SAME_CREDENTIALS).is_allowed
@@ -60,9 +60,7 @@ def test_program_when_names_count_then_its_number_does_not() -> None:
         (Entry(Right.READ, is_same=True), False),
     ],
 )
-def test_root_when_his_node_is_squashed_then_only_entries_about_the_node_admit_him(
-    entry: Entry, is_allowed: bool
-) -> None:
+def test_squashed_root_matches_only_node_entries(entry: Entry, is_allowed: bool) -> None:
     root = apply_node_rule(Principal(2, 0, 0, label=b"x"), NodeRule(2, trust=Trust.SQUASH))
     assert (root.uid, root.gid, root.flags) == (ANY, ANY, CredentialFlag.SQUASHED)
     assert root.account != Principal(1, 0, 0).account

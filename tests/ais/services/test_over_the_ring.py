@@ -1,4 +1,4 @@
-"""The AIS state over real replicas on a simulated ring: a small daemon for each node."""
+"""A test of the AIS state over real replicas on a simulated ring."""
 
 import asyncio
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ KEPT = CheckpointAttributes(1, 1_000, END, 10, 100, 10)
 
 
 class Daemon:
-    """Serves one program of its node."""
+    """A minimal daemon that serves one client."""
 
     def __init__(self, node: int) -> None:
         self.node = node
@@ -53,7 +53,7 @@ class Daemon:
     def monotonic() -> int:
         return int(asyncio.get_running_loop().time() * SECOND)
 
-    # -- for the replica ---------------------------------------------------------------------------
+    # -- State machine interface -------------------------------------------------------------------
 
     def apply(self, operation: bytes) -> None:
         assert self.replica.writer is not None
@@ -93,21 +93,21 @@ class Daemon:
         if self.outbox.needs_tick:
             await self.write(OperationType.TICK)
 
-    # -- for its program ---------------------------------------------------------------------------
+    # -- Client interface --------------------------------------------------------------------------
 
     async def ask(self, request: Any) -> Any:
         self.sequence += 1
         sequence = self.sequence
         answered = self.responses[sequence] = asyncio.get_running_loop().create_future()
         await self.write(OperationType.REQUEST, encode_message(request), sequence)
-        while not answered.done():  # somebody else's operation will answer it
+        while not answered.done():  # answered by another node's operation
             await asyncio.sleep(0.1)
             await self.write(OperationType.TICK)
         response = answered.result()
         return decode_message(response.body) if response.code == CsError.OK else response.code
 
 
-def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -> None:
+def test_lock_and_checkpoint_fail_over_when_node_dies() -> None:
     cluster = Cluster(3, seed=1)
     daemons: dict[int, Daemon] = {}
     results: dict[int, Any] = {}
@@ -126,7 +126,7 @@ def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -
             checkpoint = (await daemon.ask(OpenCheckpoint(b"work", 7, KEPT))).handle
             await daemon.ask(CreateSection(checkpoint, b"%d" % instance.node))
             results[instance.node] = (await daemon.ask(Iterate(checkpoint))).sections
-            await asyncio.Event().wait()  # it keeps the lock
+            await asyncio.Event().wait()  # keep holding the lock
 
     async def main() -> None:
         for node in cluster.nodes:
@@ -136,10 +136,10 @@ def test_lock_and_checkpoint_when_their_node_dies_then_the_next_one_has_them() -
                 while len(results) < count:
                     await asyncio.sleep(0.1)
             await asyncio.sleep(1)
-            assert len(results) == count  # the others wait for the lock
+            assert len(results) == count  # the others are waiting for the lock
             cluster.power_off(list(results)[-1])
 
     cluster.run(main())
     assert [len(sections) for sections in results.values()] == [1, 2]
     first, second = results
-    assert [notice.principal.node for notice in daemons[first].notices].count(second) == 1
+    assert [notice.waiter.node for notice in daemons[first].notices].count(second) == 1

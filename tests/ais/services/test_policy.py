@@ -1,4 +1,4 @@
-"""Who may do what with an object, and why."""
+"""Tests for policies, namespaces and quotas."""
 
 from typing import Any
 
@@ -92,7 +92,7 @@ ATTRIBUTES = CheckpointAttributes(1, 100, 0, 1, 100, 10)
         ((), ANN, Right.READ, False),
     ],
 )
-def test_policy_always_admits_whom_its_first_matching_entry_grants_the_right(
+def test_first_matching_entry_decides(
     policy: Policy, principal: Principal, right: int, expected: bool
 ) -> None:
     decision = decide(principal, right, ANN, policy)
@@ -121,7 +121,7 @@ def test_policy_always_admits_whom_its_first_matching_entry_grants_the_right(
         (ANN, b"team/open/x", True),
     ],
 )
-def test_name_always_belongs_to_the_longest_namespace(
+def test_longest_namespace_prefix_decides_creation(
     principal: Principal, name: bytes, expected: bool
 ) -> None:
     spaces = (
@@ -131,7 +131,7 @@ def test_name_always_belongs_to_the_longest_namespace(
     assert may_create(principal, name, spaces).is_allowed is expected
 
 
-def test_owner_when_somebody_else_was_expected_then_does_not_satisfy() -> None:
+def test_expected_owner_is_checked() -> None:
     assert satisfies(ANN, (Entry(0, uid=1001),), BOB)
     assert not satisfies(ANN, (Entry(0, uid=1002),), BOB)
     assert not satisfies(ANN, (Entry(0, is_same=True),), BOB)
@@ -142,7 +142,7 @@ def opened(name: bytes = b"x", **more: Any) -> OpenCheckpoint:
     return OpenCheckpoint(name, 7, ATTRIBUTES, **more)
 
 
-def test_object_of_another_user_when_opened_then_access_is_denied_and_told(
+def test_foreign_object_access_is_denied_and_audited(
     cluster: Cluster,
 ) -> None:
     ann, bob = cluster.connect(1), cluster.connect(2, uid=1002)
@@ -155,7 +155,7 @@ def test_object_of_another_user_when_opened_then_access_is_denied_and_told(
     ]  # fmt: skip
 
 
-def test_name_when_taken_by_somebody_else_then_whoever_expects_himself_is_warned(
+def test_expect_detects_squatted_name(
     cluster: Cluster,
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
@@ -164,7 +164,7 @@ def test_name_when_taken_by_somebody_else_then_whoever_expects_himself_is_warned
     ann.open(opened())
 
 
-def test_object_when_hidden_then_looks_like_one_that_is_not_there() -> None:
+def test_hidden_object_looks_nonexistent() -> None:
     hidden = Namespace(b"h", (Entry(0, everybody=True),), is_hidden=True)
     cluster = Cluster(Settings((hidden,)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
@@ -174,7 +174,7 @@ def test_object_when_hidden_then_looks_like_one_that_is_not_there() -> None:
     cluster.check()
 
 
-def test_objects_of_all_kinds_when_hidden_then_no_answer_differs() -> None:
+def test_hidden_objects_are_indistinguishable_in_every_request() -> None:
     hidden = Namespace(b"h", (Entry(0, uid=1001),), is_hidden=True)
     cluster = Cluster(Settings((hidden,)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
@@ -210,7 +210,7 @@ def test_objects_of_all_kinds_when_hidden_then_no_answer_differs() -> None:
     cluster.check()
 
 
-def test_policy_when_narrowed_then_openings_end(cluster: Cluster) -> None:
+def test_narrowed_policy_closes_handles(cluster: Cluster) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(policy=(Entry(ALL_RIGHTS, everybody=True),)))
     handle = bob.open(opened())
@@ -225,7 +225,7 @@ def test_policy_when_narrowed_then_openings_end(cluster: Cluster) -> None:
     assert verdict == AccessDecision(False, b"no entry of the policy grants READ")
 
 
-def test_root_when_it_says_so_then_may_unlink_but_not_read(cluster: Cluster) -> None:
+def test_root_as_admin_can_unlink_but_not_read(cluster: Cluster) -> None:
     ann, root = cluster.connect(), cluster.connect(uid=0)
     ann.open(opened())
     assert root.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
@@ -235,7 +235,7 @@ def test_root_when_it_says_so_then_may_unlink_but_not_read(cluster: Cluster) -> 
     assert ann.ask(Unlink(Kind.CHECKPOINT, b"x", as_admin=True)) == CsError.NOT_EXIST
 
 
-def test_cluster_when_permissive_then_denials_are_only_told_until_it_is_not() -> None:
+def test_permissive_mode_only_audits_denials() -> None:
     cluster = Cluster(Settings(is_permissive=True))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened())
@@ -248,7 +248,7 @@ def test_cluster_when_permissive_then_denials_are_only_told_until_it_is_not() ->
     cluster.check()
 
 
-def test_quota_when_reached_then_only_its_user_is_refused() -> None:
+def test_quota_affects_only_its_user() -> None:
     limits = list(LIMITS)
     limits[Quota.OBJECTS] = Limit(2, 3)
     limits[Quota.BYTES] = Limit(500, 2000)
@@ -272,9 +272,7 @@ def test_quota_when_reached_then_only_its_user_is_refused() -> None:
 
 
 @pytest.mark.parametrize("name", [b"", b"x" * 257, b"a\0b"])
-def test_name_when_it_cannot_be_one_then_parameter_is_invalid(
-    cluster: Cluster, name: bytes
-) -> None:
+def test_invalid_name_is_rejected(cluster: Cluster, name: bytes) -> None:
     assert cluster.connect().ask(opened(name)) == CsError.INVALID_PARAM
 
 
@@ -286,7 +284,7 @@ def test_name_when_it_cannot_be_one_then_parameter_is_invalid(
     ],
     ids=["many", "long"],
 )
-def test_entries_when_there_are_too_many_or_long_ones_then_refused_in_every_request(
+def test_oversized_entry_lists_are_rejected_in_every_request(
     cluster: Cluster, entries: Policy
 ) -> None:
     ann = cluster.connect()
@@ -302,7 +300,7 @@ def test_entries_when_there_are_too_many_or_long_ones_then_refused_in_every_requ
         assert ann.ask(request) == CsError.INVALID_PARAM, request
 
 
-def test_question_when_about_somebody_with_too_many_groups_then_refused(cluster: Cluster) -> None:
+def test_access_check_with_too_many_groups_is_rejected(cluster: Cluster) -> None:
     ann = cluster.connect()
     ann.open(opened(b"x"))
     principal = ann.principal._replace(groups=tuple(range(2 * AIS_GROUPS_MAX + 1)))
@@ -311,9 +309,9 @@ def test_question_when_about_somebody_with_too_many_groups_then_refused(cluster:
     )
 
 
-def test_group_when_its_name_was_not_found_then_whoever_is_in_it_may_be_excluded() -> None:
+def test_deny_entry_matches_unresolved_group() -> None:
     policy = Entry(ALL_RIGHTS, group=b"guests", denies=True), Entry(ALL_RIGHTS, everybody=True)
     ann = ANN._replace(user=b"ann", group=b"staff", groups=(50, 51), group_names=(b"ops", b"adm"))
     assert decide(ann, Right.READ, ROOT, policy).is_allowed
     assert not decide(ann._replace(group_names=(b"ops",)), Right.READ, ROOT, policy).is_allowed
-    assert decide(ANN._replace(groups=(50,)), Right.READ, ROOT, policy).is_allowed  # by numbers
+    assert decide(ANN._replace(groups=(50,)), Right.READ, ROOT, policy).is_allowed  # numeric IDs

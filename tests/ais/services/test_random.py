@@ -1,4 +1,4 @@
-"""Random requests, departures, partitions and merges: all states stay equal, nothing escapes."""
+"""Randomised tests with arbitrary requests, departures, partitions and merges."""
 
 from collections.abc import Iterator
 from random import Random
@@ -74,7 +74,7 @@ FEW = tuple(Limit(9_000, 20_000) if quota in LARGE else Limit(40, 90) for quota 
 
 
 class Knowledge:
-    """What a program has learned from the answers, so that it asks for what exists."""
+    """The IDs that a client has seen in responses, used to generate plausible requests."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -91,7 +91,7 @@ class Knowledge:
         return self.request_of(kind, time, sequence)
 
     def request_of(self, kind: Any, time: int, sequence: int) -> Any:
-        """One that may succeed; or one that opens what it needs."""
+        """Return a plausible request of this type, or one that opens the handle it needs."""
         random = self.random
         if "handle" in kind._fields and kind.__module__ not in self.handles:
             near = [each for each in OPENING if type(each).__module__ == kind.__module__]
@@ -99,7 +99,7 @@ class Knowledge:
         near = random.choice(list(self.handles)) if kind is objects.Close and self.handles else ""
         handles = self.handles.get(near or kind.__module__, [1])[-3:]
         if random.random() < 0.1:
-            handles = [random.choice(handles) + random.choice((-2, -1, 1, 2))]  # of somebody else
+            handles = [random.choice(handles) + random.choice((-2, -1, 1, 2))]  # foreign
         fields = FIELDS | {name: ids[-3:] for name, ids in self.numbers.items()} | {
             "handle": handles,
             "sequence": (sequence, sequence - 1, sequence - 2), "time": (time,),
@@ -119,7 +119,7 @@ class Knowledge:
 
 
 def check_rights(state: State) -> None:
-    """Openings are those that the plain sense of the policies above allows."""
+    """Check every open handle against an independent model of the policies in use."""
     for collection in state.collections.values():
         for found in collection.objects.values():
             for opening in found.handles.values():
@@ -130,7 +130,7 @@ def check_rights(state: State) -> None:
 
 
 def check_locks(state: State) -> None:
-    """Only locks that were meant to are orphans."""
+    """Check that only locks with the ORPHAN flag outlive their handles."""
     for resource in state.collections[objects.Kind.RESOURCE].objects.values():
         for lock in resource.held.values():
             assert lock.handle in resource.handles or lock.flags & lck.LockFlag.ORPHAN
@@ -139,7 +139,7 @@ def check_locks(state: State) -> None:
 def check_limits(state: State) -> None:
     for (account, quota, _), used in state.context.used.items():
         if quota == Quota.RESPONSES:
-            continue  # checked before the answer is known
+            continue  # checked before the size of the response is known
         limit = state.context.settings.limits[quota]
         assert (
             0 < used <= (limit.total if account is None else AIS_ROOT_QUOTA_FACTOR * limit.per_user)
@@ -153,7 +153,7 @@ def check_limits(state: State) -> None:
 
 
 @pytest.mark.parametrize("seed", one_in(2, range(6)))
-def test_requests_when_random_then_states_are_equal_and_answers_foretold(seed: int) -> None:
+def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> None:
     random = Random(seed)
     cluster = Cluster(Settings(limits=FEW))
     programs: list[Program] = []
@@ -189,14 +189,14 @@ def test_requests_when_random_then_states_are_equal_and_answers_foretold(seed: i
 
 
 class Node(Replica):
-    """The AIS daemon of a node, with one program, over the replicated state."""
+    """A node's AIS daemon with one client, on top of the replication core."""
 
     def __init__(self, number: int, incarnation: int, random: Random) -> None:
         super().__init__((number, incarnation))
         self.ais = State(number)
         self.outbox = Outbox()
         self.written: dict[int, bytes] = {}
-        """Own operations that are not certain."""
+        """The daemon's uncommitted operations."""
         self.random = random
         self.incarnation = incarnation
         name = b"%4d%4d" % self.me
@@ -204,13 +204,12 @@ class Node(Replica):
         self.programs = 0
         self.was_cut = False
         self.kept: set[bytes] = set()
-        """Sections that a program was told to have created."""
+        """The sections whose creation was confirmed to the client."""
         self.connect()
 
-    # -- the daemon's state, as the replica sees it ------------------------------------------------
+    # -- State machine interface -------------------------------------------------------------------
 
     def apply(self, operation: bytes) -> None:
-        """Nobody speaks for the programs of another node."""
         assert self.core.writer is not None
         self.ais.apply(operation, self.core.writer[0], self.core.round_name)
         self.outbox.applied(operation, self.ais.drain(), is_own=self.core.writer == self.me)
@@ -222,7 +221,7 @@ class Node(Replica):
         self.ais.restore(records)
         self.outbox.restored(self.ais.catch_up(self.me[0]))
 
-    # -- what it writes, and tells its program -----------------------------------------------------
+    # -- Sending and delivery ----------------------------------------------------------------------
 
     def write(self, now: int, kind: OperationType, body: bytes = b"", sequence: int = 0) -> None:
         confirmed = min(self.waits, default=sequence) - 1 if sequence else 0
@@ -232,7 +231,7 @@ class Node(Replica):
         self.written[self.core.write(operation)] = operation
 
     def tell(self) -> None:
-        """What is true for good."""
+        """Deliver the responses of committed operations."""
         for number in [number for number in self.written if number <= self.committed]:
             for output in self.outbox.committed(self.written.pop(number)):
                 if isinstance(output, Reply) and output.connection == self.ident:
@@ -246,10 +245,10 @@ class Node(Replica):
             if isinstance(result, ckpt.SectionName):
                 self.kept.add(result.section)
 
-    # -- its program -------------------------------------------------------------------------------
+    # -- Client ------------------------------------------------------------------------------------
 
     def connect(self) -> None:
-        """A program comes; a former one has found its connection closed."""
+        """Connect a new client, replacing any previous one."""
         self.programs += 1
         self.ident = ConnectionId(self.me[0], self.incarnation, self.programs)
         self.sequence = 0
@@ -258,11 +257,11 @@ class Node(Replica):
         self.greeted = False
 
     def act(self, now: int, *, creates_only: bool = False) -> None:
-        """If all are in step, its program asks for something."""
+        """Send a random request, provided that the replica is in sync."""
         if not self.core.is_synced:
             return
         if self.greeted and self.ident not in self.ais.connections and not self.written:
-            assert self.was_cut  # else somebody took it for gone
+            assert self.was_cut  # otherwise the client was dropped for no reason
             self.was_cut = False
             self.connect()
         if not self.greeted:
@@ -270,7 +269,7 @@ class Node(Replica):
             self.write(
                 now, OperationType.CONNECT, encode(Principal, Principal(self.me[0], 1001, 1001))
             )
-        if self.waits and self.random.random() < 0.1:  # somebody is impatient
+        if self.waits and self.random.random() < 0.1:  # send a duplicate
             last = max(self.waits)
             self.write(now, OperationType.REQUEST, encode_message(self.waits[last]), last)
         self.sequence += 1
@@ -287,7 +286,7 @@ KEPT = ckpt.OpenCheckpoint(b"k", 7, ckpt.CheckpointAttributes(1, 9_000, END, 9_0
 
 
 class Network:
-    """Three nodes; one of them may be cut off."""
+    """Three nodes, one of which may be partitioned."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -297,7 +296,7 @@ class Network:
         self.group.change(*self.nodes)
 
     def deliver(self, count: int) -> None:
-        """So many messages. When all are in step, each tells first who is there."""
+        """Deliver up to `count` messages. A node that becomes synced sends MEMBERS first."""
         for _ in range(count):
             known = {node.me: len(node.synced) for node in self.nodes}
             self.reorder()
@@ -311,7 +310,7 @@ class Network:
                 node.tell()
 
     def reorder(self) -> None:
-        """Anybody's next message can be the next one."""
+        """Move a random sender's next message to the front."""
         waiting = self.group.waiting
         if waiting:
             sender, _ = self.random.choice(waiting)
@@ -321,7 +320,7 @@ class Network:
             waiting.appendleft(message)
 
     def cut(self, turn: int, *, creates_only: bool) -> None:
-        """One is cut off. Its last messages may reach it alone; perhaps it starts again."""
+        """Partition a node, which may have applied extra messages and may restart."""
         lost = self.random.choice(self.nodes)
         for _ in range(5):
             lost.act(self.now, creates_only=creates_only)
@@ -337,7 +336,7 @@ class Network:
         self.apart.change(lost, quorate=False)
 
     def heal(self) -> None:
-        """It comes back."""
+        """End the partition."""
         back = list(self.apart.replicas.values())
         self.apart.replicas.clear()
         self.group.change(*back)
@@ -363,7 +362,7 @@ class Network:
 
 
 @pytest.mark.parametrize("seed", one_in(2, range(5)))
-def test_dist_13_nodes_when_cut_off_restarted_and_merged_then_states_are_equal(seed: int) -> None:
+def test_dist_13_replicas_converge_after_partitions_and_restarts(seed: int) -> None:
     network = Network(Random(seed))
     network.run(80)
     one, *others = (node.ais for node in network.nodes)
@@ -385,7 +384,7 @@ def test_dist_13_nodes_when_cut_off_restarted_and_merged_then_states_are_equal(s
 
 
 @pytest.mark.parametrize("seed", one_in(2, range(5)))
-def test_write_when_its_program_was_told_of_it_then_never_lost(seed: int) -> None:
+def test_acknowledged_write_is_never_lost(seed: int) -> None:
     network = Network(Random(seed))
     network.run(80, creates_only=True)
     (checkpoint,) = network.nodes[0].ais.collections[objects.Kind.CHECKPOINT].objects.values()

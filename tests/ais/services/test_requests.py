@@ -1,4 +1,4 @@
-"""Requests on their way: every user has a turn, and questions see what was written before them."""
+"""Tests for the fairness and ordering of request scheduling in the daemon."""
 
 from itertools import count
 
@@ -28,7 +28,7 @@ OPEN = encode_message(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 1, 9
 ASK = encode_message(GetLimits())
 
 
-def test_operations_when_one_user_has_many_then_others_have_a_turn_in_the_next_batch() -> None:
+def test_users_are_served_round_robin() -> None:
     queue = OperationQueue()
     for number in range(10):
         queue.add(ANN, Operation(OperationType.REQUEST, ME, 0, number, body=bytes(100)))
@@ -44,7 +44,7 @@ def test_operations_when_one_user_has_many_then_others_have_a_turn_in_the_next_b
     assert not queue
 
 
-def test_program_when_it_comes_and_goes_before_anybody_hears_of_it_then_nothing_is_left() -> None:
+def test_unsent_connect_is_withdrawn_on_disconnect() -> None:
     queue = OperationQueue()
     other = ME._replace(number=2)
     queue.add(ANN, Operation(OperationType.CONNECT, ME, 0, body=bytes(100)))
@@ -54,11 +54,11 @@ def test_program_when_it_comes_and_goes_before_anybody_hears_of_it_then_nothing_
     assert queue.size(ANN) == AIS_OPERATION_OVERHEAD_BYTES
     queue.add(BOB, Operation(OperationType.CONNECT, ME, 0))
     queue.add(BOB, Operation(OperationType.REQUEST, ME, 0))
-    assert not queue.withdraw(BOB, ME)  # what it asked for is done
+    assert not queue.withdraw(BOB, ME)  # its request must still be executed
     assert len(list(queue.take(1000))) == 3
 
 
-def test_operations_when_packed_then_come_out_again_and_messages_are_bounded() -> None:
+def test_packed_batches_are_bounded_and_round_trip() -> None:
     operations = [b"a", b"", bytes(AIS_BATCH_BYTES_MAX), b"b", b"c"]
     messages = list(pack(operations))
     assert len(messages) == 3
@@ -67,7 +67,7 @@ def test_operations_when_packed_then_come_out_again_and_messages_are_bounded() -
         assert len(list(unpack(messages[-1][:end]))) <= 2
 
 
-def test_question_when_behind_a_request_then_examined_after_it() -> None:
+def test_query_sees_earlier_write() -> None:
     state = State(1)
     written: list[Operation] = []
     requests = Requests(state, written.append, lambda connection: True)
@@ -77,7 +77,7 @@ def test_question_when_behind_a_request_then_examined_after_it() -> None:
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
     assert [each.sequence for each in written] == [1]
-    assert not requests.need_tick  # its operation has to be written first
+    assert not requests.need_tick  # its operation must be sent first
     requests.written(written[0])
     assert requests.take_waiting() == [ME]
     state.apply(encode_operation(written[0]))
@@ -90,7 +90,7 @@ def test_question_when_behind_a_request_then_examined_after_it() -> None:
     assert requests.size(ANN) == 0
 
 
-def test_questions_when_several_programs_of_a_user_have_many_then_they_share_his_turn(
+def test_clients_of_one_user_share_query_budget(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requests_module, "AIS_BATCH_BYTES_MAX", 2 * AIS_QUERY_OVERHEAD_BYTES)
@@ -109,7 +109,7 @@ def test_questions_when_several_programs_of_a_user_have_many_then_they_share_his
     ]  # fmt: skip
 
 
-def test_questions_when_they_take_long_then_others_have_their_turn_between_them() -> None:
+def test_slow_queries_yield_to_other_users() -> None:
     state = State(1)
     requests = Requests(state, lambda _: None, lambda connection: True, count().__next__)
     principal = encode(Principal, Principal(1, 1001, 100))
@@ -123,7 +123,7 @@ def test_questions_when_they_take_long_then_others_have_their_turn_between_them(
         assert reply.sequence == sequence
 
 
-def test_run_when_something_waits_before_it_then_not_taken_at_once() -> None:
+def test_run_does_not_overtake_queued_requests() -> None:
     written: list[Operation] = []
     requests = Requests(State(1), written.append, lambda connection: True)
     requests.begin(ME, ANN)
@@ -132,12 +132,12 @@ def test_run_when_something_waits_before_it_then_not_taken_at_once() -> None:
     assert written == [Operation(OperationType.REQUESTS, ME, 0, 4, 3, b"run")]
     requests.add(ME, 5, ASK)
     assert not requests.add_run(ME, 6, b"run")
-    assert requests.take_waiting() == []  # before the run is written
+    assert requests.take_waiting() == []  # the run has not been sent yet
     requests.written(written[0])
     assert requests.take_waiting() == [ME]
 
 
-def test_program_when_the_cluster_does_not_know_it_yet_then_its_requests_wait() -> None:
+def test_requests_wait_until_connect_is_applied() -> None:
     written: list[Operation] = []
     requests = Requests(State(1), written.append, lambda connection: True)
     requests.begin(ME, ANN)
@@ -148,7 +148,7 @@ def test_program_when_the_cluster_does_not_know_it_yet_then_its_requests_wait() 
     assert refused.sequence == 1
 
 
-def test_time_when_in_a_request_then_converted_unless_it_is_none() -> None:
+def test_wall_clock_times_are_converted_to_cluster_time() -> None:
     def shift(time: int) -> int:
         return time + 5
 
@@ -163,7 +163,7 @@ def test_time_when_in_a_request_then_converted_unless_it_is_none() -> None:
     assert with_cluster_time(ASK, shift) == ASK
 
 
-def test_answers_when_large_and_confirmed_then_others_of_their_user_soon_have_the_space() -> None:
+def test_acknowledgement_releases_scarce_quota_promptly() -> None:
     limits = list(LIMITS)
     limits[Quota.RESPONSES] = Limit(AIS_MESSAGE_BYTES_MAX, 10 * AIS_MESSAGE_BYTES_MAX)
     state = State(1)
@@ -183,7 +183,7 @@ def test_answers_when_large_and_confirmed_then_others_of_their_user_soon_have_th
     assert len(state.connections[ME].responses) == 3
     for _ in range(2):
         requests.confirm(ME, 3)
-    (release,) = written  # the program may ask for nothing more for hours
+    (release,) = written  # sent without waiting for the client's next request
     state.apply(encode_operation(release))
     assert not state.connections[ME].responses
     assert not state.rejected

@@ -1,4 +1,4 @@
-"""Requests that come together are what they would be one by one, on every node."""
+"""Tests that a run of requests is equivalent to the individual requests."""
 
 from random import Random
 from typing import Any
@@ -53,7 +53,7 @@ FEW = tuple(
 
 
 def apply(state: State, kind: OperationType, body: bytes, sequence: int = 0) -> list[Any]:
-    """What the program is told."""
+    """Apply an operation and return its outputs, with one `Reply` per request."""
     state.apply(encode_operation(Operation(kind, HERE, BEGIN, sequence, 0, body)))
     assert not state.faults
     told: list[Any] = []
@@ -74,7 +74,7 @@ def ask(state: State, request: Any, sequence: int) -> Any:
 
 
 def begun() -> tuple[State, list[int]]:
-    """A program with a checkpoint and a channel, of whose events and writes it is told."""
+    """Return a state whose client tracks a checkpoint and a channel, and their handles."""
     state = State()
     apply(state, OperationType.SETTINGS, encode(Settings, Settings(version=1, limits=FEW)))
     apply(state, OperationType.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
@@ -109,7 +109,7 @@ def some_message(random: Random, table: int, channel: int) -> bytes:
     return mutated(message, random) if random.random() < 0.1 else message
 
 
-def test_requests_when_together_then_as_one_by_one() -> None:
+def test_run_is_equivalent_to_individual_requests() -> None:
     for seed in range(150):
         random = Random(seed)
         together, handles = begun()
@@ -134,7 +134,7 @@ def test_requests_when_together_then_as_one_by_one() -> None:
         assert used == alone.context.used == restored(together).context.used
 
 
-def test_run_when_encoded_then_is_the_same_again_and_shorter() -> None:
+def test_run_encoding_round_trips_and_is_compact() -> None:
     alike = [Publish(5, (b"topic",), b"%d" % number * 9, claim=b"me") for number in range(50)]
     writes = [Overwrite(5, b"%d" % number, b"data") for number in range(50)]
     messages = [encode_message(each) for each in (*alike, *writes, GetLimits())]
@@ -146,7 +146,7 @@ def test_run_when_encoded_then_is_the_same_again_and_shorter() -> None:
     assert len(body) < 0.5 * sum(map(len, messages))
 
 
-def test_run_when_broken_then_refused_or_another_one() -> None:
+def test_corrupt_run_raises_only_wire_error() -> None:
     messages = [encode_message(Overwrite(5, b"%d" % number, b"data")) for number in range(5)]
     body, random = encode_run(messages), Random(1)
     for end in range(1, len(body)):
@@ -160,12 +160,12 @@ def test_run_when_broken_then_refused_or_another_one() -> None:
             pass
 
 
-def test_answers_of_events_are_what_records_make_of_them() -> None:
+def test_published_fast_path_matches_generic_encoding() -> None:
     expected = [Response(CsError.OK, body=encode_message(Published(at))) for at in (7, 8)]
     assert encode_published(range(7, 9)) == expected
 
 
-def test_events_when_one_is_too_large_or_answers_have_no_space_then_the_others_go_on() -> None:
+def test_failed_request_does_not_abort_its_run() -> None:
     state, (_, channel) = begun()
     sizes = [0, AIS_EVENT_BYTES_MAX + 1, *[0] * AIS_REQUESTS_PER_CONNECTION_MAX]
     messages = [encode_message(Publish(channel, (b"p",), bytes(size))) for size in sizes]
@@ -179,7 +179,7 @@ def test_events_when_one_is_too_large_or_answers_have_no_space_then_the_others_g
     )
 
 
-def test_series_when_the_service_fails_then_all_are_told_and_nobody_waits(
+def test_internal_error_fails_whole_series(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     state, (_, channel) = begun()

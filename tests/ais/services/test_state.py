@@ -1,4 +1,4 @@
-"""The replicated state: what holds for all services together."""
+"""Tests for the behaviour of the replicated state that is common to all services."""
 
 import re
 from pathlib import Path
@@ -62,7 +62,7 @@ ANN = Principal(1, 1001, 1001)
 HERE = ConnectionId(1, 5, 1)
 
 
-def test_rule_always_has_a_test_and_every_number_is_known() -> None:
+def test_rules_and_test_names_match() -> None:
     shown = set()
     for path in Path(__file__).parent.glob("test_*.py"):
         for name in re.findall(r"def test_(\w+)", path.read_text()):
@@ -80,7 +80,7 @@ def operation(
 
 @pytest.fixture
 def state() -> State:
-    """With one connection."""
+    """A state with one connection."""
     state = State()
     state.apply(operation(OperationType.CONNECT, encode(Principal, ANN)))
     return state
@@ -93,7 +93,7 @@ def asked(state: State, request: object, sequence: int, confirmed: int = 0) -> l
     return [output.response for output in state.drain() if isinstance(output, Reply)]
 
 
-def test_dist_4_request_when_it_comes_again_then_answered_and_not_repeated(state: State) -> None:
+def test_dist_4_duplicate_request_is_executed_once(state: State) -> None:
     opening = OpenCheckpoint(b"x", 7, ATTRIBUTES)
     first = asked(state, opening, 1)
     assert first[0].code == CsError.OK
@@ -107,7 +107,7 @@ def test_dist_4_request_when_it_comes_again_then_answered_and_not_repeated(state
     assert state.connections[HERE].pending == {}
 
 
-def test_requests_when_in_one_operation_then_may_come_again(state: State) -> None:
+def test_duplicate_run_is_executed_once(state: State) -> None:
     opened = asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     handle = int.from_bytes(opened[0].body[2:10], "little")
     requests = [CreateSection(handle, b"a"), *[Overwrite(handle, b"a", b"1")] * 2, GetLimits()]
@@ -123,7 +123,7 @@ def test_requests_when_in_one_operation_then_may_come_again(state: State) -> Non
     assert state.rejected == 1
 
 
-def test_dist_4_program_when_its_daemon_started_again_then_learns_what_was_done(
+def test_dist_4_outcome_is_available_after_daemon_restart(
     cluster: Cluster,
 ) -> None:
     program, other = cluster.connect(process=7), cluster.connect(2, process=7)
@@ -142,13 +142,13 @@ def test_dist_4_program_when_its_daemon_started_again_then_learns_what_was_done(
     question = GetOutcome(program.ident, created)
     for stranger in (cluster.connect(process=8), cluster.connect(2, process=7), other):
         assert stranger.ask(question) == CsError.NOT_EXIST
-    assert again.ask(GetOutcome(other.ident, 1)) == CsError.NOT_EXIST  # it is still there
+    assert again.ask(GetOutcome(other.ident, 1)) == CsError.NOT_EXIST  # that connection is not lost
     cluster.check()
     cluster.wait(AIS_LOST_CONNECTION_TTL_NS / SECOND)
     assert again.ask(question) == CsError.NOT_EXIST
 
 
-def test_connections_when_very_many_end_with_their_daemon_then_the_oldest_are_forgotten(
+def test_oldest_lost_connections_are_discarded(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_module, "AIS_LOST_CONNECTIONS_MAX", 2)
@@ -162,7 +162,7 @@ def test_connections_when_very_many_end_with_their_daemon_then_the_oldest_are_fo
     ]
 
 
-def test_dist_4_node_when_it_gets_the_state_of_another_then_finds_its_answers(
+def test_dist_4_responses_survive_state_transfer(
     state: State,
 ) -> None:
     (response,) = asked(state, GetLimits(), 1)
@@ -170,14 +170,14 @@ def test_dist_4_node_when_it_gets_the_state_of_another_then_finds_its_answers(
     assert restored(state).catch_up(2) == []
 
 
-def test_requests_when_never_confirmed_then_refused_after_a_while(state: State) -> None:
+def test_unacknowledged_responses_are_limited(state: State) -> None:
     for sequence in range(1, AIS_REQUESTS_PER_CONNECTION_MAX + 1):
         assert asked(state, GetLimits(), sequence)[0].code == CsError.OK
     assert asked(state, GetLimits(), sequence + 1)[0].code == CsError.TRY_AGAIN
     assert asked(state, GetLimits(), sequence + 2, confirmed=sequence)[0].code == CsError.OK
 
 
-def test_answers_when_large_and_never_confirmed_then_messages_stay_in_their_queue(
+def test_message_stays_queued_when_response_quota_is_full(
     state: State,
 ) -> None:
     limits = list(LIMITS)
@@ -194,7 +194,7 @@ def test_answers_when_large_and_never_confirmed_then_messages_stay_in_their_queu
     assert asked(state, GetQueueStatus(b"x"), 9, confirmed=8)[0].code == CsError.OK
 
 
-def test_dist_5_state_when_its_copy_is_broken_then_the_old_one_stays(state: State) -> None:
+def test_dist_5_corrupt_snapshot_leaves_state_unchanged(state: State) -> None:
     asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     records = list(state.snapshot())
     for broken in (
@@ -211,24 +211,24 @@ def test_dist_5_state_when_its_copy_is_broken_then_the_old_one_stays(state: Stat
         assert other.deadline() == state.deadline()
 
 
-def test_dist_6_ckpt_14_node_when_cut_off_then_its_programs_find_their_connection_ended(
+def test_dist_6_ckpt_14_partitioned_clients_lose_their_connections(
     cluster: Cluster,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
-    old = restored(cluster.states[0])  # node 2 without quorum: it writes nothing
+    old = restored(cluster.states[0])  # node 2 has no quorum and sends nothing
     cluster.lose(2)
     at = one.open(OpenCheckpoint(b"x", 3))
     one.ask(CreateSection(at, b"s", END, b"new"))
     old.restore(cluster.states[0].snapshot())
     assert two.ident not in old.connections
     assert old.dry_run(two.ident, encode_message(GetLimits())) == Response(
-        CsError.BAD_HANDLE, b"the cluster does not know this connection"
+        CsError.BAD_HANDLE, b"the connection is unknown to the cluster"
     )
     assert old.digests() == cluster.states[0].digests()
 
 
-def test_dist_7_node_when_it_departs_then_all_that_it_held_ends_at_once(cluster: Cluster) -> None:
+def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluster) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     resource = two.open(OpenResource(b"x", True))
     two.ask(Lock(resource, LockMode.EXCLUSIVE))
@@ -249,7 +249,7 @@ def test_dist_7_node_when_it_departs_then_all_that_it_held_ends_at_once(cluster:
     assert list(cluster.states[0].connections) == [one.ident]
 
 
-def test_daemon_when_it_starts_again_then_its_former_programs_are_gone(state: State) -> None:
+def test_new_incarnation_drops_old_connections(state: State) -> None:
     members = encode(Members, Members((1, 2)))
     for incarnation, left in ((4, 1), (5, 1), (6, 0)):
         again = ConnectionId(1, incarnation, 0)
@@ -257,7 +257,7 @@ def test_daemon_when_it_starts_again_then_its_former_programs_are_gone(state: St
         assert len(state.connections) == left
 
 
-def test_members_when_of_an_earlier_round_then_nobody_is_taken_for_gone(state: State) -> None:
+def test_members_from_earlier_view_is_ignored(state: State) -> None:
     without_me = encode(Members, Members((2,), b"round 1"))
     there = ConnectionId(2, 1, 0)
     members = encode_operation(Operation(OperationType.MEMBERS, there, BEGIN, body=without_me))
@@ -267,7 +267,7 @@ def test_members_when_of_an_earlier_round_then_nobody_is_taken_for_gone(state: S
     assert list(state.connections) == []
 
 
-def test_program_when_its_user_has_too_many_then_told_that_it_is_not_connected(
+def test_connection_over_quota_is_closed(
     state: State,
 ) -> None:
     limits = list(LIMITS)
@@ -282,7 +282,7 @@ def test_program_when_its_user_has_too_many_then_told_that_it_is_not_connected(
     assert other not in state.connections
 
 
-def test_settings_when_older_than_the_present_ones_then_ignored(state: State) -> None:
+def test_older_settings_are_ignored(state: State) -> None:
     for settings in (Settings(version=2), Settings(is_permissive=True, version=1)):
         state.apply(operation(OperationType.SETTINGS, encode(Settings, settings)))
     assert state.context.settings == Settings(version=2)
@@ -291,7 +291,7 @@ def test_settings_when_older_than_the_present_ones_then_ignored(state: State) ->
     assert (state.context.settings.version, state.rejected) == (2, 1)
 
 
-def test_dist_8_deadlines_when_the_state_is_copied_then_the_same(cluster: Cluster) -> None:
+def test_dist_8_deadlines_survive_state_transfer(cluster: Cluster) -> None:
     program = cluster.connect()
     at = program.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
     for seconds in (3, 1, 2):
@@ -304,14 +304,14 @@ def test_dist_8_deadlines_when_the_state_is_copied_then_the_same(cluster: Cluste
     assert other.digests() == cluster.states[0].digests()
 
 
-def test_dist_9_digests_when_a_kind_of_object_changes_then_only_its_digest(state: State) -> None:
+def test_dist_9_digests_are_per_object_kind(state: State) -> None:
     before = state.digests()
     asked(state, OpenCheckpoint(b"x", 7, ATTRIBUTES), 1)
     after = state.digests()
     assert {kind for kind in after if after[kind] != before[kind]} == {"checkpoint"}
 
 
-def test_dist_2_time_when_an_operation_has_an_earlier_one_then_does_not_run_back(
+def test_dist_2_cluster_time_never_decreases(
     state: State,
 ) -> None:
     state.apply(operation(OperationType.TICK, time=BEGIN + 5))
@@ -322,7 +322,7 @@ def test_dist_2_time_when_an_operation_has_an_earlier_one_then_does_not_run_back
     assert (state.context.now, state.rejected) == (BEGIN + 5, 3)
 
 
-def test_dist_1_operation_when_its_bytes_are_changed_then_all_states_take_it_alike() -> None:
+def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
     random = Random(1)
     states = [State(), State()]
     requests = (
@@ -352,7 +352,7 @@ def test_dist_1_operation_when_its_bytes_are_changed_then_all_states_take_it_ali
     restored(states[0])
 
 
-def test_dist_3_dist_12_question_when_examined_then_answered_without_an_operation(
+def test_dist_3_dist_12_dry_run_answers_queries_without_changes(
     state: State,
 ) -> None:
     (response,) = asked(state, GetLimits(), 1)
@@ -365,16 +365,16 @@ def test_dist_3_dist_12_question_when_examined_then_answered_without_an_operatio
     denied = state.dry_run(HERE, encode_message(OpenCheckpoint(b"system/x", 7, ATTRIBUTES)))
     assert denied is not None
     assert denied.code == CsError.ACCESS
-    assert len(state.drain()) == 1  # for the audit log
+    assert len(state.drain()) == 1  # the audit record
 
 
-def test_dist_11_request_when_larger_than_a_message_then_refused(state: State) -> None:
+def test_dist_11_oversized_request_is_rejected(state: State) -> None:
     response = state.dry_run(HERE, bytes(AIS_REQUEST_BYTES_MAX + 1))
     assert response is not None
     assert response.code == CsError.TOO_BIG
 
 
-def test_daemon_when_it_speaks_for_another_node_then_not_believed(state: State) -> None:
+def test_connect_for_another_node_is_rejected(state: State) -> None:
     other = Operation(
         OperationType.CONNECT, HERE._replace(number=2), BEGIN, body=encode(Principal, ANN)
     )
@@ -386,7 +386,7 @@ def test_daemon_when_it_speaks_for_another_node_then_not_believed(state: State) 
     assert len(state.connections) == 2
 
 
-def test_error_in_a_service_when_it_happens_then_told_and_the_daemons_go_on(
+def test_internal_error_is_reported_and_contained(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(state._handlers, GetLimits, lambda *_: 1 / 0)
@@ -394,12 +394,12 @@ def test_error_in_a_service_when_it_happens_then_told_and_the_daemons_go_on(
     assert "ZeroDivisionError" in state.faults[0]
 
 
-def test_user_when_not_known_here_then_creates_nothing(cluster: Cluster) -> None:
+def test_unmapped_user_cannot_create_objects(cluster: Cluster) -> None:
     program = cluster.connect(flags=CredentialFlag.UNMAPPED)
     assert program.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
 
 
-def test_outbox_when_an_own_operation_is_certain_then_gives_what_came_up_to_it() -> None:
+def test_outbox_releases_outputs_up_to_committed_operation() -> None:
     outbox = Outbox()
     notes = [Notification(HERE, number) for number in range(5)]
     outbox.applied(b"theirs", notes[:1], is_own=False)
@@ -415,7 +415,7 @@ def test_outbox_when_an_own_operation_is_certain_then_gives_what_came_up_to_it()
     assert outbox.committed(b"tick") == notes[3:]
 
 
-def test_outbox_when_all_are_known_to_have_an_operation_then_gives_all_up_to_it_at_once() -> None:
+def test_outbox_releases_outputs_on_safe_delivery() -> None:
     outbox = Outbox()
     notes = [Notification(HERE, number) for number in range(3)]
     assert not outbox.applied(b"theirs", notes[:1], is_own=False)
@@ -423,7 +423,7 @@ def test_outbox_when_all_are_known_to_have_an_operation_then_gives_all_up_to_it_
     assert not outbox.needs_tick
 
 
-def test_clock_when_others_are_set_then_follows_the_state() -> None:
+def test_cluster_clock_follows_state() -> None:
     clock = ClusterClock(wall=1000, monotonic=10)
     assert clock.read(20) == 1010
     clock.follow(1005, 20)

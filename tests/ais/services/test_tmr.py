@@ -1,4 +1,4 @@
-"""TMR: return codes, scenarios, and what ours does where OpenAIS has defects."""
+"""Tests for the timer service: error codes, scenarios and known OpenAIS defects."""
 
 from collections.abc import Callable
 from typing import Any
@@ -11,7 +11,7 @@ from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
 
 
 def at(time: int) -> Clocks:
-    """The wall clock is a million ahead."""
+    """Return clock readings with the wall clock 1,000,000 ns ahead."""
     return Clocks(time, 1_000_000 + time)
 
 
@@ -21,7 +21,7 @@ def code(call: Callable[..., Any], *arguments: Any) -> CsError:
     return refused.value.code
 
 
-def test_tmr_1_timers_when_single_periodic_and_absolute_then_expire_in_order() -> None:
+def test_tmr_1_timers_expire_in_order() -> None:
     timers = Timers()
     single = timers.start(Timing(30), "single", at(0))
     periodic = timers.start(Timing(10, 10), "periodic", at(0))
@@ -41,7 +41,7 @@ def test_tmr_1_timers_when_single_periodic_and_absolute_then_expire_in_order() -
     assert timers.deadline(at(40)) is None
 
 
-def test_d_tmr_1_timer_when_of_another_program_then_unknown() -> None:
+def test_d_tmr_1_timers_are_private_to_their_process() -> None:
     one, two = Timers(), Timers()
     timer = one.start(Timing(1), None, at(0))
     for call in (two.cancel, two.skip, two.timing):
@@ -50,7 +50,7 @@ def test_d_tmr_1_timer_when_of_another_program_then_unknown() -> None:
     assert code(two.reschedule, timer, Timing(1), at(0)) == CsError.NOT_EXIST
 
 
-def test_d_tmr_2_timer_when_rescheduled_then_expires_at_the_new_time() -> None:
+def test_d_tmr_2_rescheduled_timer_expires_at_new_time() -> None:
     timers = Timers()
     timer = timers.start(Timing(10), None, at(0))
     timers.reschedule(timer, Timing(50), at(5))
@@ -60,14 +60,14 @@ def test_d_tmr_2_timer_when_rescheduled_then_expires_at_the_new_time() -> None:
     assert len(list(timers.expire(at(55)))) == 1
 
 
-def test_d_tmr_3_timer_when_its_program_was_late_then_what_it_missed_is_counted() -> None:
+def test_d_tmr_3_missed_expirations_are_counted() -> None:
     timers = Timers()
     timer = timers.start(Timing(10, 10), None, at(0))
     assert list(timers.expire(at(10**9 + 5))) == [Expired(timer, None, 10**8, 10**8 - 1)]
     assert timers.deadline(at(10**9 + 5)) == 10**9 + 10
 
 
-def test_d_tmr_4_skip_when_refused_then_nothing_changes() -> None:
+def test_d_tmr_4_rejected_skip_has_no_effect() -> None:
     timers = Timers()
     single = timers.start(Timing(10), None, at(0))
     assert code(timers.skip, single) == CsError.NOT_EXIST
@@ -79,7 +79,7 @@ def test_d_tmr_4_skip_when_refused_then_nothing_changes() -> None:
     assert [len(list(timers.expire(at(time)))) for time in (20, 30, 40)] == [0, 0, 1]
 
 
-def test_timing_when_impossible_then_invalid() -> None:
+def test_invalid_timing_is_rejected() -> None:
     timers = Timers()
     timer = timers.start(Timing(10), None, at(0))
     for timing in (Timing(-1), Timing(1, -1)):
@@ -93,7 +93,7 @@ def test_timing_when_impossible_then_invalid() -> None:
     assert code(timers.start, Timing(1), None, at(0)) == CsError.NO_RESOURCES
 
 
-def test_absolute_timer_when_the_wall_clock_is_set_then_follows_it() -> None:
+def test_absolute_timer_follows_wall_clock() -> None:
     timers = Timers()
     timers.start(Timing(1_000_100, is_absolute=True), None, at(0))
     assert timers.deadline(Clocks(10, 1_000_090)) == 20

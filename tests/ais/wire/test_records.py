@@ -1,4 +1,4 @@
-"""AIS records: every message and operation, there and back, and broken."""
+"""Tests for the encoding of AIS messages and operations."""
 
 from random import Random
 from typing import Any
@@ -24,7 +24,7 @@ from unisono.ais._wire.records import decode, encode
 
 
 @in_one_test("kind", MESSAGES.values())
-def test_message_when_encoded_then_is_the_same_again_and_broken_ones_are_refused(
+def test_messages_round_trip_and_malformed_ones_are_rejected(
     kind: type[Any],
 ) -> None:
     random = Random(kind.__name__)
@@ -46,7 +46,7 @@ def test_message_when_encoded_then_is_the_same_again_and_broken_ones_are_refused
             decode_message(data + b"\0")
 
 
-def test_record_always_begins_with_numbers_and_lengths() -> None:
+def test_record_starts_with_fixed_part() -> None:
     number = (258).to_bytes(8, "little")
     assert encode(Opened, Opened(258)) == number
     assert encode(AccessDecision, AccessDecision(True, b"why")) == b"\1" + bytes(7) + b"\3\0\0\0why"
@@ -54,7 +54,7 @@ def test_record_always_begins_with_numbers_and_lengths() -> None:
     assert encode(Read, two) == number + b"\1\0\0\0" + b"\1\0\0\0" + number * 2 + b"s"
 
 
-def test_record_when_a_value_is_impossible_then_refused() -> None:
+def test_out_of_range_values_are_rejected() -> None:
     with pytest.raises(UsageError, match="cannot encode"):
         encode(Done, Done(1 << 63))
     with pytest.raises(WireError):
@@ -66,7 +66,7 @@ def test_record_when_a_value_is_impossible_then_refused() -> None:
         decode(Read, bytes(8) + b"\xff" * 4)
 
 
-def test_operation_when_encoded_then_is_the_same_again() -> None:
+def test_operation_round_trips() -> None:
     operation = Operation(OperationType.REQUEST, ConnectionId(3, 1 << 40, 5), 7, 2, 1, b"body")
     data = encode_operation(operation)
     assert decode_operation(data) == operation

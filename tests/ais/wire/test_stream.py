@@ -1,4 +1,4 @@
-"""Frames between programs and the AIS daemon: there and back, in pieces, and broken."""
+"""Tests for the framing between clients and the AIS daemon."""
 
 from random import Random
 
@@ -39,7 +39,7 @@ FRAMES = (
 
 
 @pytest.mark.parametrize("piece", [1, 7, 10_000])
-def test_frames_when_read_in_pieces_then_are_the_same(piece: int) -> None:
+def test_frames_are_reassembled_from_chunks(piece: int) -> None:
     data = b"".join(encode_frame(kind, value, sequence) for kind, value, sequence in FRAMES)
     reader = FrameReader()
     found = [
@@ -50,7 +50,7 @@ def test_frames_when_read_in_pieces_then_are_the_same(piece: int) -> None:
 
 
 @pytest.mark.parametrize("piece", [1, 7, 100, 10_000])
-def test_requests_when_of_a_kind_that_goes_together_then_come_as_runs(piece: int) -> None:
+def test_batchable_requests_are_merged_into_runs(piece: int) -> None:
     frames = [
         encode_frame(FrameKind.REQUEST, Opened(5) if number % 10 else Closed(5, b"x"), number)
         for number in range(1, 40)
@@ -70,7 +70,7 @@ def test_requests_when_of_a_kind_that_goes_together_then_come_as_runs(piece: int
     assert runs == 4 or piece < len(data)
 
 
-def test_run_ends_where_a_sequence_is_missing_and_before_it_becomes_too_large() -> None:
+def test_run_ends_at_sequence_gap_or_size_limit() -> None:
     kinds = frozenset((encode_message(Closed(0, b""))[:2],))
     reason = bytes(AIS_RUN_BYTES_MAX // 2)
     large = [encode_frame(FrameKind.REQUEST, Closed(0, reason), number) for number in (1, 2, 4)]
@@ -87,12 +87,12 @@ def test_run_ends_where_a_sequence_is_missing_and_before_it_becomes_too_large() 
     ]
 
 
-def test_result_when_it_says_only_that_it_is_done_then_is_a_frame_like_any_other() -> None:
+def test_result_fast_path_matches_generic_encoding() -> None:
     for response in (DONE_RESPONSE, Response(CsError.OK, b"because"), Response(CsError.ACCESS)):
         assert encode_results(7, (response,)) == encode_frame(FrameKind.RESULT, response, 7)
 
 
-def test_event_when_delivered_then_is_a_notice_like_any_other() -> None:
+def test_event_fast_path_matches_generic_encoding() -> None:
     random = Random(1)
     for _ in range(50):
         delivered = sample(EventDelivered, random, data=(b"", b"x", bytes(5000)))
@@ -100,7 +100,7 @@ def test_event_when_delivered_then_is_a_notice_like_any_other() -> None:
             assert encode_delivery(each) == encode_frame(FrameKind.NOTICE, each)
 
 
-def test_frame_has_its_length_kind_and_sequence_first() -> None:
+def test_frame_header_layout() -> None:
     expected = b"\x1a\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
     assert encode_frame(FrameKind.REQUEST, Opened(5), 3)[:16] == expected
 
@@ -114,13 +114,13 @@ def test_frame_has_its_length_kind_and_sequence_first() -> None:
         ((16, 1, b"\0\1\0", 0), "has to be zero"),
     ],
 )
-def test_frame_when_its_header_is_wrong_then_refused_at_once(
+def test_invalid_header_is_rejected_before_body(
     header: tuple[int, int, bytes, int], text: str
 ) -> None:
     with pytest.raises(WireError, match=text):
         list(FrameReader().feed(HEADER.pack(*header)))
 
 
-def test_confirmed_with_a_body_is_refused() -> None:
+def test_confirmed_frame_with_body_is_rejected() -> None:
     with pytest.raises(WireError, match="expected none"):
         decode_body(Frame(FrameKind.CONFIRMED, 1, b"x"))

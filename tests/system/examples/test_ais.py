@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.cluster import in_thread
+from tests.ais.client.threaded import in_thread
 from tests.system.examples.program import Program
 from unisono import ais
 
@@ -55,7 +55,7 @@ def test_service_when_its_node_is_cut_off_then_the_other_one_serves(tmp_path: Pa
         first.expect("serving")
         with Program("one_at_a_time.py", "--instance", str(one)) as second:
             second.expect("waiting")
-            cluster.call(lambda daemons: daemons.change_view(1))
+            cluster.stop(2)
             second.expect("serving")
             first.expect("not serving any more")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ais.client.cluster import in_thread
+from tests.ais.client.threaded import in_thread
 from tests.system.examples.program import EXAMPLES
 from unisono import ais
 

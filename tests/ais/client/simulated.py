@@ -1,0 +1,76 @@
+"""A two-node `unisono.testing.Cluster` with named users and faults on the client socket."""
+
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any
+
+from unisono.ais._daemon.service import AisService
+from unisono.ais._services.state import State
+from unisono.testing import Cluster, Process
+
+USERS = {"alice": (1, 1001), "alice-2": (2, 1001), "bob": (2, 1002), "root": (1, 0)}
+"""The node ID and user ID of each test user."""
+
+
+class AisCluster(Cluster):
+    """A simulated cluster with an AIS daemon on each of two nodes."""
+
+    def __init__(self) -> None:
+        super().__init__(2, ais=True)
+
+    def user(self, name: str) -> Process:
+        """Create a process of one of `USERS`, to be passed to `ais.connect`."""
+        node, uid = USERS[name]
+        return self.process(node, uid=uid, gid=uid)
+
+    @property
+    def state(self) -> State:
+        """The replica on node 2."""
+        shared = self._service(2)._state
+        assert shared is not None
+        return shared.state
+
+    def restart_ais(self, *nodes: int) -> None:
+        """Kill the AIS daemons of these nodes and start new ones."""
+        for node in nodes:
+            self.crash_ais(node)
+        for node in nodes:
+            self.start_ais(node)
+
+    def drop_requests(self) -> None:
+        """Make the daemon on node 1 discard all further input from its current clients."""
+        for client in self._service(1)._clients.values():
+            client._on_data = lambda data: None
+
+    def drop_responses(self) -> None:
+        """Make the daemon on node 1 discard all further output to its current clients."""
+        for client in self._service(1)._clients.values():
+            client._send = lambda data: None
+
+    def _service(self, node: int) -> AisService:
+        service = self._ais_daemons._daemons[node].service
+        assert service is not None
+        return service
+
+
+def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Run an async test in virtual time, passing a new `AisCluster` as its first argument."""
+
+    @wraps(test)
+    def run(**fixtures: Any) -> None:
+        cluster = AisCluster()
+        cluster.run(test(cluster, **fixtures))
+
+    signature = inspect.signature(test)
+    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[1:])
+    del run.__wrapped__  # or pytest would treat the test as a coroutine
+    return run
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Advance virtual time until `condition` holds."""
+    async with asyncio.timeout(30):
+        while not condition():
+            await asyncio.sleep(0.001)
