@@ -1,17 +1,17 @@
 """Tests for `unisono ais`."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
-from tests.ais.client.threaded import ThreadedCluster
-from tests.ais.client.threaded import in_thread
+
+import pytest
+
+from tests.ais.client.threaded import ThreadedCluster, in_thread
 from tests.support.cases import in_one_test
 from unisono import ais
 from unisono.ais._cli import audit
 from unisono.ais._cli.audit import parse_line
 from unisono.ais._cli.command import run
-from unisono.ais._services.audit import AuditLog
-import json
-import pytest
 
 
 @pytest.fixture

@@ -6,36 +6,81 @@
 
 ATTACKS = {
     1: ("connect without being admitted", "ais/daemon: test_at_01_..."),
-    2: ("open another user's checkpoint", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    2: (
+        "open another user's checkpoint",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     3: ("open it as the same user with another group", "ais/daemon: test_at_03_..."),
     4: ("write through a read-only handle", "ais/daemon: test_at_04_..."),
     5: ("guess handles", "ais/daemon: test_at_05_..."),
-    6: ("write beyond a section", "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected"),
-    7: ("unlink or expire another user's checkpoint", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    6: (
+        "write beyond a section",
+        "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected",
+    ),
+    7: (
+        "unlink or expire another user's checkpoint",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     8: ("squat on a name", "ais/services: test_expect_detects_squatted_name"),
     9: ("discover hidden names", "ais/daemon: test_hidden_names..."),
-    10: ("forge audit lines through names", "ais/daemon: test_object_names_cannot_forge_audit_lines"),
-    11: ("publish on another user's channel", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    10: (
+        "forge audit lines through names",
+        "ais/daemon: test_object_names_cannot_forge_audit_lines",
+    ),
+    11: (
+        "publish on another user's channel",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     12: ("claim another identity", "ais/daemon: test_at_12_..."),
     13: ("forge an event's time or publisher", "ais/daemon: test_at_12_..."),
-    14: ("subscribe to another user's channel", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
-    15: ("keep access after a policy is narrowed", "ais/daemon: test_narrowed_policy_stops_event_delivery"),
+    14: (
+        "subscribe to another user's channel",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
+    15: (
+        "keep access after a policy is narrowed",
+        "ais/daemon: test_narrowed_policy_stops_event_delivery",
+    ),
     16: ("clear another user's events", "ais/daemon: test_only_publisher_can_clear_retained_event"),
     17: ("flood subscribers with unwanted events", "ais/daemon: test_at_17_..."),
-    18: ("send filters with false lengths", "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected"),
-    19: ("open a channel very many times", "ais/daemon: test_only_publisher_can_clear_retained_event"),
-    20: ("read another user's closed queue", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    18: (
+        "send filters with false lengths",
+        "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected",
+    ),
+    19: (
+        "open a channel very many times",
+        "ais/daemon: test_only_publisher_can_clear_retained_event",
+    ),
+    20: (
+        "read another user's closed queue",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     21: (
         "take messages from another connection's queue",
         "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
     ),
-    22: ("reply to another client's message", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    22: (
+        "reply to another client's message",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     23: ("reply twice", "ais/daemon: test_duplicate_or_foreign_reply_is_rejected"),
-    24: ("add queues to another user's group", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
-    25: ("send with an invalid priority", "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected"),
-    26: ("release another connection's lock", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    24: (
+        "add queues to another user's group",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
+    25: (
+        "send with an invalid priority",
+        "ais/daemon: test_malformed_or_out_of_range_requests_are_rejected",
+    ),
+    26: (
+        "release another connection's lock",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     27: ("hold a lock forever", "ais/daemon: test_at_27_..."),
-    28: ("purge another user's locks", "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited"),
+    28: (
+        "purge another user's locks",
+        "ais/daemon: test_access_to_foreign_objects_is_denied_and_audited",
+    ),
     29: ("cancel another process's timer", "ais/services: test_d_tmr_1_..."),
     30: ("send through a setuid program", "ais/daemon: test_at_30_..."),
     31: ("forge socket credentials", "ais/daemon: test_at_31_..."),
@@ -52,7 +97,10 @@ ATTACKS = {
     42: ("send a corrupt snapshot", "ais/services: test_dist_5_..."),
     43: ("open many silent connections", "ais/daemon: test_at_43_..."),
     44: ("flood the ring with writes", "ais/daemon: test_at_44_..."),
-    45: ("hide an audit record in a flood", "ais/daemon: test_denial_hidden_in_flood_is_still_audited"),
+    45: (
+        "hide an audit record in a flood",
+        "ais/daemon: test_denial_hidden_in_flood_is_still_audited",
+    ),
     48: ("join a group as another process", "engine/services: test_join_when_pid_is_not..."),
     49: (
         "grant oneself access to the ring daemon",

@@ -84,7 +84,10 @@ PROMISES: Final = (
         "SEND and RECEIVE in the queue's policy, and `Message.sender`. Only the receiver of a "
         "message can reply to it.",
         (20, 21, 22, 23, 24, 25),
-        ("ais/client: test_server_can_authorize_by_verified_sender", "ais/client: test_reply_carries_verified_sender"),
+        (
+            "ais/client: test_server_can_authorize_by_verified_sender",
+            "ais/client: test_reply_carries_verified_sender",
+        ),
     ),
     Promise(
         "A client cannot deprive others of their locks, timers or access to the services.",

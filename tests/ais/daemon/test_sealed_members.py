@@ -189,9 +189,7 @@ def test_replaying_attacker_never_enters_a_view(
 def test_mutant_is_detected(mutant: Mutant) -> None:
     def run_all() -> None:
         for seed in range(SEEDS):
-            test_replaying_attacker_never_enters_a_view(
-                seed
-            )
+            test_replaying_attacker_never_enters_a_view(seed)
 
     with mutant.applied(), pytest.raises(AssertionError):
         run_all()

@@ -1,9 +1,10 @@
 """A check that the randomised tests detect every access control and state transfer mutant."""
 
+import pytest
+
 from tests.ais.services import test_random as runs
 from tests.mutants.ais import AIS
 from tests.mutants.mutant import Mutant
-import pytest
 
 SEEDS = 200
 """The number of seeds to try. Most mutants fail at once; the hardest needs seed 112."""

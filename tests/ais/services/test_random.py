@@ -232,7 +232,7 @@ class Node(Replica):
 
     def tell(self) -> None:
         """Deliver the responses of committed operations."""
-        for number in [number for number in self.written if number <= self.committed]:
+        for number in [number for number in self.written if number <= self.certain]:
             for output in self.outbox.committed(self.written.pop(number)):
                 if isinstance(output, Reply) and output.connection == self.ident:
                     self.take(output)
