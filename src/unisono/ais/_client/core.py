@@ -218,7 +218,7 @@ class Core:
             self.version += 1
             self._output.clear()
 
-    # -- reconnecting ------------------------------------------------------------------------------
+    # -- reconnection ------------------------------------------------------------------------------
 
     def follow(self, former: "Core") -> dict[int, int]:
         """Take over the handles and inboxes of a lost connection.
@@ -347,7 +347,12 @@ class Core:
     def _on_welcome(self, welcome: Welcome) -> None:
         if welcome.version != VERSION:
             text = f"AIS protocol version mismatch (daemon {welcome.version}, library {VERSION})"
-            self.fail(ClusterError(CsError.VERSION, f"{text}: install the same version of both"))
+            self.fail(
+                ClusterError(
+                    CsError.VERSION,
+                    f"{text}: install the same release of the daemon and the library",
+                )
+            )
         self.welcome = welcome
 
     def _on_answer(self, number: int, answer: Response) -> None:

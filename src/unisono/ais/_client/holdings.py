@@ -114,14 +114,14 @@ class Holdings:
         self._ended[number] = str(reason)
 
     def let_go(self, lock: int) -> bool:
-        """The program does not rely on this lock any more; whether it was lost."""
+        """Stop tracking a lock, and return True if it had been lost."""
         was_lost = lock in self.lost
         self.lost.discard(lock)
         self.locks.pop(lock, None)
         return was_lost
 
     def to_daemon(self, request: Any) -> Any:
-        """The request with the daemon's numbers."""
+        """Return `request` with its IDs translated for the current daemon."""
         if self._has_moved:
             for field in _NUMBERS:
                 if number := getattr(request, field, 0):
@@ -131,7 +131,7 @@ class Holdings:
         return request
 
     def to_program(self, notice: Any) -> Any:
-        """The notice with the program's numbers."""
+        """Return `notification` with its IDs translated for the application."""
         if self._has_moved:
             for field in _NUMBERS:
                 if ours := self._ours.get(getattr(notice, field, 0)):
@@ -141,16 +141,16 @@ class Holdings:
     def _name(self, theirs: int) -> int:
         if not self._has_moved:
             return theirs
-        taken = self.openings, self.locks, self.lost, self._ended  # a new state counts from 1000 on
+        taken = self.openings, self.locks, self.lost, self._ended  # IDs restart with a new state
         is_free = not any(theirs in each for each in taken)
         number = theirs if is_free else next(self._numbers)
         self._theirs[number], self._ours[theirs] = theirs, number
         return number
 
-    # -- from one connection to the next -----------------------------------------------------------
+    # -- reconnection ------------------------------------------------------------------------------
 
     def lose(self, reason: ClusterError) -> None:
-        """The connection has ended."""
+        """Mark all held locks as lost because the connection has ended."""
         self._lose(list(self.locks), str(reason))
 
     def _lose(self, locks: list[int], reason: str) -> None:
@@ -160,18 +160,18 @@ class Holdings:
             del self.locks[lock]
 
     def move(self) -> None:
-        """There is another one: the former daemon's numbers mean nothing any more."""
+        """Discard the previous daemon's IDs after a reconnection."""
         self._has_moved = True
         self._theirs.clear()
         self._ours.clear()
 
     def renew(self, number: int, opened: int) -> None:
-        """What the program knows as `number` was opened again, as `opened`."""
+        """Make the application's handle `number` refer to the newly opened handle `opened`."""
         self.openings[number] = self.openings.pop(opened)
         theirs = self._theirs[number] = self._theirs.pop(opened)
         self._ours[theirs] = number
 
 
 def handle_of(key: Key) -> int:
-    """The opening or lock that notices are about."""
+    """Return the handle or lock ID in an inbox key."""
     return key[0] if isinstance(key, tuple) else key
