@@ -18,14 +18,18 @@ if TYPE_CHECKING:
     from unisono.ais._client.aio.session import Session
 
 _REFUSED: Final = {
-    LockStatus.DEADLOCK: (CsError.BUSY, "waiting for the lock would deadlock: release the locks that others need"),
+    LockStatus.DEADLOCK: (
+        CsError.BUSY,
+        "waiting for the lock would deadlock: release the locks that others need",
+    ),
     LockStatus.NOT_QUEUED: (CsError.BUSY, "the lock is held by another client"),
     LockStatus.ORPHANED: (
-        CsError.BUSY, "the lock is orphaned: repair what it protects, then purge the resource",
+        CsError.BUSY,
+        "the lock is orphaned: repair what it protects, then purge the resource",
     ),
     LockStatus.NO_MORE: (CsError.NO_RESOURCES, "the lock quota is exhausted: release some locks"),
     LockStatus.DUPLICATE_EXCLUSIVE: (CsError.EXIST, "this session already holds the lock"),
-}  # fmt: skip
+}
 
 
 class LockRefused(ClusterError):

@@ -1,10 +1,9 @@
 # Generated from src/unisono/ais/_client/aio/link.py by tools/generate_blocking.py.
-"""A program's way to the AIS daemon: one connection after the other, and each request done once.
+"""A session's connection to the AIS daemon, with reconnection and exactly-once requests.
 
-Interface:   `ask_once` and `next` go on through another connection when the daemon was lost.
-Invariants:  what the program had open, it has again before anything else is asked; a request whose
-             answer was lost is asked for by its number, and repeated only if it was not done.
-See:         `unisono.ais._client.holdings` for what outlives a connection, and what does not.
+After a reconnection, open objects and subscriptions are restored before any other request is sent.
+If a response was lost, the daemon is asked for the request's outcome, and the request is repeated
+only if it was not executed. `handle_table` records what has to be restored.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ TIMEOUT_SECONDS: Final = 15.0
 
 
 class Link:
-    """What `Session` is built on."""
+    """The transport that a `Session` and all of its objects share."""
 
     def __init__(self, directory: Path | None, timeout: float, *, reconnects: bool) -> None:
         self.timeout = timeout
@@ -35,29 +34,31 @@ class Link:
         self._directory = directory
         self._connection: Connection | None = None
         self._turn = Turn()
-        """Of whoever connects again."""
+        """Serialises reconnection attempts."""
         self._is_closed = False
 
     def open(self) -> None:
-        """Connect; ConnectionLost without a daemon, ClusterError when it refuses."""
+        """Connect. Raises ConnectionLost if there is no daemon, or ClusterError if it refuses."""
         if self._connection is not None:
-            raise UsageError("open already")
+            raise UsageError("the session is already open")
         self._connection = self._connect(now() + self.timeout)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection and prevent reconnection."""
         self._is_closed = True
         if self._connection is not None:
             self._connection.close()
 
     @property
     def connection(self) -> Connection:
-        """For the objects of this package; after a loss it is another one."""
+        """The current connection, which is replaced on each reconnection."""
         if self._connection is None:
-            raise UsageError("not open: use `with ais.blocking.connect() as session`")
+            raise UsageError(
+                "the session is not open: use `with ais.blocking.connect() as session`"
+            )
         return self._connection
 
-    # -- one connection ----------------------------------------------------------------------------
+    # -- requests on a single connection -----------------------------------------------------------
 
     def _connect(self, deadline: float) -> Connection:
         connection = open_connection(self._directory, deadline)
@@ -74,7 +75,10 @@ class Link:
         return connection
 
     def _try(self, connection: Connection, request: Any, deadline: float | None) -> tuple[int, Any]:
-        """The request's number, 0 if it was not sent; result or Refusal, None if both are lost."""
+        """Send a request, and return its sequence number and its result or Refusal.
+
+        The number is 0 if the request was not sent. The result is None if the connection was lost.
+        """
         core = connection.core
         with nullcontext() if type(request) in WAITING else connection.turns:
             try:
@@ -90,21 +94,21 @@ class Link:
             return number, connection.order(lambda: core.forget(number))
 
     def ask_here(self, connection: Connection, request: Any, deadline: float | None) -> Any:
-        """The result on this connection and no other. Refusal, ConnectionLost."""
+        """Send a request on `connection` and return its result, without reconnecting."""
         _, found = self._try(connection, request, deadline)
         if found is None:
             connection.core.check()
         return result_of(found)
 
     def _insist(self, connection: Connection, request: Any, deadline: float | None) -> Any:
-        """The same, again while the cluster is busy: for requests that may be repeated."""
+        """Send an idempotent request on `connection`, retrying while the cluster is busy."""
         attempt = partial(self.ask_here, connection, request, deadline)
         return retry(attempt, is_busy, deadline)
 
-    # -- whatever connection there is --------------------------------------------------------------
+    # -- requests that survive reconnection --------------------------------------------------------
 
     def ask_once(self, request: Any, deadline: float | None) -> Any:
-        """The result of a request; a Refusal is one, too. ClusterError TIMEOUT, ConnectionLost."""
+        """Execute a request exactly once and return its result, reconnecting if necessary."""
         while True:
             connection = self.connection
             if connection.core.lost is None:
@@ -120,7 +124,7 @@ class Link:
                     return result_of(found)
 
     def next(self, inbox: Inbox, deadline: float | None = None) -> Any:
-        """The next notice. ClusterError TIMEOUT, or why there will be none."""
+        """Wait for the next notification in `inbox`, reconnecting if necessary."""
         while True:
             connection = self.connection
             seen = connection.core.version
@@ -134,14 +138,16 @@ class Link:
                 self.reconnect(connection, deadline)
 
     def _find_outcome(self, question: GetOutcome, request: Any, deadline: float | None) -> Any:
-        """What came of a request of a lost connection; None: nothing, and nothing will."""
+        """Return the result of a request from a lost connection, or None if it never ran."""
         outcome: Outcome | None = None
         while outcome is None:
             connection = self.connection
             try:
                 outcome = self._insist(connection, question, deadline)
             except Refusal as reason:
-                text = "The AIS daemon was lost, and nobody knows whether the last request was done"
+                text = (
+                    "lost the connection to unisono-aisd, and the last request's outcome is unknown"
+                )
                 raise ConnectionLost(f"{text}: {reason}") from reason
             except ConnectionLost:
                 self.reconnect(connection, deadline)
@@ -155,10 +161,10 @@ class Link:
             raise ClusterTimeout("The message was sent; the daemon was lost before the reply came")
         return None
 
-    # -- from one connection to the next -----------------------------------------------------------
+    # -- reconnection ------------------------------------------------------------------------------
 
     def reconnect(self, lost: Connection, deadline: float | None) -> None:
-        """Another connection instead of this one. ConnectionLost, unless that is wanted."""
+        """Replace the connection `lost`, or raise its error if reconnection is not allowed."""
         if not self.reconnects or lost.core.is_over or self._is_closed:
             lost.core.check()
         lost.core.holdings.check()
@@ -173,7 +179,7 @@ class Link:
         if self._connection is not lost:
             return
         if not isinstance(lost.core.lost, ConnectionLost):
-            lost.core.check()  # the daemon does not want the program
+            lost.core.check()  # the daemon has rejected this client
         fresh = self._connect(now() + self.timeout if deadline is None else deadline)
         try:
             messages = fresh.core.follow(lost.core)
@@ -190,7 +196,7 @@ class Link:
             fresh.close()
 
     def _renew(self, fresh: Connection, deadline: float | None) -> None:
-        """Open, subscribe and track again whatever the program has."""
+        """Reopen the session's objects and restart its notifications on a new connection."""
         core = fresh.core
         for number, request in list(core.holdings.openings.items()):
             try:
@@ -206,7 +212,7 @@ class Link:
     def _return_message(
         self, fresh: Connection, question: GetOutcome, queue: int, deadline: float | None
     ) -> None:
-        """A message that was taken for somebody who did not wait for it any more."""
+        """Recover a message that was dequeued for an abandoned request."""
         try:
             outcome: Outcome = self._insist(fresh, question, deadline)
         except Refusal:

@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/locks.py by tools/generate_blocking.py.
-"""Locks: held within `with`, by one program or shared, and ended with it."""
+"""The client side of the lock service (LCK)."""
 
 from __future__ import annotations
 
@@ -19,18 +19,34 @@ if TYPE_CHECKING:
     from unisono.ais._client.sync.session import Session
 
 _REFUSED: Final = {
-    LockStatus.DEADLOCK: (CsError.BUSY, "It would wait for itself: release what others wait for"),
-    LockStatus.NOT_QUEUED: (CsError.BUSY, "Somebody else has the lock"),
-    LockStatus.ORPHANED: (
-        CsError.BUSY, "Its holder has ended: see to what it protects, then purge the resource",
+    LockStatus.DEADLOCK: (
+        CsError.BUSY,
+        "waiting for the lock would deadlock: release the locks that others need",
     ),
-    LockStatus.NO_MORE: (CsError.NO_RESOURCES, "There are too many locks: release some"),
-    LockStatus.DUPLICATE_EXCLUSIVE: (CsError.EXIST, "This connection has the lock already"),
-}  # fmt: skip
+    LockStatus.NOT_QUEUED: (CsError.BUSY, "the lock is held by another client"),
+    LockStatus.ORPHANED: (
+        CsError.BUSY,
+        "the lock is orphaned: repair what it protects, then purge the resource",
+    ),
+    LockStatus.NO_MORE: (CsError.NO_RESOURCES, "the lock quota is exhausted: release some locks"),
+    LockStatus.DUPLICATE_EXCLUSIVE: (CsError.EXIST, "this session already holds the lock"),
+}
 
 
 class LockRefused(ClusterError):
-    """The lock is not granted, and `status` says why."""
+    """Raised when the lock service declines to grant a lock.
+
+    Attributes:
+        status: The `LockStatus` that gives the reason.
+
+    Example:
+        >>> with session.resource("printer") as printer, printer.lock():
+        ...     try:
+        ...         printer.lock().acquire()
+        ...     except unisono.ClusterError as error:
+        ...         print(error.status.name)
+        DUPLICATE_EXCLUSIVE
+    """
 
     def __init__(self, status: LockStatus) -> None:
         super().__init__(*_REFUSED[status])
@@ -38,7 +54,15 @@ class LockRefused(ClusterError):
 
 
 class Resource(Opening):
-    """What can be locked. It is there as long as anybody has it open or locked."""
+    """A named object that can be locked, created by `Session.resource`.
+
+    Open it with `with`. It exists for as long as any client has it open or locked.
+
+    Example:
+        >>> with session.resource("catalog") as catalog, catalog.lock(shared=True) as lock:
+        ...     lock.is_held
+        True
+    """
 
     def __init__(
         self,
@@ -59,23 +83,56 @@ class Resource(Opening):
         orphan: bool = False,
         signal: int = 0,
     ) -> Lock:
-        """A lock, held within `with`.
+        """Create a lock on this resource, to be acquired with `with`.
 
-        * `waits`: False: LockRefused at once if somebody else has it.
-        * `orphan`: it stays when its holder ends without releasing it, until `purge`.
-        * `signal`: told to those who have it.
+        Args:
+            shared: If True, other shared locks may be held at the same time.
+            timeout: Maximum time to wait for the lock, in seconds. None waits indefinitely.
+            wait: If False, raise `LockRefused` instead of waiting for another holder.
+            orphan: If True and this client disconnects without releasing the lock, it remains held
+                until `purge` is called.
+            signal: A value that the current holders receive from `Lock.wanted`.
+
+        Returns:
+            A lock that is not held yet.
         """
         flags = (0 if waits else LockFlag.NO_QUEUE) | (LockFlag.ORPHAN if orphan else 0)
         return Lock(self._session, self, shared=shared, timeout=timeout, flags=flags, signal=signal)
 
     def purge(self, *, as_admin: bool = False) -> int:
-        """Remove locks whose holders have ended; how many."""
+        """Remove all orphan locks from the resource.
+
+        Args:
+            as_admin: Whether to act with administrator privileges.
+
+        Returns:
+            The number of locks removed.
+
+        Raises:
+            Refusal: With code ACCESS, if a lock belongs to another user and the caller may not
+                manage the resource.
+        """
         parts: int = (self._session.ask(wire.Purge(self.handle, as_admin))).parts
         return parts
 
 
 class Lock:
-    """A lock within `with`."""
+    """A cluster-wide lock, created by `Session.lock` or `Resource.lock`.
+
+    Use it with `with`. Waiters acquire the lock in FIFO order, and it is released if the
+    holder's session or node goes away. If the lock may have been lost, because the daemon has
+    disconnected or the node has lost quorum, the block ends with `LockLost`. In the asyncio API,
+    the block is also cancelled; a thread cannot be, so it should call `check` regularly.
+
+    A suspended process may learn of the loss too late. To guard against that, pass `token` to the
+    protected resource and have it reject any token lower than the highest it has seen.
+
+    Example:
+        >>> with session.lock("master") as lock:
+        ...     lock.check()
+        ...     print(lock.token > 0)
+        True
+    """
 
     def __init__(
         self,
@@ -91,7 +148,7 @@ class Lock:
         self._session = session
         self._resource = resource
         self._owns = owns
-        """The resource is open as long as the lock is held."""
+        """Whether the resource is opened and closed together with the lock."""
         self._timeout = timeout
         self._mode = LockMode.SHARED if shared else LockMode.EXCLUSIVE
         self._flags = flags
@@ -108,18 +165,35 @@ class Lock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with suppress(ClusterError):  # it has ended with its connection
+        with suppress(ClusterError):  # already released with the connection
             self.release()
 
     @property
     def is_held(self) -> bool:
-        """Whether the program has it for certain: not after `Session.wait_lost`."""
+        """Whether the lock has been acquired and is not known to be lost."""
         return bool(self._number) and self._session.lost is None
 
     def acquire(self) -> None:
-        """Wait for it. LockRefused, ClusterError TIMEOUT."""
+        """Acquire the lock.
+
+        Unlike `with`, this does not report a later loss of the lock: use `lost` or `check` to
+        find out, and call `release` when done. If the call is interrupted, the request is
+        withdrawn.
+
+        Args:
+            wait: If False, give up instead of waiting for another holder.
+            timeout: Maximum time to wait, in seconds. Defaults to the lock's own timeout.
+
+        Returns:
+            True if the lock was acquired. False is returned only if `wait` is False.
+
+        Raises:
+            ClusterTimeout: If the lock is not acquired in time.
+            LockRefused: If the service declines the request, for example to avoid a deadlock.
+            UsageError: If this object is already held.
+        """
         if self._number:
-            raise UsageError("the lock is held already")
+            raise UsageError(f"lock {self._resource.name!r} is already held: release it first")
         if self._owns:
             self._resource.open()
         try:
@@ -136,7 +210,7 @@ class Lock:
                 self._resource.__exit__(None, None, None)
 
     def release(self) -> None:
-        """Whoever waits has it next."""
+        """Release the lock. Does nothing if it is not held."""
         number, self._number = self._number, 0
         connection = self._session.connection
         connection.order(lambda: connection.core.inboxes.pop(number, None))
@@ -146,11 +220,22 @@ class Lock:
             self._resource.close()
 
     def wanted(self, timeout: float | None = None) -> wire.LockWanted:
-        """Wait until somebody else waits for this lock: `who`, and his `signal`."""
+        """Wait until another client requests this lock.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Returns:
+            The waiter's credentials, requested mode and signal.
+
+        Raises:
+            ClusterTimeout: If no request arrives in time.
+            UsageError: If the lock has not been acquired.
+        """
         connection = self._session.connection
         inbox = connection.core.inboxes.get(self._number)
         if inbox is None:
-            raise UsageError("the lock is not held")
+            raise UsageError(f"lock {self._resource.name!r} is not held: acquire it first")
         deadline = None if timeout is None else now() + timeout
         wanted: wire.LockWanted = self._session.next(inbox, deadline)
         return wanted

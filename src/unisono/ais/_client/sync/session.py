@@ -1,5 +1,5 @@
 # Generated from src/unisono/ais/_client/aio/session.py by tools/generate_blocking.py.
-"""What a program has of the AIS services, and everything that is opened through it."""
+"""The AIS session, through which an application opens all other objects."""
 
 from __future__ import annotations
 
@@ -43,20 +43,38 @@ def connect(
     timeout: float = TIMEOUT_SECONDS,
     reconnect: bool = True,
 ) -> Session:
-    """The AIS services of this node, to be opened by `with`.
+    """Create a session with the local AIS daemon, to be opened with `with`.
 
-    * `instance`: the directory of the daemon; by default the environment variable UNISONO_INSTANCE,
-      else the daemon of this machine.
-    * `timeout`: seconds that a request may take, besides what it waits for on purpose. While the
-      cluster has no quorum, requests wait so long, and then fail with TRY_AGAIN.
-    * `reconnect`: when the daemon starts again, go on with all that was open. Each request is done
-      once. Locks are lost: what the session is asked within their `with` fails from then on.
+    Args:
+        instance: The daemon's instance directory. Defaults to `$UNISONO_INSTANCE`, or else to the
+            system daemon.
+        timeout: Maximum time per request, in seconds, not counting deliberate waits such as for a
+            lock. Without quorum, requests are retried for this long and then fail with TRY_AGAIN.
+        reconnect: If True, reconnect after a daemon restart and reopen all objects. Each request is
+            still executed exactly once, but locks are lost.
+
+    Returns:
+        A session that is not open yet.
     """
     return Session(instance, timeout, reconnect=reconnect)
 
 
 class Session(Link):
-    """A program's connection. All that it opened or locked ends with it."""
+    """A connection to the AIS services, created by `connect`.
+
+    Closing the session closes the objects that it has opened and releases its locks. Its methods
+    may be called concurrently.
+
+    Any request, whether made on the session or on one of its objects, can raise `Refusal` if the
+    service rejects it, `ClusterTimeout` if there is no response in time, and `ConnectionLost` if
+    the daemon is lost and the connection is not restored. A request that is cancelled or times out
+    may still take effect.
+
+    Example:
+        >>> view = session.view()
+        >>> session.node_id, view.members
+        (1, 1)
+    """
 
     def __init__(
         self, instance: str | os.PathLike[str] | None, timeout: float, *, reconnect: bool = False
@@ -77,20 +95,30 @@ class Session(Link):
 
     @property
     def node_id(self) -> int:
-        """The id of the local node."""
+        """The ID of the local node."""
         welcome = self.connection.core.welcome
         assert welcome is not None
         return welcome.node
 
-    # -- what holds for the whole connection -------------------------------------------------------
+    # -- connection state --------------------------------------------------------------------------
 
     @property
     def lost(self) -> ClusterError | None:
-        """Why the program cannot rely on its locks: the connection has ended, or quorum is gone."""
+        """The reason that this session may have lost its locks, or None if they are safe."""
         return self.connection.core.doubt
 
     def wait_lost(self, timeout: float | None = None) -> ClusterError:
-        """Until `lost` says something: stop then what locks protect. ClusterError TIMEOUT."""
+        """Wait until this session may have lost its locks, and return the reason.
+
+        This happens when the daemon disconnects or the node loses quorum. The caller must then stop
+        using the resources that its locks protect.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If nothing has been lost within `timeout`.
+        """
         connection = self.connection
         deadline = None if timeout is None else now() + timeout
         while True:
@@ -100,23 +128,23 @@ class Session(Link):
             connection.progress(seen, deadline)
 
     def ask(self, request: Any, wait: float | None = 0.0) -> Any:
-        """The result of a request of `unisono.ais._wire`; again while the cluster is busy.
+        """Execute a request and return its result, retrying while the cluster is busy.
 
-        `wait`: seconds that the service may wait before it answers; None: as long as it takes.
-        Refusal, ConnectionLost, ClusterError TIMEOUT.
+        `wait` is how long the service may deliberately delay its response, in seconds, or None for
+        no limit.
         """
         deadline = now() + self.timeout
         attempt = partial(self.ask_once, request, None if wait is None else deadline + wait)
         return retry(attempt, is_busy, deadline)
 
     def end(self, request: Any) -> None:
-        """Give something back; without quorum that is done later, and not waited for."""
+        """Send a request that releases something. Without quorum, defer it and return."""
         connection = self.connection
         try:
             self.ask_here(connection, request, now() + self.timeout)
         except ConnectionLost:
             if not self.reconnects:
-                raise  # else it has ended with the connection, and nobody opens it again
+                raise  # otherwise the lost connection has already released it
         except Refusal as reason:
             if reason.code is not CsError.TRY_AGAIN:
                 raise
@@ -133,11 +161,18 @@ class Session(Link):
         policy: Sequence[Entry] = (),
         expect: Sequence[Entry] = (),
     ) -> Checkpoint:
-        """Data that outlives this program and its node, to be opened by `with`.
+        """Create a handle for a checkpoint, to be opened with `with`.
 
-        * `create`: how large it can become, if it is not there yet; None: it has to be there.
-        * `policy`: who else may use it, if it is created; by default the same user and group.
-        * `expect`: whom this program accepts as its owner; by default everybody.
+        Args:
+            name: The checkpoint's name.
+            create: The attributes with which to create the checkpoint if it is missing; see
+                `table`. If None, it must already exist.
+            writes: If False, open it read-only.
+            policy: Who may use a newly created checkpoint. By default, the same user and group.
+            expect: Which owners to accept for an existing checkpoint. By default, any.
+
+        Returns:
+            The unopened checkpoint.
         """
         return Checkpoint(self, encoded(name), create, writes, tuple(policy), tuple(expect))
 
@@ -151,7 +186,19 @@ class Session(Link):
         policy: Sequence[Entry] = (),
         expect: Sequence[Entry] = (),
     ) -> Channel:
-        """A channel for events, to be opened by `with`; open it only for what you may do."""
+        """Create a handle for an event channel, to be opened with `with`.
+
+        Args:
+            name: The channel's name.
+            create: Whether to create the channel if it is missing.
+            publishes: Whether to request permission to publish.
+            subscribes: Whether to request permission to subscribe.
+            policy: Who may use a newly created channel. By default, the same user and group.
+            expect: Which owners to accept for an existing channel. By default, any.
+
+        Returns:
+            The unopened channel.
+        """
         flags = publishes | subscribes << 1 | create << 2
         return Channel(self, encoded(name), flags, tuple(policy), tuple(expect))
 
@@ -163,11 +210,22 @@ class Session(Link):
         policy: Sequence[Entry] = (),
         expect: Sequence[Entry] = (),
     ) -> Queue:
-        """A queue, to be read by this program alone, and opened by `with`."""
+        """Create a handle for receiving from a message queue, to be opened with `with`.
+
+        Args:
+            name: The queue's name.
+            create: The attributes with which to create the queue if it is missing. If None, it must
+                already exist.
+            policy: Who may use a newly created queue. By default, the same user and group.
+            expect: Which owners to accept for an existing queue. By default, any.
+
+        Returns:
+            The unopened queue.
+        """
         return Queue(self, encoded(name), create, tuple(policy), tuple(expect))
 
     def group(self, name: Name) -> Group:
-        """A group of queues: one name for several."""
+        """Return a handle for the queue group `name`, which need not exist yet."""
         return Group(self, encoded(name))
 
     def resource(
@@ -178,7 +236,19 @@ class Session(Link):
         policy: Sequence[Entry] = (),
         expect: Sequence[Entry] = (),
     ) -> Resource:
-        """What can be locked, to be opened by `with`; for one lock `lock` is enough."""
+        """Create a handle for a lock resource, to be opened with `with`.
+
+        To take a single lock, `lock` is simpler.
+
+        Args:
+            name: The resource's name.
+            create: Whether to create the resource if it is missing.
+            policy: Who may use a newly created resource. By default, the same user and group.
+            expect: Which owners to accept for an existing resource. By default, any.
+
+        Returns:
+            The unopened resource.
+        """
         return Resource(self, encoded(name), create, tuple(policy), tuple(expect))
 
     def lock(
@@ -190,19 +260,47 @@ class Session(Link):
         policy: Sequence[Entry] = (),
         expect: Sequence[Entry] = (),
     ) -> Lock:
-        """A lock, held within `with`. It ends with this program or its node.
+        """Create a cluster-wide lock, to be acquired with `with`.
 
-        After `wait_lost` somebody else may have it: stop what it protects.
+        Args:
+            name: The name of the lock resource, which is created if it is missing.
+            shared: If True, other shared locks may be held at the same time.
+            timeout: Maximum time to wait for the lock, in seconds. None waits indefinitely.
+            policy: Who may use a newly created resource. By default, the same user and group.
+            expect: Which owners to accept for an existing resource. By default, any.
+
+        Returns:
+            A lock that is not held yet.
         """
         resource = self.resource(name, policy=policy, expect=expect)
         return Lock(self, resource, owns=True, shared=shared, timeout=timeout)
 
     def unlink(self, kind: Kind, name: Name, *, as_admin: bool = False) -> None:
-        """Free a name at once; the object lives until nobody has it open."""
+        """Remove an object's name. The object is deleted when its last user closes it.
+
+        Args:
+            kind: The object's type.
+            name: The object's name.
+            as_admin: Whether to act with administrator privileges.
+
+        Raises:
+            Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
+                denied.
+        """
         self.ask(Unlink(kind, encoded(name), as_admin))
 
     def set_policy(self, kind: Kind, name: Name, policy: Sequence[Entry]) -> None:
-        """Who may use an object from now on; openings that it does not admit end."""
+        """Replace an object's access policy, closing the handles that it no longer permits.
+
+        Args:
+            kind: The object's type.
+            name: The object's name.
+            policy: The new list of entries.
+
+        Raises:
+            Refusal: With code NOT_EXIST if there is no such object, or ACCESS if permission is
+                denied.
+        """
         self.ask(SetPolicy(kind, encoded(name), tuple(policy)))
 
     # -- messages ----------------------------------------------------------------------------------
@@ -216,9 +314,18 @@ class Session(Link):
         type: int = 0,  # noqa: A002  the field's name
         expect: Sequence[Entry] = (),
     ) -> None:
-        """Put a message into a queue, or into one that a group chooses; 0 is the first priority.
+        """Send a message to a queue or queue group.
 
-        `expect`: whom this program accepts as the queue's owner and reader.
+        Args:
+            to: The name of the queue or group.
+            data: The message body.
+            priority: From 0 (highest) to 3 (lowest).
+            type: An application-defined message type.
+            expect: Which clients to accept as the queue's owner and reader. By default, any.
+
+        Raises:
+            Refusal: With code NOT_EXIST if there is no such destination, QUEUE_FULL if it has no
+                room, or ACCESS if permission is denied.
         """
         self.ask(Send(encoded(to), data, priority, type, expect=tuple(expect)))
 
@@ -233,7 +340,24 @@ class Session(Link):
         reply_bytes_max: int = 1 << 16,
         expect: Sequence[Entry] = (),
     ) -> Replied:
-        """The same, and wait for the reply. ClusterError TIMEOUT, also when none can come."""
+        """Send a message to a queue or queue group and wait for the reply.
+
+        Args:
+            to: The name of the queue or group.
+            data: The message body.
+            timeout: Maximum time to wait for the reply, in seconds.
+            priority: From 0 (highest) to 3 (lowest).
+            type: An application-defined message type.
+            reply_bytes_max: Maximum size of the reply, in bytes.
+            expect: Which clients to accept as the queue's owner and reader. By default, any.
+
+        Returns:
+            The reply.
+
+        Raises:
+            ClusterTimeout: If no reply arrives in time, or none can arrive any more.
+            Refusal: If the message cannot be sent, as for `send`.
+        """
         assert reply_bytes_max != NO_REPLY
         request = Send(
             encoded(to), data, priority, type, 0, b"", reply_bytes_max, tuple(expect),
@@ -242,18 +366,29 @@ class Session(Link):
         replied: Replied = self.ask(request, timeout)
         return replied
 
-    # -- members of the cluster --------------------------------------------------------------------
+    # -- cluster membership ------------------------------------------------------------------------
 
     def node(self, node_id: int = LOCAL_NODE) -> ClusterNode:
-        """A member; by default the local node."""
+        """Return information about a cluster member.
+
+        Args:
+            node_id: The member's ID. Defaults to the local node.
+
+        Raises:
+            Refusal: If the node is not a member.
+        """
         node: ClusterNode = self.ask(GetNode(node_id))
         return node
 
     def view(self) -> ClusterView:
-        """The members now; they are known without quorum, too."""
+        """Return the current cluster membership. This works even without quorum."""
         view: ClusterView = self.ask(TrackCluster(Track.CURRENT))
         return view
 
     def views(self) -> Notices[ClusterView]:
-        """The members at each change, to be used by `with` and `for`; one at a time."""
+        """Return a stream that yields the cluster membership after each change.
+
+        Enter it with `with`, then iterate with `for`. A session can have only one such
+        stream active at a time.
+        """
         return Notices(self, CLUSTER, TrackCluster(Track.CHANGES), StopTracking())
