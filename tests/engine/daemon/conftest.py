@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,6 +19,7 @@ import unisono._engine.daemon.main  # noqa: F401  likewise
 from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
 from unisono._base.config.load import Loaded
+from unisono._base.config.load import load as load_configuration
 from unisono._base.config.settings import (
     UDPU,
     LoggingSettings,
@@ -30,7 +32,10 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.daemon.node import Node
+from unisono._engine.driver import config_files
 from unisono._engine.driver.config_reloader import Load, no_config_file
+from unisono._engine.net.links import link
+from unisono._engine.net.ust import peer
 from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.daemon_log import DaemonLog
@@ -48,6 +53,20 @@ SHORT = RingSettings(
 )
 LONG_TIMEOUTS = replace(SHORT, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
 """Settings whose timeouts never expire during a test."""
+
+
+@pytest.fixture(autouse=True)
+def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten delays below what the configuration allows. Forked daemons inherit this."""
+
+    def load_with_short_delays(*arguments: Any, **options: Any) -> Loaded:
+        loaded = load_configuration(*arguments, **options)
+        ring = replace(loaded.settings.ring, start_delay_ns=MS, join_ns=5 * MS)
+        return replace(loaded, settings=replace(loaded.settings, ring=ring))
+
+    monkeypatch.setattr(config_files, "load", load_with_short_delays)
+    monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
+    monkeypatch.setattr(link, "SOON_NS", 5 * MS)
 
 
 class ObservedNode(Node):

@@ -19,8 +19,8 @@ OLD_SECRET = bytes(range(128))
 
 
 def knet_transport(node: int, **changes: Any) -> TransportSettings:
-    beat = {"ping_interval_ns": 50 * MS, "ping_timeout_ns": 500 * MS}
-    links = tuple(LinkSettings(number, PORT + number, **beat) for number in (0, 1))
+    timing = {"ping_interval_ns": 10 * MS, "ping_timeout_ns": 30_000 * MS}
+    links = tuple(LinkSettings(number, PORT + number, **timing) for number in (0, 1))
     crypto = {"cipher": "aes256", "hash": "sha256", "secret": OLD_SECRET, "links": links[:1]}
     return TransportSettings(KNET, f"{LOOP}.0.{node}", knet=KnetSettings(**(crypto | changes)))
 

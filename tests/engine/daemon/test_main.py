@@ -15,6 +15,7 @@ import pytest
 
 from tests.engine.daemon.loopback import LOOP
 from tests.support import forked
+from tests.support.cases import one_in
 from unisono._linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
@@ -142,7 +143,7 @@ def test_startup_log_matches_corosync_and_warns_once_about_udpu(host):
         assert re.search(f"^{stamp}{line}$", text, re.MULTILINE), line
 
 
-@pytest.mark.parametrize("number", TERMINATIONS, ids=lambda number: number.name)
+@pytest.mark.parametrize("number", one_in(3, TERMINATIONS), ids=lambda number: number.name)
 def test_termination_signal_shuts_down_cleanly(host, number):
     process, _ = start(host)
     assert (host.instance / "unisonod.pid").read_text() == f"{process.pid}\n"

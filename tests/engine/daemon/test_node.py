@@ -45,16 +45,11 @@ async def test_restart_never_reuses_a_ring_id(ring):
     assert ring.nodes[1].status_report()["ring"] == "1.a"
 
 
-async def test_three_nodes_form_one_ring(ring):
+async def test_clients_on_all_nodes_see_the_same_message_order(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
     assert len({node.status_report()["ring"] for node in ring.nodes.values()}) == 1
     assert all(node.status_report()["all_unisono"] for node in ring.nodes.values())
-
-
-async def test_clients_on_all_nodes_see_the_same_message_order(ring):
-    ring.start(1, 2, 3)
-    await ring.until_agreed(1, 2, 3)
     count = 200
 
     async def talk(number: int) -> list[bytes]:

@@ -59,12 +59,6 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
     ring.close()
 
 
-async def test_three_nodes_form_one_ring(ring):
-    ring.start(1, 2, 3)
-    await ring.until_agreed(1, 2, 3)
-    assert len({node.status_report()["ring"] for node in ring.nodes.values()}) == 1
-
-
 def tokens_lost(ring: SecureRing, *numbers: int) -> int:
     return sum(ring.nodes[number].counters.of(LogEvent.TOKEN_LOST) for number in numbers)
 
@@ -107,6 +101,7 @@ async def test_clean_stop_notifies_the_peers(ring):
 async def test_status_lists_peers_and_links_but_no_keys(ring):
     ring.start(1, 2, 3)
     await ring.until_agreed(1, 2, 3)
+    assert len({node.status_report()["ring"] for node in ring.nodes.values()}) == 1
     transport = ring.nodes[1].status_report()["transport"]
     assert transport["kind"] == "ust"
     assert [peer["node"] for peer in transport["peers"]] == [2, 3]

@@ -232,21 +232,13 @@ def test_metrics_unit_matches_the_command_and_its_user():
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
-@pytest.mark.parametrize(
-    "name",
-    [
-        "unisono.service",
-        "unisono-fenced.service",
-        "unisono-metrics.service",
-        "unisono-aisd.service",
-    ],
-)
-def test_units_pass_systemd_analyze_verify(name, tmp_path):
-    # The executable is not installed here, which would cause a warning.
-    text = (PACKAGING / "systemd" / name).read_text()
-    (tmp_path / name).write_text(re.sub("(?m)^(ExecStart=)[^ ]+", r"\1/bin/true", text))
+def test_units_pass_systemd_analyze_verify(tmp_path):
+    for unit in (PACKAGING / "systemd").glob("*.service"):
+        # The executable is not installed here, which would cause a warning.
+        text = re.sub("(?m)^(ExecStart=)[^ ]+", r"\1/bin/true", unit.read_text())
+        (tmp_path / unit.name).write_text(text)
     result = subprocess.run(
-        ["systemd-analyze", "verify", "--man=no", tmp_path / name],
+        ["systemd-analyze", "verify", "--man=no", *tmp_path.iterdir()],
         capture_output=True,
         text=True,
         timeout=SECONDS_MAX,

@@ -26,10 +26,10 @@ from unisono._engine.limits import RELOADS_WAITING_MAX
 
 FASTER = replace(
     SHORT,
-    token_timeout_ns=200 * MS,
-    token_retransmit_ns=47 * MS,
-    hold_ns=30 * MS,
-    consensus_ns=240 * MS,
+    token_timeout_ns=100 * MS,
+    token_retransmit_ns=23 * MS,
+    hold_ns=15 * MS,
+    consensus_ns=120 * MS,
 )
 
 
@@ -57,7 +57,7 @@ async def test_reloaded_token_timeout_takes_effect(ring):
     await reloaded(ring, 1, 2, 3)
     ring.nodes[2].close()
     await ring.until_agreed(1, 3)
-    assert "totem.token: 60000 ms -> 200 ms" in ring.nodes[3].texts(LogEvent.SETTING_CHANGED)
+    assert "totem.token: 60000 ms -> 100 ms" in ring.nodes[3].texts(LogEvent.SETTING_CHANGED)
 
 
 async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):

@@ -9,6 +9,8 @@ from unisono._base.config.settings import Settings
 from unisono._base.ids import MS, SECOND
 from unisono._engine.embedded import membership, running_member
 from unisono._engine.embedded.settings import make_settings
+from unisono._engine.net.links import link
+from unisono._engine.net.ust import peer
 
 
 @pytest.fixture(autouse=True)
@@ -29,3 +31,5 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(running_member, "make_settings", make_test_settings)
     monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
+    monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
+    monkeypatch.setattr(link, "SOON_NS", 5 * MS)

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import sys
 from pathlib import Path
 from typing import cast
 
@@ -113,14 +112,14 @@ async def test_killed_member_is_seen_as_node_down(tmp_path: Path) -> None:
     peers = unique_addresses(2)
     node = unisono.embedded("test", listen=peers[0], peers=peers, key_file=tmp_path / "key")
     async with node, node.group("orders") as group:
-        program = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", PROGRAM, peers[1], tmp_path / "key", *peers
-        )
+        script = tmp_path / "member.py"
+        script.write_text(PROGRAM)
+        program = await asyncio.to_thread(forked.start, script, peers[1], tmp_path / "key", *peers)
         try:
             view = await wait_for_view(group, 2)
         finally:
             program.kill()
-            await program.wait()
+            await asyncio.to_thread(program.wait)
         (gone,) = (member for member in view.members if member.node_id == 2)
         assert (await wait_for_view(group, 1)).left == {gone: Reason.NODEDOWN}
 

@@ -101,7 +101,7 @@ async def measure(directory: str, size: int, batch: int, deliver: bool) -> float
     while server.connections:
         await asyncio.sleep(0.01)
     spent = time.process_time() - start
-    os.waitpid(pid, 0)  # noqa: ASYNC222  it has ended, or the server would have a client
+    os.waitpid(pid, 0)  # noqa: ASYNC222  the child has already disconnected
     os.close(read)
     os.close(write)
     server.close()
