@@ -635,7 +635,7 @@ def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
 
 
 def test_listen_refuses_a_socket_in_use(server_process: ServerProcess) -> None:
-    with pytest.raises(OSError, match="another daemon listens"):
+    with pytest.raises(OSError, match="another daemon is listening"):
         instance_endpoint(server_process.instance, "cpg").listen()
     assert serves_clients(server_process)
 
