@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.testing.simulator.test_picture import BROWSER_OPTIONS
+
+from tests.testing.simulator.test_html_report import BROWSER_OPTIONS
 
 SECONDS_MAX = 60.0
 POLL_INTERVAL_SECONDS = 0.1

@@ -36,7 +36,7 @@ def test_hung_daemon_is_reported_with_remedy(
     assert reload.run(["--instance", str(tmp_path)]) == reload.EXIT_REJECTED
     waiting, error = capsys.readouterr().err.splitlines()
     assert waiting == f"unisono reload: waiting for the daemon (process {os.getpid()}) ..."
-    assert "runs and does not answer" in error
+    assert "running but not responding" in error
     assert "restart it" in error
 
 
