@@ -1,19 +1,43 @@
 """Sphinx configuration; `make docs` treats every warning as an error and runs the examples."""
 
+import builtins
+import sys
 from importlib.metadata import version as installed
+from pathlib import Path
+from typing import Any
 
 project = "Unisono"
 author = "The Unisono authors"
 copyright = "2026, The Unisono authors"
 release = version = installed("unisono")
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.doctest", "sphinx.ext.napoleon"]
+extensions = [
+    "myst_parser",
+    "sphinx.ext.autodoc",
+    "sphinx.ext.doctest",
+    "sphinx.ext.intersphinx",
+    "sphinx.ext.napoleon",
+]
 exclude_patterns = ["_build"]
 myst_enable_extensions = ["deflist"]
 myst_heading_anchors = 3
 nitpicky = True
-# Types of the standard library have no page here, and ours are shown by their short names.
-nitpick_ignore_regex = [("py:.*", r".*")]
+
+# The build never uses the network. Debian's python3.11-doc provides the standard library's
+# inventory; without it, references to the standard library are neither linked nor checked.
+_inventory = min(Path("/usr/share/doc").glob("python3.*/html/objects.inv"), default=None)
+intersphinx_mapping = (
+    {"python": ("https://docs.python.org/3", str(_inventory))} if _inventory else {}
+)
+_standard_names = "|".join(sorted({*sys.stdlib_module_names, *vars(builtins)}))
+nitpick_ignore_regex = [
+    ("py:(class|obj)", r"(.*\.)?_?[A-Z]"),  # type variables
+    ("py:class", r"_asyncio\.(Future|Task)"),  # the inventory lists these under asyncio
+    *([] if _inventory else [("py:.*", rf"({_standard_names})(\..*)?")]),
+]
+
+napoleon_numpy_docstring = False
+napoleon_use_ivar = True
 
 default_role = "code"
 autodoc_class_signature = "mixed"
@@ -28,3 +52,21 @@ doctest_test_doctest_blocks = ""
 html_theme = "furo"
 html_title = "Unisono"
 html_static_path = ["_static"]
+
+# These classes are imported lazily, so autodoc sees only their short names, which are ambiguous.
+_RETURN_TYPES = {
+    "unisono.Node.lock": "~unisono.replicated.Lock",
+    "unisono.Node.barrier": "~unisono.replicated.Barrier",
+    "unisono.blocking.Node.lock": "~unisono._client.sync.locks.Lock",
+    "unisono.blocking.Node.barrier": "~unisono._client.sync.locks.Barrier",
+}
+
+
+def _qualify_return_type(_app: Any, _what: str, name: str, *details: Any) -> tuple[str, str] | None:
+    _object, _options, parameters, _return_type = details
+    return (parameters, _RETURN_TYPES[name]) if name in _RETURN_TYPES else None
+
+
+def setup(app: Any) -> None:
+    """Register the hooks above with Sphinx."""
+    app.connect("autodoc-process-signature", _qualify_return_type)

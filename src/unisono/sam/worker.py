@@ -60,7 +60,7 @@ class Worker:
         self._socket = supervisor
         handshake = messages.decode_handshake(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
         self.run: int = handshake.run
-        """The number of this run: 1 at first, 2 after the first restart, and so on."""
+        """The number of this run, which is 1 at first and increases with each restart."""
         self.interval: float = handshake.interval
         """The maximum time between heartbeats, in seconds, or 0 if health checks are off."""
         self.data: bytes = handshake.data

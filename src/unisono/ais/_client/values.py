@@ -15,7 +15,7 @@ Name: TypeAlias = str | bytes
 EVERYBODY: Final = (Entry(0, everybody=True),)
 """A value for `senders` or `expect` that matches any client."""
 QUEUE: Final = QueueAttributes((256 * KIB,) * PRIORITIES)
-"""The default queue attributes: 256 KiB per priority, deleted when its reader closes it."""
+"""The default attributes, for a queue of 256 KiB per priority that is deleted when closed."""
 
 
 def table(

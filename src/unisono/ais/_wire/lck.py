@@ -39,7 +39,7 @@ class LockStatus(IntEnum):
 
     GRANTED = 1
     DEADLOCK = 2
-    """Waiting would deadlock: the connection would wait for itself, directly or in a cycle."""
+    """Waiting would deadlock, because the connection would end up waiting for itself."""
     NOT_QUEUED = 3
     ORPHANED = 4
     """The holder has disconnected. Repair the protected resource, then purge the lock."""
