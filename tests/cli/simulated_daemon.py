@@ -9,7 +9,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
 from unisono._base.wire.ipc.votequorum import InfoFlag
-from unisono._client.key_map import TYPE_NAMES
+from unisono._client.cmap_client import TYPE_NAMES
 from unisono._linux.qb.endpoint import Endpoint
 
 LINE = re.compile(r"(\S+) \((\w+)\) = (.*)")

@@ -19,7 +19,7 @@ from unisono._base.wire.ipc import cfg, cmap, cpg, votequorum
 from unisono._cli.corosync import links
 from unisono._cli.main import TOOLS
 from unisono._client import service
-from unisono._client.key_map import KeyMap
+from unisono._client.cmap_client import CmapClient
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "tools"
 KEYS = read_keys((VECTORS / "cmapctl-all.txt").read_text())
@@ -311,7 +311,7 @@ def test_key_iterator_can_be_closed_after_its_connection(
 ) -> None:
     """After an output error, the traceback keeps the iterator alive beyond the connection."""
     monkeypatch.setattr(service, "connect", SimulatedDaemon(KEYS).connect)
-    with KeyMap() as key_map:
+    with CmapClient() as key_map:
         names = key_map.keys()
         assert next(names) in KEYS
     names.close()  # type: ignore[attr-defined]  # the iterator is a generator

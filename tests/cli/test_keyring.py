@@ -8,7 +8,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.wire.stream_protocol import Verb
 from unisono._cli import keyring
-from unisono._client.keyring import Said
+from unisono._client.keyring import KeyringResponse
 
 
 @in_one_test(
@@ -51,14 +51,18 @@ def test_world_readable_key_file_is_rejected_with_remedy(
     assert f"chmod 0400 {file}" in capsys.readouterr().err
 
 
-def stub_responses(monkeypatch: pytest.MonkeyPatch, *responses: Said) -> list[tuple[object, ...]]:
+def stub_responses(
+    monkeypatch: pytest.MonkeyPatch, *responses: KeyringResponse
+) -> list[tuple[object, ...]]:
     requests: list[tuple[object, ...]] = []
 
-    def ask(_directory: object, verb: Verb, argument: bytes, **options: object) -> list[Said]:
+    def send_keyring_command(
+        _directory: object, verb: Verb, argument: bytes, **options: object
+    ) -> list[KeyringResponse]:
         requests.append((verb, argument, options["force"], options["seconds"]))
         return list(responses)
 
-    monkeypatch.setattr(keyring, "ask", ask)
+    monkeypatch.setattr(keyring, "send_keyring_command", send_keyring_command)
     return requests
 
 
@@ -68,8 +72,8 @@ def test_install_prints_progress_and_result(
     done = {"kid": "0a0b0c0d", "done": [1, 2], "missing": [], "absent": [3]}
     requests = stub_responses(
         monkeypatch,
-        Said(False, CsError.OK, {**done, "done": [1], "missing": [2]}),
-        Said(True, CsError.OK, done),
+        KeyringResponse(False, CsError.OK, {**done, "done": [1], "missing": [2]}),
+        KeyringResponse(True, CsError.OK, done),
     )
     assert keyring.run(["install", "--generate", "--timeout", "5"]) == 0
     assert capsys.readouterr().out.splitlines() == [
@@ -87,7 +91,7 @@ def test_rejected_command_prints_reason_and_nodes(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     refused = {"text": "these nodes do not hold it yet", "missing": [2, 3]}
-    stub_responses(monkeypatch, Said(True, CsError.BAD_OPERATION, refused))
+    stub_responses(monkeypatch, KeyringResponse(True, CsError.BAD_OPERATION, refused))
     assert keyring.run(["use", "0a0b0c0d", "--force"]) == 1
     captured = capsys.readouterr()
     assert captured.out == ""
@@ -97,7 +101,7 @@ def test_rejected_command_prints_reason_and_nodes(
 def test_unsupported_transport_error_mentions_ust(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    stub_responses(monkeypatch, Said(True, CsError.NOT_SUPPORTED, {}))
+    stub_responses(monkeypatch, KeyringResponse(True, CsError.NOT_SUPPORTED, {}))
     assert keyring.run(["show"]) == 1
     assert "ust" in capsys.readouterr().err
 
@@ -106,6 +110,6 @@ def test_remove_lists_absent_nodes_that_need_the_key(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     body = {"kid": "0a0b0c0d", "done": [1], "missing": [], "absent": [2, 3], "by_hand": [3]}
-    stub_responses(monkeypatch, Said(True, CsError.OK, body))
+    stub_responses(monkeypatch, KeyringResponse(True, CsError.OK, body))
     assert keyring.run(["remove"]) == 0
     assert "absent: node 3; they may not have the current key" in capsys.readouterr().out

@@ -177,12 +177,12 @@ class FakeDaemon:
                 client.send(stream_protocol.encode_answer(request, error=CsError.NOT_SUPPORTED))
 
     def _greet(self, client: Client) -> None:
-        refusal = self.refuse_hello
+        rejection = self.refuse_hello
         if self.busy_hellos:
             self.busy_hellos -= 1
-            refusal = CsError.TRY_AGAIN
-        if refusal:
-            client.send(stream_protocol.encode_reply(stream_protocol.Kind.HELLO, refusal))
+            rejection = CsError.TRY_AGAIN
+        if rejection:
+            client.send(stream_protocol.encode_reply(stream_protocol.Kind.HELLO, rejection))
             client.writer.close()
             return
         client.send(

@@ -130,9 +130,9 @@ def in_memory(count: int) -> None:
     from tests.client.test_stream_core import drain, feed, joined
     from unisono._base.wire import stream_protocol
     from unisono._base.wire.batch import encode_batch
-    from unisono._client.core import Added
+    from unisono._client.core import AddResult
 
-    core, full = joined(), Added.FULL
+    core, full = joined(), AddResult.FULL
     start = time.process_time()
     for _ in range(count):
         if core.add(PAYLOAD) is full:

@@ -18,7 +18,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageErr
 from unisono._base.limits import MESSAGE_BYTES_MAX
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._client.commits import Commits
+from unisono._client.commits import CommitTracker
 from unisono._client.sync.backend import StreamConnection
 from unisono.blocking import Batch, Gap, Message, Reason, View
 
@@ -195,7 +195,7 @@ def test_leave_when_the_daemon_hangs_and_another_thread_waits_for_it_then_it_end
         waiting = threads.submit(work, group)
         connection = group._connection
         assert connection is not None
-        while not (connection._reading.is_taken or connection._writing.is_taken):
+        while not (connection._read_lock.is_taken or connection._write_lock.is_taken):
             time.sleep(0.001)
         node._timeout = 0.1
         with pytest.raises(ClusterError) as caught:
@@ -304,7 +304,7 @@ def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
 
     daemon.run(limit)
     with blocking.connect(tmp_path) as node, node.group("g") as group:
-        with pytest.raises(ClusterError, match="Nobody reads") as caught:
+        with pytest.raises(ClusterError, match="receive buffer is full") as caught:
             group.send_many([bytes(100_000)] * 300)
         assert caught.value.code is CsError.TIMEOUT
 
@@ -317,12 +317,12 @@ def joined_pair() -> tuple[StreamConnection, socket.socket]:
     connection = StreamConnection(ours)
     core = connection.core
     theirs.sendall(stream_protocol.encode_welcome(1, 100, RING))
-    connection.progress(core.version, None)
-    connection.order(lambda: core.join(b"g", rings=False))
+    connection.wait_for_change(core.version, None)
+    connection.run_locked(lambda: core.join(b"g", rings=False))
     connection.flush()
     assert theirs.recv(4096) == stream_protocol.encode_join(b"g")
     theirs.sendall(stream_protocol.encode_view([ME], [ME], []))
-    connection.progress(core.version, None)
+    connection.wait_for_change(core.version, None)
     assert isinstance(core.take(), View)
     return connection, theirs
 
@@ -365,7 +365,7 @@ def test_stream_when_it_is_cut_and_the_socket_takes_parts_then_whole_both_ways()
             if isinstance(item, Batch):
                 seen += item.payloads
             else:
-                connection.progress(version, time.monotonic() + 10)
+                connection.wait_for_change(version, time.monotonic() + 10)
         assert echoing.result(10) == messages == seen
         connection.close()
 
@@ -393,16 +393,16 @@ def test_commit_when_the_connection_ends_while_it_is_added_then_it_is_settled() 
     with theirs:
         connection.core.fail("broken pipe")
         commit = connection.core.commits.watch(1)
-        settling = threading.Thread(target=connection.settle, args=(commit,), daemon=True)
+        settling = threading.Thread(target=connection.wait_for_commit, args=(commit,), daemon=True)
         settling.start()
         settling.join(10)
         assert not settling.is_alive()
-        assert commit.doubt
+        assert commit.uncertainty
 
 
 def test_commits_when_the_connection_ends_while_one_comes_back_then_none_is_forgotten() -> None:
-    commits = Commits()
+    commits = CommitTracker()
     first, second = commits.watch(1), commits.watch(2)
     first.on_settled = partial(commits.fail, "broken pipe")  # as another thread may at any moment
     commits.settle(1, "")
-    assert (first.doubt, second.doubt) == ("", "broken pipe")
+    assert (first.uncertainty, second.uncertainty) == ("", "broken pipe")

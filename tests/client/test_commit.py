@@ -79,7 +79,7 @@ async def test_commit_when_the_ring_has_broken_then_unknown_and_the_message_says
 ) -> None:
     async with connect(daemon) as node, node.group("g") as group:
         daemon.transitional = True
-        with pytest.raises(CommitUnknown, match="the ring broke"):
+        with pytest.raises(CommitUnknown, match="the ring changed"):
             await group.commit(b"write")
         daemon.transitional = False
         await group.commit(b"again")
@@ -93,7 +93,7 @@ async def test_commit_without_quorum_then_unknown_until_a_view_says_otherwise(
 ) -> None:
     daemon.quorate = False
     async with connect(daemon) as node, node.group("g") as group:
-        with pytest.raises(CommitUnknown, match="not quorate"):
+        with pytest.raises(CommitUnknown, match="without quorum"):
             await group.commit(b"write")
         mine = stream_protocol.Member(group.me.node_id, group.me.pid)
         daemon.say(stream_protocol.encode_view([mine], [], [], quorate=True))

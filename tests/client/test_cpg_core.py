@@ -11,7 +11,7 @@ from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch, Member, Reason, Ring, View
 from unisono._base.wire.ipc import cpg, qb
-from unisono._client.core import Added, State
+from unisono._client.core import AddResult, State
 from unisono._client.cpg import CpgCore
 
 ME = cpg.Member(NodeId(1), Pid(100))
@@ -20,7 +20,7 @@ LARGE = bytes(range(256)) * 4096
 
 
 def answer(core: CpgCore, error: int = CsError.OK) -> bool:
-    return core.answer(qb.encode_status(0, error))
+    return core.handle_reply(qb.encode_status(0, error))
 
 
 def request(core: CpgCore) -> bytes:
@@ -30,9 +30,9 @@ def request(core: CpgCore) -> bytes:
 
 def joined(*, rings: bool = False) -> CpgCore:
     core = CpgCore(100)
-    core.greet()
+    core.start_handshake()
     assert request(core) == cpg.encode_local_get()
-    core.answer(cpg.encode_local_get_reply(1))
+    core.handle_reply(cpg.encode_local_get_reply(1))
     core.join(b"g", rings=rings)
     assert request(core) == cpg.encode_join(b"g", 100, int(rings))
     answer(core)
@@ -44,18 +44,18 @@ def joined(*, rings: bool = False) -> CpgCore:
 
 def test_core_when_greeted_with_an_error_then_refused() -> None:
     core = CpgCore(100)
-    core.greet()
-    core.answer(cpg.encode_local_get_reply(0, CsError.ACCESS))
-    assert core.refused is CsError.ACCESS and core.state is State.GREETING
+    core.start_handshake()
+    core.handle_reply(cpg.encode_local_get_reply(0, CsError.ACCESS))
+    assert core.rejection is CsError.ACCESS and core.state is State.HANDSHAKE
 
 
 def test_join_when_refused_then_ready_again() -> None:
     core = CpgCore(100)
-    core.greet()
-    core.answer(cpg.encode_local_get_reply(1))
+    core.start_handshake()
+    core.handle_reply(cpg.encode_local_get_reply(1))
     core.join(b"g", rings=False)
     answer(core, CsError.TRY_AGAIN)
-    assert core.state is State.READY and core.refused is CsError.TRY_AGAIN
+    assert core.state is State.READY and core.rejection is CsError.TRY_AGAIN
 
 
 def test_leave_when_own_leave_is_seen_then_left() -> None:
@@ -70,10 +70,10 @@ def test_leave_when_own_leave_is_seen_then_left() -> None:
 @pytest.mark.parametrize(("safe", "guarantee"), [(False, 2), (True, 3)])
 def test_send_when_small_then_one_multicast(safe: bool, guarantee: int) -> None:
     core = joined()
-    assert core.add(b"one", safe) is Added.FIRST
-    assert core.add(b"two") is Added.BUFFERED
+    assert core.add(b"one", safe) is AddResult.FIRST
+    assert core.add(b"two") is AddResult.BUFFERED
     front = core.output[0]
-    assert front.multicast and not front.called
+    assert front.multicast and not front.expects_reply
     assert cpg.decode_mcast(memoryview(request(core))) == (guarantee, b"one")
     core.sent()
     assert cpg.decode_mcast(memoryview(request(core)))[1] == b"two"
@@ -83,13 +83,13 @@ def test_send_when_much_is_unsent_then_full_until_it_is_sent() -> None:
     core = joined()
     half = bytes(CLIENT_UNSENT_BYTES_MAX // 2)
     assert [core.add(half), core.add(half), core.add(b"x")] == [
-        Added.FIRST,
-        Added.BUFFERED,
-        Added.FULL,
+        AddResult.FIRST,
+        AddResult.BUFFERED,
+        AddResult.FULL,
     ]
     for _ in range(3):
         core.sent()
-    assert core.add(half) is Added.FIRST
+    assert core.add(half) is AddResult.FIRST
 
 
 def test_send_many_when_much_then_stops_at_the_bound() -> None:
@@ -119,15 +119,15 @@ def test_send_when_large_then_in_as_few_requests_as_possible(size: int) -> None:
 
 def test_fragment_when_a_view_came_between_then_from_the_first_again() -> None:
     core = joined()
-    assert core.add(LARGE) is Added.FULL
+    assert core.add(LARGE) is AddResult.FULL
     assert answer(core)
     assert not answer(core, CsError.TRY_AGAIN)
     assert cpg.decode_partial_mcast(memoryview(request(core))).fragment == cpg.Fragment.LAST
     assert not answer(core, CsError.INTERRUPT)
     assert cpg.decode_partial_mcast(memoryview(request(core))).fragment == cpg.Fragment.FIRST
-    assert core.add(b"after") is Added.REFUSED  # somebody must wait for the replies first
+    assert core.add(b"after") is AddResult.REFUSED  # somebody must wait for the replies first
     assert answer(core) and answer(core)
-    assert core.add(b"after") is Added.FIRST
+    assert core.add(b"after") is AddResult.FIRST
     assert cpg.decode_mcast(memoryview(request(core)))[1] == b"after"
 
 
@@ -193,13 +193,13 @@ def test_event_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> No
 
 def test_members_when_asked_then_read_from_the_reply() -> None:
     core = joined()
-    question = core.ask_members(b"h")
-    core.answer(cpg.encode_membership_reply([ME, OTHER]))
-    reply = core.forget(question)
+    question = core.request_members(b"h")
+    core.handle_reply(cpg.encode_membership_reply([ME, OTHER]))
+    reply = core.pop_response(question)
     assert reply is not None
-    assert core.read_members(reply.body) == (core.me, Member(NodeId(2), Pid(200)))
+    assert core.decode_members(reply.body) == (core.me, Member(NodeId(2), Pid(200)))
     with pytest.raises(ClusterError) as caught:
-        core.ask_status()
+        core.request_status()
     assert caught.value.code is CsError.NOT_SUPPORTED
 
 

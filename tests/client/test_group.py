@@ -200,7 +200,7 @@ async def test_message_when_of_any_size_then_arrives_whole(daemon: FakeDaemon, s
 
 async def test_message_when_above_one_mebibyte_then_too_big(daemon: FakeDaemon) -> None:
     async with connect(daemon) as node, node.group("g") as group:
-        with pytest.raises(ClusterError, match="at most 1048576") as caught:
+        with pytest.raises(ClusterError, match="maximum 1048576") as caught:
             await group.send(bytes(MESSAGE_BYTES_MAX + 1))
         assert caught.value.code is CsError.TOO_BIG
         await group.send(b"still fine")
@@ -548,6 +548,6 @@ async def test_send_when_nobody_reads_the_group_then_says_so_instead_of_hanging(
         monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.1)
     async with connect(daemon) as node, node.group("g") as group:
         daemon.echo_limit = 1_000_000
-        with pytest.raises(ClusterError, match="Nobody reads") as caught:
+        with pytest.raises(ClusterError, match="receive buffer is full") as caught:
             await group.send_many([bytes(100_000)] * 300)
         assert caught.value.code is CsError.TIMEOUT

@@ -129,7 +129,7 @@ def test_next_when_interrupted_anywhere_while_it_waits_or_reads_then_nothing_is_
 
     def read(number: int) -> None:
         theirs.sendall(frames[number])
-        connection.progress(core.version, None)
+        connection.wait_for_change(core.version, None)
 
     with theirs:
         count = at_every_place(read)
@@ -138,7 +138,7 @@ def test_next_when_interrupted_anywhere_while_it_waits_or_reads_then_nothing_is_
             seen = core.version
             take()
             if not found or found[-1] != b"end":
-                connection.progress(seen, time.monotonic() + 10)
+                connection.wait_for_change(seen, time.monotonic() + 10)
         connection.close()
     wanted = b"".join(b"%d %d again %d again " % (n, n, n) for n in range(1, count + 1))
     assert b" ".join(found) == wanted + b"end"
@@ -160,7 +160,7 @@ def test_libqb_when_interrupted_anywhere_then_each_message_once_or_never(tmp_pat
                 returned.append(number)
 
             def read(seconds: float) -> None:
-                connection.progress(core.version, time.monotonic() + seconds)
+                connection.wait_for_change(core.version, time.monotonic() + seconds)
 
             def take() -> None:
                 while (item := core.take()) is not None:
@@ -186,7 +186,7 @@ def test_handler_when_it_uses_the_group_it_interrupted_then_usage_error_and_no_d
 
     def handle(*_: object) -> None:
         for use in (
-            lambda: connection.progress(connection.core.version, None),
+            lambda: connection.wait_for_change(connection.core.version, None),
             connection.flush,
         ):
             with suppress(UsageError):
@@ -199,7 +199,7 @@ def test_handler_when_it_uses_the_group_it_interrupted_then_usage_error_and_no_d
     signal.setitimer(signal.ITIMER_REAL, 0.05)
     try:
         with theirs:
-            connection.progress(connection.core.version, time.monotonic() + 10)
+            connection.wait_for_change(connection.core.version, time.monotonic() + 10)
             assert theirs.recv(1) == b""
     finally:
         signal.signal(signal.SIGALRM, before)

@@ -199,7 +199,7 @@ def test_import_when_of_the_package_then_light_and_names_are_found() -> None:
 
 def test_connect_when_the_protocol_has_its_former_name_then_a_warning(tmp_path: Path) -> None:
     with (
-        pytest.warns(DeprecationWarning, match="'stream' now"),
+        pytest.warns(DeprecationWarning, match="is deprecated"),
         pytest.raises(unisono.ClusterError),
         unisono.blocking.connect(tmp_path, protocol="native", timeout=0.1),
     ):

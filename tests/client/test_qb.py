@@ -77,7 +77,7 @@ async def test_commit_when_over_libqb_then_certain_on_one_ring_and_unknown_on_tw
                     server.notify(each, [ring])
 
         monkeypatch.setattr(server, "multicast", break_ring)
-        with pytest.raises(CommitUnknown, match="the ring broke"):
+        with pytest.raises(CommitUnknown, match="the ring changed"):
             await group.commit(b"write")
         await group.commit(b"again")
         assert await messages(group, 2) == [b"write", b"again"]

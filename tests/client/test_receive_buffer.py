@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from unisono._base.errors import WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.wire import stream_protocol
-from unisono._client.receive_buffer import SMALL_BYTES, USUAL_BYTES, ReceiveBuffer
+from unisono._client.receive_buffer import NORMAL_BYTES, SMALL_BYTES, ReceiveBuffer
 
 CALM_READS = 100
 """More than enough for the space of large frames to be given back."""
@@ -62,7 +62,9 @@ def test_frames_when_longer_than_the_buffer_then_whole_and_the_rest_is_kept(cut:
 @given(
     st.lists(
         st.tuples(
-            st.sampled_from([8, 24, 3_000, SMALL_BYTES, 40_000, USUAL_BYTES - 1, USUAL_BYTES + 1]),
+            st.sampled_from(
+                [8, 24, 3_000, SMALL_BYTES, 40_000, NORMAL_BYTES - 1, NORMAL_BYTES + 1]
+            ),
             st.integers(0, 255),
         ),
         max_size=12,
@@ -91,7 +93,7 @@ def test_buffer_when_little_comes_then_stays_small_and_when_much_then_the_usual(
         read(buffer, frame(1_000))
     assert buffer.capacity_bytes == SMALL_BYTES
     read(buffer, frame(1_000) * 100)
-    assert buffer.capacity_bytes == USUAL_BYTES
+    assert buffer.capacity_bytes == NORMAL_BYTES
     whole = buffer.space()
     read(buffer, frame(1_000) * 300)
     assert buffer.space().obj is whole.obj
@@ -108,7 +110,7 @@ def test_buffer_when_large_frames_come_no_more_then_given_back_with_nothing_lost
     assert read(buffer, large[50:] + small[:50]) == [large]
     for _ in range(CALM_READS):
         assert read(buffer, small[50:] + small[:50]) == [small]
-    assert buffer.capacity_bytes == USUAL_BYTES
+    assert buffer.capacity_bytes == NORMAL_BYTES
     assert read(buffer, small[50:]) == [small]
 
 

@@ -44,7 +44,7 @@ async def ends() -> AsyncIterator[Ends]:
     core = connection.core
     theirs.send(stream_protocol.encode_welcome(1, 100, RING))
     await turns(lambda: core.state is State.READY)
-    connection.order(lambda: core.join(b"g", rings=False))
+    connection.run_locked(lambda: core.join(b"g", rings=False))
     await connection.flush()
     assert theirs.recv(4096) == stream_protocol.encode_join(b"g")
     theirs.send(
@@ -117,7 +117,7 @@ async def test_frames_when_they_come_byte_by_byte_then_events_as_ever(ends: Ends
 
 async def test_part_of_a_frame_when_it_comes_then_nobody_is_woken(ends: Ends) -> None:
     connection, theirs = ends
-    waiting = asyncio.ensure_future(connection.progress(connection.core.version, None))
+    waiting = asyncio.ensure_future(connection.wait_for_change(connection.core.version, None))
     data = batch(b"one")
     theirs.send(data[:-1])
     for _ in range(10):
@@ -204,7 +204,7 @@ async def test_reader_when_the_inbox_is_full_then_the_socket_fills_and_nothing_i
     for _ in range(TURNS_MAX):
         write()
         with suppress(ClusterError):
-            await connection.progress(core.version, asyncio.get_running_loop().time())
+            await connection.wait_for_change(core.version, asyncio.get_running_loop().time())
         found += taken(connection)
         if len(found) == 100:
             break

@@ -10,8 +10,8 @@ from unisono._base.limits import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.values import Batch, Gap, Member, Reason, Ring, View
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._client.core import Added, OutgoingBatch, State
-from unisono._client.limits import CLIENT_ANSWERS_MAX
+from unisono._client.core import AddResult, EncodedBatch, State
+from unisono._client.limits import CLIENT_PENDING_QUERIES_MAX
 from unisono._client.stream import StreamCore
 
 RING = RingId(NodeId(1), RingSeq(4))
@@ -45,7 +45,7 @@ def drain(core: StreamCore, *, everything: bool = True) -> bytes:
 
 def ready() -> StreamCore:
     core = StreamCore()
-    core.greet()
+    core.start_handshake()
     drain(core)
     feed(core, stream_protocol.encode_welcome(1, 100, RING))
     assert core.state is State.READY
@@ -99,9 +99,9 @@ def test_join_when_refused_then_ready_to_try_again() -> None:
     core = ready()
     core.join(b"g", rings=False)
     feed(core, stream_protocol.encode_reply(stream_protocol.Kind.JOIN, CsError.EXIST))
-    assert core.state is State.READY and core.refused is CsError.EXIST
+    assert core.state is State.READY and core.rejection is CsError.EXIST
     core.join(b"g", rings=False)
-    assert core.refused is None
+    assert core.rejection is None
 
 
 def test_join_when_name_is_too_long_then_refused_here() -> None:
@@ -132,27 +132,27 @@ def test_leave_when_refused_then_still_joined() -> None:
     core = joined()
     core.leave()
     feed(core, stream_protocol.encode_reply(stream_protocol.Kind.LEAVE, CsError.TRY_AGAIN))
-    assert core.state is State.JOINED and core.refused is CsError.TRY_AGAIN
+    assert core.state is State.JOINED and core.rejection is CsError.TRY_AGAIN
 
 
 def test_send_when_several_in_a_turn_then_one_batch() -> None:
     core = joined()
     assert [core.add(b"a"), core.add(b"b"), core.add(b"c")] == [
-        Added.FIRST,
-        Added.BUFFERED,
-        Added.BUFFERED,
+        AddResult.FIRST,
+        AddResult.BUFFERED,
+        AddResult.BUFFERED,
     ]
     assert sent_batches(core) == [(False, [b"a", b"b", b"c"])]
     assert drain(core) == b""
-    assert core.add(b"d") is Added.FIRST
+    assert core.add(b"d") is AddResult.FIRST
 
 
 def test_send_when_the_batch_is_full_then_only_the_full_one_leaves_at_once() -> None:
     core = joined()
     half = bytes(BATCH_BYTES_MAX // 2 - 8)
-    assert core.add(half) is Added.FIRST
-    assert core.add(half) is Added.BUFFERED
-    assert core.add(b"x") is Added.FULL
+    assert core.add(half) is AddResult.FIRST
+    assert core.add(half) is AddResult.BUFFERED
+    assert core.add(b"x") is AddResult.FULL
     assert sent_batches(core, everything=False) == [(False, [half, half])]
     assert sent_batches(core) == [(False, [b"x"])]
 
@@ -170,8 +170,8 @@ def test_send_when_larger_than_a_batch_then_a_batch_of_its_own() -> None:
     core = joined()
     large = bytes(BATCH_BYTES_MAX + 1)
     core.add(b"before")
-    assert core.add(large) is Added.FULL
-    assert core.add(b"after") is Added.FIRST
+    assert core.add(large) is AddResult.FULL
+    assert core.add(b"after") is AddResult.FIRST
     assert [messages for _, messages in sent_batches(core)] == [[b"before"], [large], [b"after"]]
 
 
@@ -313,7 +313,7 @@ def test_stream_when_it_is_random_then_only_wire_error_escapes(junk: bytes) -> N
 def test_welcome_when_of_another_version_then_refused() -> None:
     core = StreamCore()
     feed(core, stream_protocol.encode_welcome(1, 100, RING, version=2))
-    assert core.refused is CsError.VERSION and core.state is State.GREETING
+    assert core.rejection is CsError.VERSION and core.state is State.HANDSHAKE
 
 
 def test_core_when_lost_then_what_came_before_can_be_taken() -> None:
@@ -330,23 +330,23 @@ def test_core_when_it_continues_after_a_lost_one_then_rest_gap_and_view() -> Non
     feed(before, stream_protocol.encode_batch_frame(2, 200, encode_batch([b"rest"])))
     before.fail("gone")
     feed(after, stream_protocol.encode_view([ME], [], []))
-    after.continue_after(before)
+    after.resume_from(before)
     assert [type(after.take()) for _ in range(4)] == [Batch, Gap, View, type(None)]
     assert after.inbox_bytes == 0
 
 
 def test_questions_when_too_many_wait_then_no_resources_and_forgotten_ones_give_way() -> None:
     core = ready()
-    questions = [core.ask_members(b"g") for _ in range(CLIENT_ANSWERS_MAX)]
+    questions = [core.request_members(b"g") for _ in range(CLIENT_PENDING_QUERIES_MAX)]
     with pytest.raises(ClusterError):
-        core.ask_status()
-    assert core.forget(questions[0]) is None
-    question = core.ask_status()
+        core.request_status()
+    assert core.pop_response(questions[0]) is None
+    question = core.request_status()
     feed(core, stream_protocol.encode_answer(questions[0], b"nobody waits"))
     feed(core, stream_protocol.encode_answer(question, b"{}"))
-    assert not core.has_answer(questions[0])
-    assert core.has_answer(question)
-    answer = core.forget(question)
+    assert not core.has_response(questions[0])
+    assert core.has_response(question)
+    answer = core.pop_response(question)
     assert answer is not None and answer.body == b"{}"
 
 
@@ -413,14 +413,14 @@ def test_send_many_when_the_list_just_fills_the_batch_then_one_and_else_two(more
     assert core.add_many([bytes(half - 8), bytes(half - 12 + more)], 0) == 2
     assert len(sent_batches(core, everything=False)) == more
     assert core.add_many([], 0) == 0
-    assert core.add(b"x") is (Added.BUFFERED if more else Added.FULL)
+    assert core.add(b"x") is (AddResult.BUFFERED if more else AddResult.FULL)
     assert all(len(encode_batch(batch)) <= BATCH_BYTES_MAX for _, batch in sent_batches(core))
 
 
 def test_send_many_when_the_list_is_empty_then_no_batch_is_opened() -> None:
     core = joined()
     assert core.add_many([], 0) == 0
-    assert core.add(b"x") is Added.FIRST
+    assert core.add(b"x") is AddResult.FIRST
 
 
 def test_take_when_another_thread_takes_between_then_both_are_counted() -> None:
@@ -434,7 +434,7 @@ def test_take_when_another_thread_takes_between_then_both_are_counted() -> None:
             return super().__len__()
 
     first, second = encode_batch([b"first"]), encode_batch([b"second"])
-    core._put(OutgoingBatch(ME, Interrupted(first)), len(first))
-    core._put(OutgoingBatch(ME, second), len(second))
+    core._enqueue(EncodedBatch(ME, Interrupted(first)), len(first))
+    core._enqueue(EncodedBatch(ME, second), len(second))
     core.take()
     assert core.inbox_bytes == before

@@ -210,9 +210,9 @@ from unisono._client.service import Service
 from unisono._base.wire.ipc import quorum
 with Service("quorum") as service:
     service.call(quorum.encode_model_gettype(1))
-    service.order(quorum.encode_trackstart(quorum.TRACK_CHANGES_ONLY))
+    service.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES_ONLY))
     print("tracks", flush=True)
-    told = quorum.decode_v1_nodelist(service.await_event())
+    told = quorum.decode_v1_nodelist(service.wait_for_event())
     print(*map(list, (told.members, told.joined, told.left)))
 """
 

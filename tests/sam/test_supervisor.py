@@ -18,7 +18,7 @@ from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.local_cluster import free_network
-from unisono._client.key_map import KeyMap, Value
+from unisono._client.cmap_client import CmapClient, Value
 from unisono._client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
 
@@ -157,7 +157,7 @@ def test_quorum_without_daemon_raises_connection_lost(tmp_path: Path) -> None:
 
 def is_listening(instance: Path) -> bool:
     try:
-        KeyMap(str(instance)).close()
+        CmapClient(str(instance)).close()
     except ClusterError:
         return False
     return True
@@ -203,7 +203,7 @@ def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None
     watch = QuorumWatch(str(daemon.instance))
     assert watch.open()
     with running(supervisor) as outcomes:
-        with KeyMap(str(daemon.instance)) as keys:
+        with CmapClient(str(daemon.instance)) as keys:
             wait_until(lambda: len(lines(pids)) == 1)
             wait_until(lambda: state() == "running")
             expect(3)

@@ -42,9 +42,9 @@ class SocketHarness:
         def on_readable() -> None:
             seen.append(self.read())
             if not seen[-1]:
-                self.stream.watch_input(None)
+                self.stream.watch_readable(None)
 
-        self.stream.watch_input(on_readable)
+        self.stream.watch_readable(on_readable)
         return seen
 
 
@@ -65,7 +65,7 @@ def test_input_is_reported_only_while_watched() -> None:
     assert harness.stream.pending_read_bytes == 0
     with pytest.raises(BlockingIOError):
         harness.read()
-    harness.stream.watch_input(None)
+    harness.stream.watch_readable(None)
     harness.stream.send(b"late")
     harness.settle()
     assert len(seen) == 3
@@ -81,7 +81,7 @@ def test_full_socket_blocks_until_daemon_reads() -> None:
         while sent < len(whole):
             sent += stream.sendmsg([whole[sent:]], (), 0)
     assert SOCKET_BYTES <= sent < len(whole)
-    stream.watch_room(lambda: wakeups.append(True))
+    stream.watch_writable(lambda: wakeups.append(True))
     harness.settle()
     assert harness.frames == [SEND] * (sent // len(SEND))
     assert wakeups == []
@@ -89,7 +89,7 @@ def test_full_socket_blocks_until_daemon_reads() -> None:
         stream.release_space(len(SEND))
     harness.settle()
     assert wakeups
-    stream.watch_room(None)
+    stream.watch_writable(None)
     while sent < len(whole):
         sent += stream.sendmsg([whole[sent:]], (), 0)
     harness.settle()
@@ -112,11 +112,11 @@ def test_daemon_close_delivers_pending_data_and_fails_writes() -> None:
 
     def on_writable() -> None:
         wakeups.append(True)
-        harness.stream.watch_room(None)
+        harness.stream.watch_writable(None)
 
     while harness.stream.sendmsg([SEND], (), 0) == len(SEND):
         pass
-    harness.stream.watch_room(on_writable)
+    harness.stream.watch_writable(on_writable)
     seen = harness.watch()
     harness.settle()
     assert wakeups == []

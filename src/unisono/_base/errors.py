@@ -48,7 +48,7 @@ class CsError(IntEnum):
     SECURITY = 100
 
 
-class ErrorRow(NamedTuple):
+class ErrorInfo(NamedTuple):
     """The properties of an error code. `definite` means that the operation had no effect."""
 
     definite: bool
@@ -56,47 +56,47 @@ class ErrorRow(NamedTuple):
     """The default message, with a remedy where one exists."""
 
 
-ERRORS: Final[dict[CsError, ErrorRow]] = {
-    CsError.OK: ErrorRow(False, "Success"),
-    CsError.LIBRARY: ErrorRow(False, "Connection to the daemon lost: is it running?"),
-    CsError.VERSION: ErrorRow(
+ERRORS: Final[dict[CsError, ErrorInfo]] = {
+    CsError.OK: ErrorInfo(False, "Success"),
+    CsError.LIBRARY: ErrorInfo(False, "Connection to the daemon lost: is it running?"),
+    CsError.VERSION: ErrorInfo(
         True, "Protocol version mismatch: install the same version of the library and the daemon"
     ),
-    CsError.INIT: ErrorRow(True, "Initialization failed: see the daemon's log"),
-    CsError.TIMEOUT: ErrorRow(
+    CsError.INIT: ErrorInfo(True, "Initialization failed: see the daemon's log"),
+    CsError.TIMEOUT: ErrorInfo(
         False, "Timed out waiting for the daemon: try again, or check its log and `unisono status`"
     ),
-    CsError.TRY_AGAIN: ErrorRow(
+    CsError.TRY_AGAIN: ErrorInfo(
         True, "The daemon is busy or the membership is changing: try again"
     ),
-    CsError.INVALID_PARAM: ErrorRow(True, "Invalid parameter"),
-    CsError.NO_MEMORY: ErrorRow(True, "Out of memory"),
-    CsError.BAD_HANDLE: ErrorRow(True, "Invalid handle: it has been closed or was never opened"),
-    CsError.BUSY: ErrorRow(True, "Another operation is in progress: try again later"),
-    CsError.ACCESS: ErrorRow(
+    CsError.INVALID_PARAM: ErrorInfo(True, "Invalid parameter"),
+    CsError.NO_MEMORY: ErrorInfo(True, "Out of memory"),
+    CsError.BAD_HANDLE: ErrorInfo(True, "Invalid handle: it has been closed or was never opened"),
+    CsError.BUSY: ErrorInfo(True, "Another operation is in progress: try again later"),
+    CsError.ACCESS: ErrorInfo(
         True, "Permission denied: connect as root, or add this user to a uidgid section"
     ),
-    CsError.NOT_EXIST: ErrorRow(True, "Does not exist"),
-    CsError.NAME_TOO_LONG: ErrorRow(True, "Name too long"),
-    CsError.EXIST: ErrorRow(True, "Already exists"),
-    CsError.NO_SPACE: ErrorRow(True, "No space left"),
-    CsError.INTERRUPT: ErrorRow(False, "Interrupted by a membership change: try again"),
-    CsError.NAME_NOT_FOUND: ErrorRow(True, "Name not found"),
-    CsError.NO_RESOURCES: ErrorRow(
+    CsError.NOT_EXIST: ErrorInfo(True, "Does not exist"),
+    CsError.NAME_TOO_LONG: ErrorInfo(True, "Name too long"),
+    CsError.EXIST: ErrorInfo(True, "Already exists"),
+    CsError.NO_SPACE: ErrorInfo(True, "No space left"),
+    CsError.INTERRUPT: ErrorInfo(False, "Interrupted by a membership change: try again"),
+    CsError.NAME_NOT_FOUND: ErrorInfo(True, "Name not found"),
+    CsError.NO_RESOURCES: ErrorInfo(
         True, "Too many connections or requests: close some and try again"
     ),
-    CsError.NOT_SUPPORTED: ErrorRow(True, "Not supported by this daemon"),
-    CsError.BAD_OPERATION: ErrorRow(True, "Operation not allowed in this state"),
-    CsError.FAILED_OPERATION: ErrorRow(False, "Operation failed: see the daemon's log"),
-    CsError.MESSAGE_ERROR: ErrorRow(False, "Malformed message"),
-    CsError.QUEUE_FULL: ErrorRow(True, "Queue full: try again"),
-    CsError.QUEUE_NOT_AVAILABLE: ErrorRow(True, "Queue not available"),
-    CsError.BAD_FLAGS: ErrorRow(True, "Invalid flags"),
-    CsError.TOO_BIG: ErrorRow(True, "Message too large"),
-    CsError.NO_SECTIONS: ErrorRow(True, "No more entries"),
-    CsError.CONTEXT_NOT_FOUND: ErrorRow(True, "Context not found"),
-    CsError.TOO_MANY_GROUPS: ErrorRow(True, "Too many groups"),
-    CsError.SECURITY: ErrorRow(True, "Security check failed"),
+    CsError.NOT_SUPPORTED: ErrorInfo(True, "Not supported by this daemon"),
+    CsError.BAD_OPERATION: ErrorInfo(True, "Operation not allowed in this state"),
+    CsError.FAILED_OPERATION: ErrorInfo(False, "Operation failed: see the daemon's log"),
+    CsError.MESSAGE_ERROR: ErrorInfo(False, "Malformed message"),
+    CsError.QUEUE_FULL: ErrorInfo(True, "Queue full: try again"),
+    CsError.QUEUE_NOT_AVAILABLE: ErrorInfo(True, "Queue not available"),
+    CsError.BAD_FLAGS: ErrorInfo(True, "Invalid flags"),
+    CsError.TOO_BIG: ErrorInfo(True, "Message too large"),
+    CsError.NO_SECTIONS: ErrorInfo(True, "No more entries"),
+    CsError.CONTEXT_NOT_FOUND: ErrorInfo(True, "Context not found"),
+    CsError.TOO_MANY_GROUPS: ErrorInfo(True, "Too many groups"),
+    CsError.SECURITY: ErrorInfo(True, "Security check failed"),
 }
 
 
@@ -162,10 +162,10 @@ class ClusterError(UnisonoError):
     """
 
     def __init__(self, code: CsError, text: str = "") -> None:
-        row = ERRORS[code]
-        super().__init__(text or row.text)
+        info = ERRORS[code]
+        super().__init__(text or info.text)
         self.code = code
-        self.definite = row.definite
+        self.definite = info.definite
 
 
 class CommitUnknown(UnisonoError):
@@ -213,18 +213,18 @@ class Diverged(UnisonoError):
     """
 
 
-NOT_HELD: Final = "the ring changed before every member had received the message"
-_NO_QUORUM: Final = "the message was ordered in a partition without quorum"
+REASON_RING_CHANGED: Final = "the ring changed before every member had received the message"
+_REASON_NO_QUORUM: Final = "the message was ordered in a partition without quorum"
 
 
-def find_doubt(*, transitional: bool, quorate: bool | None) -> str:
+def explain_uncertain_commit(*, transitional: bool, quorate: bool | None) -> str:
     """Return why a self-delivered safe message is not committed, or "" if it is.
 
     Args:
         transitional: Whether the message was delivered in a transitional configuration.
         quorate: The quorum state of the preceding view, or None if the daemon does not report it.
     """
-    return NOT_HELD if transitional else _NO_QUORUM if quorate is False else ""
+    return REASON_RING_CHANGED if transitional else _REASON_NO_QUORUM if quorate is False else ""
 
 
 class ConnectionLost(ClusterError):

@@ -21,7 +21,7 @@ from unisono._base.wire import stream_protocol
 from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
 from unisono._client.discovery import find_instance
-from unisono._client.request import REQUEST, call
+from unisono._client.request import REQUEST_ID, call
 from unisono._linux.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.dump_directory import list_dumps
 from unisono._runtime.blackbox.formatting import format_records
@@ -100,7 +100,7 @@ def request_dump(instance: Path | None) -> Path:
     Raises:
         UnisonoError: If the daemon is unreachable or rejects the request.
     """
-    request_frame = stream_protocol.encode_query(REQUEST, stream_protocol.What.DUMP)
+    request_frame = stream_protocol.encode_query(REQUEST_ID, stream_protocol.What.DUMP)
     for message in call(instance, request_frame, seconds=REQUEST_SECONDS_MAX):
         if isinstance(message, stream_protocol.Answer):
             body = bytes(message.body)

@@ -13,7 +13,7 @@ from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.wire.stream_protocol import Verb
 from unisono._client.discovery import find_instance
-from unisono._client.keyring import Said, ask
+from unisono._client.keyring import KeyringResponse, send_keyring_command
 from unisono._linux.command import between
 from unisono._linux.key_file import read_key_file
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
@@ -114,16 +114,16 @@ def run(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _send_command(options: argparse.Namespace, verb: Verb) -> Said:
+def _send_command(options: argparse.Namespace, verb: Verb) -> KeyringResponse:
     """Send the command, print progress updates and return the final response."""
     seconds = SECONDS_DEFAULT if verb is Verb.SHOW else options.timeout
     force = verb is not Verb.SHOW and options.force
     argument = _key_to_install(options) if verb is Verb.INSTALL else getattr(options, "kid", b"")
-    response = Said(True, CsError.LIBRARY, {})
-    for response in ask(
+    response = KeyringResponse(True, CsError.LIBRARY, {})
+    for response in send_keyring_command(
         find_instance(options.instance), verb, argument, force=force, seconds=seconds
     ):
-        if not response.is_answer and not options.json:
+        if not response.is_final and not options.json:
             print(f"waiting for {_format_nodes(response.body.get('missing'))}", flush=True)
     return response
 
@@ -140,7 +140,7 @@ def _key_to_install(options: argparse.Namespace) -> bytes:
     return key
 
 
-def _format_error(response: Said) -> str:
+def _format_error(response: KeyringResponse) -> str:
     if response.error is CsError.NOT_SUPPORTED and not response.body:
         return (
             "this daemon does not use transport ust (totem.transport); with knet, write the new "

@@ -15,7 +15,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoE
 from unisono._base.wire import stream_protocol
 from unisono._client.core import cs_error
 from unisono._client.discovery import find_instance
-from unisono._client.request import REQUEST, call
+from unisono._client.request import REQUEST_ID, call
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
 TIMEOUT_SECONDS: Final = 60.0
@@ -60,8 +60,8 @@ def request_reload(directory: Path | None) -> tuple[CsError, Outcome]:
         ConnectionLost: If the daemon is unreachable or disconnects.
         ClusterError: With code ACCESS or TIMEOUT.
     """
-    query = stream_protocol.encode_query(REQUEST, stream_protocol.What.RELOAD)
-    for message in call(directory, query, seconds=TIMEOUT_SECONDS, tell=_log_waiting):
+    query = stream_protocol.encode_query(REQUEST_ID, stream_protocol.What.RELOAD)
+    for message in call(directory, query, seconds=TIMEOUT_SECONDS, on_wait=_log_waiting):
         if isinstance(message, stream_protocol.Answer):
             error = cs_error(message.error)
             if error is CsError.ACCESS:

@@ -19,26 +19,26 @@ _TRUNCATED: Final = "the ring buffer's header file is truncated"
 class SharedCount:
     """A counter in the ring's header to which each increment is applied exactly once."""
 
-    __slots__ = ("_offset", "_results", "_ring", "_step", "due")
+    __slots__ = ("_offset", "_results", "_ring", "_step", "pending")
 
     def __init__(self, ring: Ring, offset: int) -> None:
-        self.due = 0
+        self.pending = 0
         """The amount that has not been applied yet."""
         self._ring = ring
         self._offset = offset
         self._step = 0
         self._results: list[int] = []
 
-    def settle(self) -> None:
+    def publish(self) -> None:
         """Apply the pending amount. Raises RingBroken if the header is inaccessible."""
         results = self._results
-        while self.due:
+        while self.pending:
             if not results:
-                self._step = max(-ADD_MAX, min(self.due, ADD_MAX))
+                self._step = max(-ADD_MAX, min(self.pending, ADD_MAX))
                 self._ring.words.add_once(self._offset, self._step, results)
             if results[0] < 0:
                 raise RingBroken(_TRUNCATED)
-            self.due -= self._step
+            self.pending -= self._step
             results.clear()
 
 
@@ -57,54 +57,54 @@ class RequestRing(Producer):
         write = (self._write + words) % self._ring.word_size
         self._write = write
         self._free -= words
-        self._semaphore.due += count
+        self._semaphore.pending += count
         self.committed += count
-        self.settle()
+        self.publish()
 
-    def settle(self) -> None:
+    def publish(self) -> None:
         """Publish all written requests to the daemon. Raises RingBroken if the ring is corrupt."""
-        if self._semaphore.due:
+        if self._semaphore.pending:
             self._publish()
-            self._semaphore.settle()
+            self._semaphore.publish()
 
 
 class EventRing(Consumer):
     """The ring through which the client receives events."""
 
-    __slots__ = ("_index", "_is_new_lap", "_semaphore", "owed")
+    __slots__ = ("_index", "_has_wrapped", "_semaphore", "announced")
 
     def __init__(self, ring: Ring) -> None:
         super().__init__(ring)
         self._semaphore = SharedCount(ring, SEMAPHORE_AT)
         self._index = SharedCount(ring, READ_AT)
-        self._is_new_lap = False
-        self.owed = 0
+        self._has_wrapped = False
+        self.announced = 0
         """The number of events that the daemon has announced and the client has not fetched."""
 
     def fetch(self, events: deque[Buffer]) -> None:
         """Append all announced events to `events`. Raises RingBroken if the ring is corrupt."""
-        self._settle()
-        while self.owed:
-            found, length = self._find(self.owed)
-            count, steps, size = len(found), length // 4, self._ring.word_size
+        self._publish_position()
+        while self.announced:
+            chunks, length = self._find(self.announced)
+            count, steps, size = len(chunks), length // 4, self._ring.word_size
             read = self._read + steps
-            is_new_lap = read >= size
-            if is_new_lap:
+            has_wrapped = read >= size
+            if has_wrapped:
                 read = steps = read - size
             self._read = read
-            self._is_new_lap = is_new_lap
-            self._index.due = steps
-            self._semaphore.due = -count
+            self._has_wrapped = has_wrapped
+            self._index.pending = steps
+            self._semaphore.pending = -count
             self._chunk_bytes = length // count
-            self.owed -= count
-            events.extend(found)
-            self._settle()
+            self.announced -= count
+            events.extend(chunks)
+            self._publish_position()
 
-    def _settle(self) -> None:
+    def _publish_position(self) -> None:
         """Publish the read position. The daemon's copy may lag behind, but is never ahead."""
-        if self._is_new_lap:
+        if self._has_wrapped:
             if not self._ring.words.clear(READ_AT):
                 raise RingBroken(_TRUNCATED)
-            self._is_new_lap = False
-        self._index.settle()
-        self._semaphore.settle()
+            self._has_wrapped = False
+        self._index.publish()
+        self._semaphore.publish()

@@ -12,37 +12,37 @@ from collections.abc import Callable
 class Commit:
     """A pending commit, identified by the message's sequence number on its connection."""
 
-    __slots__ = ("doubt", "is_settled", "number", "on_settled")
+    __slots__ = ("uncertainty", "is_settled", "number", "on_settled")
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.is_settled = False
-        self.doubt = ""
+        self.uncertainty = ""
         """Once settled, why the outcome is unknown, or "" if the message is committed."""
         self.on_settled: Callable[[], None] | None = None
         """The waiter's callback, which is called at most once."""
 
-    def settle(self, doubt: str) -> None:
+    def settle(self, uncertainty: str) -> None:
         """Record the outcome and notify the waiter. Only the first call has an effect."""
         if self.is_settled:
             return
-        self.doubt = doubt
+        self.uncertainty = uncertainty
         self.is_settled = True
         if self.on_settled is not None:
             self.on_settled()
 
 
-class Commits:
+class CommitTracker:
     """Counts the messages that a connection has sent and those delivered back to it."""
 
-    __slots__ = ("_end", "_waiting", "back", "sent")
+    __slots__ = ("_failure", "_waiting", "delivered", "sent")
 
     def __init__(self) -> None:
         self.sent = 0
-        self.back = 0
+        self.delivered = 0
         self._waiting: deque[Commit] = deque()
         """Pending commits in sending order. Only the reading thread removes entries."""
-        self._end = ""
+        self._failure = ""
         """The reason why no more messages will be delivered, or "" while the connection is alive.
         """
 
@@ -51,19 +51,19 @@ class Commits:
         commit = Commit(number)
         self._waiting.append(commit)
         # Checked after the append, so that a concurrent fail() cannot miss this commit.
-        if self._end:
-            commit.settle(self._end)
+        if self._failure:
+            commit.settle(self._failure)
         return commit
 
-    def settle(self, number: int, doubt: str) -> None:
+    def settle(self, number: int, uncertainty: str) -> None:
         """Settle all pending commits up to and including `number`. This is idempotent."""
         waiting = self._waiting
         while waiting and waiting[0].number <= number:
-            waiting[0].settle(doubt)
+            waiting[0].settle(uncertainty)
             waiting.popleft()
 
     def fail(self, reason: str) -> None:
         """Settle all current and future commits with an unknown outcome."""
-        self._end = self._end or reason
+        self._failure = self._failure or reason
         for commit in self._waiting.copy():
             commit.settle(reason)

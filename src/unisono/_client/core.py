@@ -27,7 +27,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
     error_from_code,
-    find_doubt,
+    explain_uncertain_commit,
 )
 from unisono._base.event import event
 from unisono._base.ids import NodeId, Pid
@@ -35,10 +35,10 @@ from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, Member, Reason, Ring, View
 from unisono._base.wire.batch import count_batch, decode_batch, sole_payload
-from unisono._client.commits import Commit, Commits
+from unisono._client.commits import Commit, CommitTracker
 from unisono._client.limits import (
-    CLIENT_ANSWERS_MAX,
     CLIENT_INBOX_BYTES_MAX,
+    CLIENT_PENDING_QUERIES_MAX,
     CLIENT_SENDERS_MAX,
     CLIENT_UNREAD_SECONDS_MAX,
 )
@@ -50,7 +50,7 @@ _ENTRY_BYTES: Final = 64
 class State(Enum):
     """The lifecycle state of a connection."""
 
-    GREETING = "greeting"
+    HANDSHAKE = "greeting"
     READY = "ready"
     JOINING = "joining"
     JOINED = "joined"
@@ -59,7 +59,7 @@ class State(Enum):
     LOST = "lost"
 
 
-class Added(Enum):
+class AddResult(Enum):
     """The result of queueing a message, which tells the driver when to flush."""
 
     BUFFERED = 0
@@ -73,7 +73,7 @@ class Added(Enum):
 
 
 @event
-class OutgoingBatch:
+class EncodedBatch:
     """A received batch that is not decoded until the application asks for it."""
 
     sender: Member
@@ -82,14 +82,14 @@ class OutgoingBatch:
 
 
 @event
-class Answer:
+class Response:
     """The daemon's response to a query. `error` is a cs_error_t."""
 
     error: int
     body: bytes
 
 
-class Entry(NamedTuple):
+class MemberEntry(NamedTuple):
     """A member as listed in a view on the wire."""
 
     node_id: NodeId
@@ -100,67 +100,67 @@ class Entry(NamedTuple):
 class Core(ABC):
     """The protocol-independent state of a connection. `fail` puts it in its final state."""
 
-    tells_worth: ClassVar[bool] = True
+    reports_transitional_delivery: ClassVar[bool] = True
     """Whether the daemon reports transitional delivery and quorum.
 
     Without both, receiving one's own safe message does not prove that it is committed.
     """
     __slots__ = (
-        "_answers",
-        "_gave",
+        "_responses",
+        "_consumed_bytes",
         "_handled",
         "_is_quorate",
-        "_questions",
+        "_last_request_id",
         "_rings",
         "_senders",
-        "_took",
+        "_received_bytes",
         "commits",
         "dropped_batches",
         "inbox",
-        "is_foreign",
+        "is_inherited",
         "lost",
         "me",
         "members",
         "name",
-        "refused",
+        "rejection",
         "state",
         "version",
     )
 
     def __init__(self) -> None:
-        self.state = State.GREETING
+        self.state = State.HANDSHAKE
         self.me = Member(NodeId(0), Pid(0))
         """This process's identity, valid from state READY onwards."""
         self.name = b""
         self.members: tuple[Member, ...] = ()
         """The members in the last view that was returned to the application."""
-        self.inbox: deque[OutgoingBatch | BatchEvent] = deque()
-        self.refused: CsError | None = None
+        self.inbox: deque[EncodedBatch | BatchEvent] = deque()
+        self.rejection: CsError | None = None
         """The error with which the daemon rejected the latest handshake, join or leave."""
         self.lost = ""
         """The reason why the connection ended, valid in state LOST."""
-        self.is_foreign = False
+        self.is_inherited = False
         """Whether the connection was inherited from the parent process through fork()."""
         self.version = 0
         """A counter that increases whenever input has been processed or the connection fails."""
         self.dropped_batches = 0
         """The number of malformed batches received from other members."""
-        self.commits = Commits()
+        self.commits = CommitTracker()
         self._is_quorate: bool | None = None
         """The quorum state in the latest view received, even if the application has not seen it."""
         self._rings = False
-        self._took = 0
-        self._gave = 0
+        self._received_bytes = 0
+        self._consumed_bytes = 0
         self._handled = 0
         """The number of frames from the last read that have been processed. Updated atomically."""
         self._senders: dict[tuple[int, int], Member] = {}
-        self._questions = 0
-        self._answers: dict[int, Answer | None] = {}
+        self._last_request_id = 0
+        self._responses: dict[int, Response | None] = {}
 
     # -- requests, each of which queues output -----------------------------------------------------
 
     @abstractmethod
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         """Queue the handshake. The response sets the state to READY or sets `rejection`."""
 
     def join(self, name: bytes, *, rings: bool) -> None:
@@ -172,12 +172,12 @@ class Core(ABC):
         if self.state is not State.READY:
             raise UsageError(f"cannot join a group in state {self.state.value!r}: expected 'ready'")
         if len(name) > GROUP_NAME_BYTES_MAX:
-            what = f"Group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})"
-            raise ClusterError(CsError.NAME_TOO_LONG, what)
+            text = f"Group name too long: {len(name)} bytes (maximum {GROUP_NAME_BYTES_MAX})"
+            raise ClusterError(CsError.NAME_TOO_LONG, text)
         self.name, self._rings = name, rings
-        self.refused = None
+        self.rejection = None
         self.state = State.JOINING
-        self._put_join()
+        self._queue_join()
 
     def leave(self) -> None:
         """Discard unread events and queue a request to leave. A view then sets the state to LEFT."""
@@ -185,14 +185,14 @@ class Core(ABC):
             raise UsageError(
                 f"cannot leave a group in state {self.state.value!r}: expected 'joined'"
             )
-        self.refused = None
+        self.rejection = None
         self.state = State.LEAVING
-        self._gave = self._took
+        self._consumed_bytes = self._received_bytes
         self.inbox.clear()
-        self._put_leave()
+        self._queue_leave()
 
     @abstractmethod
-    def add(self, data: Buffer, safe: bool = False) -> Added:
+    def add(self, data: Buffer, safe: bool = False) -> AddResult:
         """Queue one message.
 
         Raises:
@@ -201,25 +201,25 @@ class Core(ABC):
             ClusterError: With code TOO_BIG, if the message exceeds 1 MiB.
         """
 
-    def commit(self, data: Buffer) -> tuple[Added, Commit]:
+    def commit(self, data: Buffer) -> tuple[AddResult, Commit]:
         """Queue a message for safe delivery, like `add`, and start tracking its outcome."""
         added = self.add(data, True)
-        return added, self.commits.watch(self._count_added())
+        return added, self.commits.watch(self._queued_count())
 
     @abstractmethod
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
         """Queue messages from index `start` until the buffer is full, and return the next index."""
 
     @abstractmethod
-    def ask_status(self) -> int:
+    def request_status(self) -> int:
         """Queue a query for the daemon's status and return its request ID."""
 
     @abstractmethod
-    def ask_members(self, name: bytes) -> int:
+    def request_members(self, name: bytes) -> int:
         """Queue a query for a group's members and return its request ID."""
 
     @abstractmethod
-    def read_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[Member, ...]:
         """Decode the response to `request_members`. Raises WireError if it is malformed."""
 
     # -- connection state --------------------------------------------------------------------------
@@ -234,7 +234,7 @@ class Core(ABC):
 
     def disown(self) -> None:
         """Mark the connection as belonging to the parent process. Called after a fork."""
-        self.is_foreign = True
+        self.is_inherited = True
         self.inbox.clear()
         self.fail("this connection belongs to the parent process; connect again after fork()")
 
@@ -251,7 +251,7 @@ class Core(ABC):
             UsageError: If it belongs to the parent process.
         """
         if self.state is State.LOST:
-            if self.is_foreign:
+            if self.is_inherited:
                 raise UsageError(self.lost)
             raise ConnectionLost(f"Connection to the daemon lost ({self.lost}): is it running?")
 
@@ -260,12 +260,12 @@ class Core(ABC):
     @property
     def taken_bytes(self) -> int:
         """The total size of the events that the application has consumed."""
-        return self._gave
+        return self._consumed_bytes
 
     @property
     def inbox_bytes(self) -> int:
         """The total size of the unread events."""
-        return self._took - self._gave
+        return self._received_bytes - self._consumed_bytes
 
     def take(self) -> BatchEvent | None:
         """Remove and return the oldest unread event, or None if there is none."""
@@ -276,9 +276,9 @@ class Core(ABC):
                 return None  # another thread took the last event
             # Several threads may be here, so update the counter with a single atomic addition.
             size = _ENTRY_BYTES
-            if isinstance(item, OutgoingBatch):
+            if isinstance(item, EncodedBatch):
                 size += len(item.batch)
-                self._gave += size
+                self._consumed_bytes += size
                 try:
                     return Batch(item.sender, decode_batch(item.batch), item.transitional)
                 except WireError:
@@ -289,36 +289,36 @@ class Core(ABC):
                 self.members = item.members
             elif isinstance(item, Batch):
                 size += sum(map(len, item.payloads))
-            self._gave += size
+            self._consumed_bytes += size
             return item
         return None
 
-    def continue_after(self, before: "Core") -> None:
+    def resume_from(self, previous: "Core") -> None:
         """Take over from a lost connection.
 
         Its unread events are delivered first, followed by a Gap and this connection's first view.
         Messages that the old daemon cannot have received in full are resent ahead of new ones.
         """
-        self._take_unsent(before)
-        in_doubt = before.commits.sent - before.commits.back
-        unread: list[OutgoingBatch | BatchEvent] = []
+        self._take_unsent(previous)
+        in_doubt = previous.commits.sent - previous.commits.delivered
+        unread: list[EncodedBatch | BatchEvent] = []
         with suppress(IndexError):
             while True:
                 # Pop one at a time, because another thread may still be consuming this inbox.
-                unread.append(before.inbox.popleft())
+                unread.append(previous.inbox.popleft())
         self.inbox.extendleft(reversed([*unread, Gap(in_doubt)]))
-        self._took += before.inbox_bytes + _ENTRY_BYTES
-        self.members = before.members
+        self._received_bytes += previous.inbox_bytes + _ENTRY_BYTES
+        self.members = previous.members
 
-    def has_answer(self, question: int) -> bool:
+    def has_response(self, request_id: int) -> bool:
         """Return True if the response to a request has arrived."""
-        return self._answers.get(question) is not None
+        return self._responses.get(request_id) is not None
 
-    def forget(self, question: int) -> Answer | None:
+    def pop_response(self, request_id: int) -> Response | None:
         """Stop tracking a request, and return its response if it has arrived."""
-        return self._answers.pop(question, None)
+        return self._responses.pop(request_id, None)
 
-    def check_read(self, taken: int, waited: float) -> None:
+    def check_stalled(self, taken: int, waited: float) -> None:
         """Raise ClusterTimeout if a sender is deadlocked because the application is not reading.
 
         When the inbox is full, the daemon cannot deliver events and stops accepting messages.
@@ -327,44 +327,44 @@ class Core(ABC):
             taken: The value of `taken_bytes` when the sender started to wait.
             waited: How long the sender has been waiting, in seconds.
         """
-        full = self.inbox_bytes > CLIENT_INBOX_BYTES_MAX
-        if full and taken == self._gave and waited >= CLIENT_UNREAD_SECONDS_MAX:
-            what = (
+        is_full = self.inbox_bytes > CLIENT_INBOX_BYTES_MAX
+        if is_full and taken == self._consumed_bytes and waited >= CLIENT_UNREAD_SECONDS_MAX:
+            text = (
                 "Cannot send because the group's receive buffer is full: read its events "
                 "while sending"
             )
-            raise ClusterTimeout(what)
+            raise ClusterTimeout(text)
 
     # -- for subclasses ----------------------------------------------------------------------------
 
     @abstractmethod
-    def _count_added(self) -> int:
+    def _queued_count(self) -> int:
         """Return the total number of messages queued so far, whether or not they have been sent."""
 
     @abstractmethod
-    def _take_unsent(self, before: "Core") -> None:
+    def _take_unsent(self, previous: "Core") -> None:
         """Move the unsent messages of `previous` to this connection, and adjust both counters."""
 
     @abstractmethod
-    def _put_join(self) -> None:
+    def _queue_join(self) -> None:
         """Queue the request to join the group `name`."""
 
     @abstractmethod
-    def _put_leave(self) -> None:
+    def _queue_leave(self) -> None:
         """Queue the request to leave the group."""
 
-    def _question(self) -> int:
-        if len(self._answers) >= CLIENT_ANSWERS_MAX:
+    def _new_request_id(self) -> int:
+        if len(self._responses) >= CLIENT_PENDING_QUERIES_MAX:
             raise ClusterError(
                 CsError.NO_RESOURCES,
-                f"Too many pending requests (maximum {CLIENT_ANSWERS_MAX}): wait for some "
+                f"Too many pending requests (maximum {CLIENT_PENDING_QUERIES_MAX}): wait for some "
                 "to complete",
             )
-        self._questions = self._questions + 1 & 0x7FFF_FFFF
-        self._answers[self._questions] = None
-        return self._questions
+        self._last_request_id = self._last_request_id + 1 & 0x7FFF_FFFF
+        self._responses[self._last_request_id] = None
+        return self._last_request_id
 
-    def _on_greeted(self, node_id: NodeId, pid: Pid) -> None:
+    def _on_handshake(self, node_id: NodeId, pid: Pid) -> None:
         me = Member(node_id, pid)
         self.me, self.state = me, State.READY
 
@@ -372,45 +372,45 @@ class Core(ABC):
         """Handle the daemon's reply to a handshake, join or leave."""
         if error == CsError.OK:
             return
-        self.refused = cs_error(error)
+        self.rejection = cs_error(error)
         if self.state is State.JOINING:
             self.state = State.READY
         elif self.state is State.LEAVING:
             self.state = State.JOINED
 
-    def _on_answer(self, question: int, error: int, body: bytes) -> None:
-        if question in self._answers:
-            self._answers[question] = Answer(error, body)
+    def _on_response(self, request_id: int, error: int, body: bytes) -> None:
+        if request_id in self._responses:
+            self._responses[request_id] = Response(error, body)
 
     def _on_view(
         self,
-        members: Iterable[Entry],
-        joined: Iterable[Entry],
-        left: Iterable[Entry],
+        members: Iterable[MemberEntry],
+        joined: Iterable[MemberEntry],
+        left: Iterable[MemberEntry],
         *,
         quorate: bool | None = None,
     ) -> None:
         self._is_quorate = quorate
-        now = tuple(self._member(entry.node_id, entry.pid) for entry in members)
-        gone = self._with_reasons(left)
+        current = tuple(self._intern_member(entry.node_id, entry.pid) for entry in members)
+        departed = self._with_reasons(left)
         if self.state is State.LEAVING:
-            if self.me in gone:
+            if self.me in departed:
                 self.state = State.LEFT
                 self.commits.fail("this process has left the group")
             return
-        view = View(now, self._with_reasons(joined), gone, quorate)
+        view = View(current, self._with_reasons(joined), departed, quorate)
         if self.state is State.JOINED:
-            self._put(view)
-        elif self.state is State.JOINING and self.me in now:
+            self._enqueue(view)
+        elif self.state is State.JOINING and self.me in current:
             self.state = State.JOINED
-            self.members = self.members or now
-            self._took += _ENTRY_BYTES
+            self.members = self.members or current
+            self._received_bytes += _ENTRY_BYTES
             self._handled += 1
             self.inbox.append(view)
 
     def _on_ring(self, ring: Ring) -> None:
         if self._rings and self.state in (State.JOINING, State.JOINED):
-            self._put(ring)
+            self._enqueue(ring)
 
     def _on_batch(
         self, node_id: int, pid: int, batch: memoryview, transitional: bool = False
@@ -418,23 +418,25 @@ class Core(ABC):
         if self.state is not State.JOINED:
             return
         # Copy the payload now, because the next read overwrites the buffer.
-        sender, payload = self._member(node_id, pid), sole_payload(batch)
+        sender, payload = self._intern_member(node_id, pid), sole_payload(batch)
         own = 0
         if pid == self.me.pid and node_id == self.me.node_id:
-            own = self._on_own(1 if payload is not None else count_batch(batch), transitional)
+            own = self._on_self_delivery(
+                1 if payload is not None else count_batch(batch), transitional
+            )
         if payload is None:
-            self._put(OutgoingBatch(sender, bytes(batch), transitional), len(batch), own)
+            self._enqueue(EncodedBatch(sender, bytes(batch), transitional), len(batch), own)
         else:
-            self._put(Batch(sender, [bytes(payload)], transitional), len(payload), own)
+            self._enqueue(Batch(sender, [bytes(payload)], transitional), len(payload), own)
 
-    def _on_own(self, count: int, transitional: bool = False) -> int:
+    def _on_self_delivery(self, count: int, transitional: bool = False) -> int:
         """Settle the commits among `count` self-delivered messages, and return `count`."""
-        doubt = find_doubt(transitional=transitional, quorate=self._is_quorate)
-        self.commits.settle(self.commits.back + count, doubt)
+        uncertainty = explain_uncertain_commit(transitional=transitional, quorate=self._is_quorate)
+        self.commits.settle(self.commits.delivered + count, uncertainty)
         return count
 
-    def _put(
-        self, item: OutgoingBatch | BatchEvent, length: int = 0, own: int = 0, handled: int = 1
+    def _enqueue(
+        self, item: EncodedBatch | BatchEvent, length: int = 0, own: int = 0, handled: int = 1
     ) -> None:
         """Append an event to the inbox and update the counters in one atomic step.
 
@@ -444,12 +446,12 @@ class Core(ABC):
             own: The number of this process's own messages that it contains.
             handled: The number of frames or libqb events from which it was built.
         """
-        self._took += length + _ENTRY_BYTES
-        self.commits.back += own
+        self._received_bytes += length + _ENTRY_BYTES
+        self.commits.delivered += own
         self._handled += handled
         self.inbox.append(item)
 
-    def _member(self, node_id: int, pid: int) -> Member:
+    def _intern_member(self, node_id: int, pid: int) -> Member:
         """Return an interned Member, which avoids an allocation and allows comparison by identity."""
         member = self._senders.get((node_id, pid))
         if member is None:
@@ -459,9 +461,9 @@ class Core(ABC):
             self._senders[node_id, pid] = member
         return member
 
-    def _with_reasons(self, entries: Iterable[Entry]) -> dict[Member, Reason]:
+    def _with_reasons(self, entries: Iterable[MemberEntry]) -> dict[Member, Reason]:
         return {
-            self._member(node_id, pid): REASONS.get(reason, Reason.UNDEFINED)
+            self._intern_member(node_id, pid): REASONS.get(reason, Reason.UNDEFINED)
             for node_id, pid, reason in entries
         }
 
@@ -478,13 +480,13 @@ def as_bytes(data: Buffer) -> bytes:
     return data if type(data) is bytes else bytes(memoryview(data))
 
 
-def too_big(length: int) -> ClusterError:
+def too_big_error(length: int) -> ClusterError:
     """Return the error for a message that exceeds the size limit."""
-    what = f"Message too large: {length} bytes (maximum {MESSAGE_BYTES_MAX})"
-    return ClusterError(CsError.TOO_BIG, what)
+    text = f"Message too large: {length} bytes (maximum {MESSAGE_BYTES_MAX})"
+    return ClusterError(CsError.TOO_BIG, text)
 
 
-def refusal(error: CsError, name: bytes) -> ClusterError:
+def rejection_error(error: CsError, name: bytes) -> ClusterError:
     """Return the exception for a rejected handshake, or a rejected join or leave of `name`."""
     if error is not CsError.EXIST:
         return error_from_code(error)

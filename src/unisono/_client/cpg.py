@@ -18,7 +18,7 @@ from unisono._base.ring_interface import Buffer
 from unisono._base.values import Batch, Member, Ring
 from unisono._base.wire.ipc import cpg, qb
 from unisono._base.wire.ipc.fragments import Assembler
-from unisono._client.core import Added, Core, Entry, State, as_bytes, too_big
+from unisono._client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
 from unisono._client.limits import PARTIAL_MESSAGE_BYTES_MAX, PARTIAL_SENDERS_MAX
 
 _GUARANTEES: Final = {False: cpg.GUARANTEE_AGREED, True: cpg.GUARANTEE_SAFE}
@@ -30,9 +30,9 @@ class Request:
     """A libqb request. `multicast` marks those that are subject to CPG flow control."""
 
     pieces: Sequence[Buffer]
-    called: bool = True
+    expects_reply: bool = True
     multicast: bool = False
-    question: int = 0
+    request_id: int = 0
 
 
 @event
@@ -41,28 +41,28 @@ class Fragments:
 
     message: bytes
     safe: bool
-    at: int = 0
+    offset: int = 0
 
-    called = True
+    expects_reply = True
     multicast = True
 
     @property
     def pieces(self) -> Sequence[Buffer]:
         """The header and payload of the next fragment."""
-        part = memoryview(self.message)[self.at : self.at + CPG_ATOMIC_BYTES_MAX]
-        place = cpg.Fragment.CONTINUED
-        if self.at == 0:
-            place = cpg.Fragment.FIRST
-        elif self.at + len(part) == len(self.message):
-            place = cpg.Fragment.LAST
+        part = memoryview(self.message)[self.offset : self.offset + CPG_ATOMIC_BYTES_MAX]
+        position = cpg.Fragment.CONTINUED
+        if self.offset == 0:
+            position = cpg.Fragment.FIRST
+        elif self.offset + len(part) == len(self.message):
+            position = cpg.Fragment.LAST
         guarantee = _GUARANTEES[self.safe]
-        return (cpg.partial_mcast_header(len(part), len(self.message), place, guarantee), part)
+        return (cpg.partial_mcast_header(len(part), len(self.message), position, guarantee), part)
 
 
 class CpgCore(Core):
     """The state of a connection to the CPG service, made by the process `pid`."""
 
-    tells_worth = False
+    reports_transitional_delivery = False
     __slots__ = (
         "_assembler",
         "_is_assembling",
@@ -89,58 +89,58 @@ class CpgCore(Core):
 
     # -- sending -----------------------------------------------------------------------------------
 
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         """Queue a LOCAL_GET request, whose reply contains the local node ID."""
         self.output.append(Request((cpg.encode_local_get(),)))
 
-    def _put_join(self) -> None:
+    def _queue_join(self) -> None:
         flags = cpg.JOIN_DELIVER_INITIAL_TOTEM_CONF if self._rings else 0
         self.output.append(Request((cpg.encode_join(self.name, self._pid, flags),)))
 
-    def _put_leave(self) -> None:
+    def _queue_leave(self) -> None:
         self.output.append(Request((cpg.encode_leave(self.name, self._pid),)))
 
-    def add(self, data: Buffer, safe: bool = False) -> Added:
+    def add(self, data: Buffer, safe: bool = False) -> AddResult:
         """Queue one message, fragmenting it if necessary."""
         self._check_joined()
         data = as_bytes(data)
         if len(data) > MESSAGE_BYTES_MAX:
-            raise too_big(len(data))
+            raise too_big_error(len(data))
         if self._unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
-            return Added.REFUSED
-        idle, length = not self.output, len(data)
+            return AddResult.REFUSED
+        was_idle, length = not self.output, len(data)
         request: Request | Fragments
         if length > CPG_ATOMIC_BYTES_MAX:
             request = Fragments(data, safe)
         else:
             header = cpg.mcast_header(length, _GUARANTEES[safe])
-            request = Request((header, data), called=False, multicast=True)
+            request = Request((header, data), expects_reply=False, multicast=True)
         self.commits.sent += 1
         self._unsent_bytes += length
         self.output.append(request)
         # Each fragment has a reply, so only `flush`, which can wait, sends fragments.
         if self._unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
-            return Added.FULL
-        return Added.FIRST if idle else Added.BUFFERED
+            return AddResult.FULL
+        return AddResult.FIRST if was_idle else AddResult.BUFFERED
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
         """Queue messages from index `start` until the buffer is full, and return the next index."""
         for index in range(start, len(payloads)):
             added = self.add(payloads[index], safe)
-            if added is Added.REFUSED:
+            if added is AddResult.REFUSED:
                 return index
-            if added is Added.FULL:
+            if added is AddResult.FULL:
                 return index + 1
         return len(payloads)
 
-    def _count_added(self) -> int:
+    def _queued_count(self) -> int:
         return self.commits.sent
 
-    def _take_unsent(self, before: Core) -> None:
-        assert isinstance(before, CpgCore), "the protocol must not change on reconnect"
-        for request in before.output:
+    def _take_unsent(self, previous: Core) -> None:
+        assert isinstance(previous, CpgCore), "the protocol must not change on reconnect"
+        for request in previous.output:
             if isinstance(request, Fragments):
-                if request.at:
+                if request.offset:
                     continue  # partly sent, so the daemon may have received all of it
                 self._unsent_bytes += len(request.message)
             elif request.multicast:
@@ -149,27 +149,27 @@ class CpgCore(Core):
                 continue
             self.output.append(request)
             self.commits.sent += 1
-            before.commits.sent -= 1
-        before.output.clear()
+            previous.commits.sent -= 1
+        previous.output.clear()
 
-    def ask_status(self) -> int:
+    def request_status(self) -> int:
         """Raise ClusterError, because the CPG service has no status query."""
         raise ClusterError(
             CsError.NOT_SUPPORTED,
             "The status query requires unisonod and the stream protocol; libqb does not support it",
         )
 
-    def ask_members(self, name: bytes) -> int:
+    def request_members(self, name: bytes) -> int:
         """Queue a MEMBERSHIP request and return its request ID."""
         request = cpg.encode_membership_get(name)
-        question = self._question()
-        self.output.append(Request((request,), question=question))
-        return question
+        request_id = self._new_request_id()
+        self.output.append(Request((request,), request_id=request_id))
+        return request_id
 
-    def read_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[Member, ...]:
         """Decode the reply to a MEMBERSHIP request."""
         reply = cpg.decode_membership_reply(memoryview(body))
-        return tuple(self._member(member.node_id, member.pid) for member in reply.members)
+        return tuple(self._intern_member(member.node_id, member.pid) for member in reply.members)
 
     def sent(self) -> None:
         """Remove the first request from `output`, which has been sent and expects no reply."""
@@ -180,37 +180,37 @@ class CpgCore(Core):
         self._unsent_bytes -= length
         self.output.popleft()
 
-    def answer(self, reply: bytes) -> bool:
+    def handle_reply(self, reply: bytes) -> bool:
         """Process the reply to the first request. Return False if it has to be resent later."""
         self.version += 1
         request = self.output[0]
         if isinstance(request, Fragments):
-            return self._on_fragment_sent(request, cpg_status(reply))
+            return self._on_fragment_sent(request, reply_status(reply))
         self.output.popleft()
-        if request.question:
-            self._on_answer(request.question, cpg_status(reply), reply)
-        elif self.state is State.GREETING:
+        if request.request_id:
+            self._on_response(request.request_id, reply_status(reply), reply)
+        elif self.state is State.HANDSHAKE:
             error, node_id = cpg.decode_local_get_reply(memoryview(reply))
             self._on_reply(error)
             if error == CsError.OK:
-                self._on_greeted(node_id, self._pid)
+                self._on_handshake(node_id, self._pid)
         else:
-            self._on_reply(cpg_status(reply))
+            self._on_reply(reply_status(reply))
         return True
 
     def _on_fragment_sent(self, request: Fragments, error: int) -> bool:
         match error:
             case CsError.OK:
-                request.at += len(request.pieces[-1])
+                request.offset += len(request.pieces[-1])
             case CsError.INTERRUPT:
                 # A view change made the receivers discard the earlier fragments.
-                request.at = 0
+                request.offset = 0
                 return False
             case CsError.TRY_AGAIN:
                 return False
             case _:
                 raise WireError(f"the daemon rejected a message fragment with error code {error}")
-        if request.at == len(request.message):
+        if request.offset == len(request.message):
             self.output.popleft()
             self._unsent_bytes -= len(request.message)
         return True
@@ -230,40 +230,40 @@ class CpgCore(Core):
         for data in list(events)[self._handled :]:
             message = memoryview(data)
             if qb.message_id(message) != cpg.Response.DELIVER:
-                self._put_batch(sender, batch)
+                self._enqueue_batch(sender, batch)
                 batch = []
                 handled = self._handled
-                self._on_other(message)
+                self._on_non_deliver(message)
                 self._handled = handled + 1
                 continue
             event = cpg.decode_deliver(message)
-            origin = self._member(event.node_id, event.pid)
+            origin = self._intern_member(event.node_id, event.pid)
             if origin is not sender:
-                self._put_batch(sender, batch)
+                self._enqueue_batch(sender, batch)
                 batch, sender = [], origin
             batch.append(bytes(event.payload))
-        self._put_batch(sender, batch)
+        self._enqueue_batch(sender, batch)
         self.version += 1
         self._handled = 0
         events.clear()
 
-    def _on_other(self, message: memoryview) -> None:
+    def _on_non_deliver(self, message: memoryview) -> None:
         if qb.message_id(message) != cpg.Response.PARTIAL_DELIVER:
             self._on_change(message)
             return
         part = cpg.decode_partial_deliver(message)
-        sender = self._member(part.node_id, part.pid)
+        sender = self._intern_member(part.node_id, part.pid)
         if self._is_assembling:
             raise WireError(
                 "reassembly of a fragmented message was interrupted by a signal handler"
             )
         self._is_assembling = True
-        whole = None
+        payload = None
         with suppress(WireError):  # the message started before we joined, or its sender aborted it
-            whole = self._assembler.add(sender, part.fragment, part.message_bytes, part.payload)
+            payload = self._assembler.add(sender, part.fragment, part.message_bytes, part.payload)
         self._is_assembling = False
-        if whole is not None:
-            self._put_batch(sender, [bytes(whole)])
+        if payload is not None:
+            self._enqueue_batch(sender, [bytes(payload)])
 
     def _on_change(self, message: memoryview) -> None:
         match qb.message_id(message):
@@ -273,24 +273,24 @@ class CpgCore(Core):
                     return
                 parts = [_entries(p) for p in (change.members, change.joined, change.left)]
                 self._on_view(*parts)
-                for gone in change.left:
-                    self._assembler.forget((gone.node_id, gone.pid))
+                for departed in change.left:
+                    self._assembler.forget((departed.node_id, departed.pid))
             case cpg.Response.TOTEM_CONFCHG:
                 ring = cpg.decode_totem_confchg(message)
                 self._on_ring(Ring(ring.ring, tuple(ring.members)))
             case other:
                 raise WireError(f"unexpected CPG event ID {other}")
 
-    def _put_batch(self, sender: Member, payloads: list[bytes]) -> None:
+    def _enqueue_batch(self, sender: Member, payloads: list[bytes]) -> None:
         count = len(payloads)
         if self.state is State.JOINED and payloads:
-            own = self._on_own(count) if sender == self.me else 0
-            self._put(Batch(sender, payloads), sum(map(len, payloads)), own, count)
+            own = self._on_self_delivery(count) if sender == self.me else 0
+            self._enqueue(Batch(sender, payloads), sum(map(len, payloads)), own, count)
         else:
             self._handled += count
 
 
-def cpg_status(reply: bytes) -> int:
+def reply_status(reply: bytes) -> int:
     """Return the cs_error_t in a reply's header. Raises WireError if the header is truncated."""
     if len(reply) < _REPLY_HEADER_BYTES:
         raise WireError(
@@ -299,5 +299,5 @@ def cpg_status(reply: bytes) -> int:
     return int(qb.RESPONSE_HEADER.unpack_from(reply)[2])
 
 
-def _entries(members: Sequence[cpg.Member]) -> list[Entry]:
-    return [Entry(*member) for member in members]
+def _entries(members: Sequence[cpg.Member]) -> list[MemberEntry]:
+    return [MemberEntry(*member) for member in members]

@@ -35,11 +35,11 @@ class Protocol(Enum):
 
 def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
     """Return the instance directory to use, or None for the system-wide daemon."""
-    chosen = instance or os.environ.get(INSTANCE_VARIABLE)
-    return Path(chosen) if chosen else None
+    directory = instance or os.environ.get(INSTANCE_VARIABLE)
+    return Path(directory) if directory else None
 
 
-def read_protocol(protocol: str) -> Protocol:
+def parse_protocol(protocol: str) -> Protocol:
     """Parse a protocol name. Raises UsageError if it is unknown."""
     if protocol == "native":
         text = (

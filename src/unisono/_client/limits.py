@@ -11,7 +11,7 @@ CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 15 // 16
 """The size below which reading resumes. It is high so that the daemon does not see a stall."""
 CLIENT_UNREAD_SECONDS_MAX: Final = 30
 """How long `send` waits while the inbox is full and the application is not reading it."""
-CLIENT_ANSWERS_MAX: Final = 1_024
+CLIENT_PENDING_QUERIES_MAX: Final = 1_024
 """The maximum number of pending queries per connection."""
 CLIENT_SENDERS_MAX: Final = 4_096
 """The maximum number of interned members per connection. The cache is cleared when full."""

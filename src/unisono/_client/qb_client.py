@@ -48,7 +48,7 @@ CONNECT_SECONDS: Final = 5.0
 """The default timeout for the handshake."""
 CALL_SECONDS: Final = 30.0
 """The default timeout for a reply. libcpg waits indefinitely."""
-_SLICE_SECONDS: Final = 0.25
+_LIVENESS_CHECK_SECONDS: Final = 0.25
 """The interval at which a waiting call checks that the daemon is still alive."""
 _EVENTS_PER_READ_MAX: Final = (256,)
 _CONNECTED: Final = 2
@@ -82,12 +82,12 @@ def connect(
     except OSError as reason:
         raise endpoint.not_running_error() from reason
     try:
-        reply, server = _shake_hands(stream, message_bytes_max, timeout_seconds)
+        reply, server = _handshake(stream, message_bytes_max, timeout_seconds)
         for uid in (server.uid, peer_credentials(stream).uid):
             if uid not in {0, os.geteuid(), *server_uids}:
                 raise endpoint.untrusted_server_error(uid)
         if reply.error:
-            raise _refusal(abs(reply.error))
+            raise _refusal_error(abs(reply.error))
         stream.setblocking(False)
         return _open_transport(stream, reply, server)
     except (OSError, WireError) as reason:
@@ -98,24 +98,24 @@ def connect(
         raise
 
 
-def _refusal(code: int) -> ClusterError:
+def _refusal_error(code: int) -> ClusterError:
     """Return the exception for a connection that the daemon refused with this errno."""
     if code in _REFUSALS:
         return ClusterError(_REFUSALS[code])
     return ClusterError(CsError.LIBRARY, f"The daemon refused the connection: {os.strerror(code)}")
 
 
-def _shake_hands(
+def _handshake(
     stream: socket.socket, message_bytes_max: int, timeout_seconds: float
 ) -> tuple[qb.ConnectReply, Credentials]:
     """Send the connection request, and return the reply and the server's credentials."""
-    end = time.monotonic() + timeout_seconds
+    deadline = time.monotonic() + timeout_seconds
     server: Credentials | None = None
     pass_credentials(stream, True)
     stream.sendall(qb.encode_connect_request(max(message_bytes_max, IPC_MESSAGE_BYTES_MIN)))
     data = b""
     while len(data) < qb.CONNECT_REPLY.size:
-        stream.settimeout(max(end - time.monotonic(), 0.001))
+        stream.settimeout(max(deadline - time.monotonic(), 0.001))
         part, sender = receive_with_credentials(stream, qb.CONNECT_REPLY.size - len(data))
         if not part:
             raise WireError("the daemon closed the connection")
@@ -311,9 +311,9 @@ class QbClient(ABC):
             )
         return length
 
-    def _lost(self, what: str) -> ConnectionLost:
+    def _disconnect(self, reason_text: str) -> ConnectionLost:
         self.hang_up()
-        return ConnectionLost(what)
+        return ConnectionLost(reason_text)
 
     def _has_hung_up(self) -> bool:
         poll = select.poll()
@@ -323,7 +323,7 @@ class QbClient(ABC):
     def _check_alive(self) -> None:
         """Raise ConnectionLost if the daemon has closed the setup socket."""
         if self._has_hung_up():
-            raise self._lost("the daemon closed the connection")
+            raise self._disconnect("the daemon closed the connection")
 
 
 class ShmClient(QbClient):
@@ -337,7 +337,7 @@ class ShmClient(QbClient):
         "_rings",
         "_semaphore",
         "_sent_counts",
-        "_wakes",
+        "_wakeups",
     )
 
     def __init__(self, stream: socket.socket, reply: qb.ConnectReply, server: Credentials) -> None:
@@ -356,7 +356,7 @@ class ShmClient(QbClient):
         self._replies = Consumer(response)
         self._semaphore = Semaphore(response.words.address + SEMAPHORE_AT)
         self._ring = EventRing(event)
-        self._wakes: list[bytes] = []
+        self._wakeups: list[bytes] = []
         self._announced = 0
         """The number of requests announced to the daemon. Only the sending thread accesses it."""
         self._sent_counts: list[int] = []
@@ -376,7 +376,7 @@ class ShmClient(QbClient):
         try:
             return self._rings[0].load(FLOW_AT)
         except RingBroken as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
 
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
         """Send one request, or return False if the ring or the setup socket is full."""
@@ -389,7 +389,7 @@ class ShmClient(QbClient):
                 self._check_alive()
                 return False
         except RingBroken as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
         self.announce()
         return True
 
@@ -402,62 +402,62 @@ class ShmClient(QbClient):
         """Send one wake-up byte per unannounced request. Return False if the socket is full."""
         counts = self._sent_counts
         try:
-            self._requests.settle()
+            self._requests.publish()
             while counts or self._announced < self._requests.committed:
                 if not counts:
-                    wakes = bytes(self._requests.committed - self._announced)
-                    counts.extend(map(self._stream.send, (wakes,), _SEND_FLAGS))
+                    wakeups = bytes(self._requests.committed - self._announced)
+                    counts.extend(map(self._stream.send, (wakeups,), _SEND_FLAGS))
                 self._announced += counts[0]
                 counts.clear()
         except BlockingIOError:
             return False
         except (OSError, RingBroken) as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
         return True
 
     def fetch(self) -> None:
         """Append the events for which a wake-up byte has arrived to `events`."""
         self._check_open()
-        wakes, ring = self._wakes, self._ring
+        wakeups, ring = self._wakeups, self._ring
         try:
-            if not wakes and not ring.owed:
-                wakes.extend(map(self._stream.recv, _EVENTS_PER_READ_MAX))
-            if wakes:
-                count = len(wakes[0])
+            if not wakeups and not ring.announced:
+                wakeups.extend(map(self._stream.recv, _EVENTS_PER_READ_MAX))
+            if wakeups:
+                count = len(wakeups[0])
                 if not count:
-                    raise self._lost("the daemon closed the connection")
-                ring.owed += count
-                wakes.clear()
+                    raise self._disconnect("the daemon closed the connection")
+                ring.announced += count
+                wakeups.clear()
             ring.fetch(self.events)
         except BlockingIOError:
             return
         except (OSError, RingBroken) as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
 
     @property
     def has_more(self) -> bool:
         """Whether events are pending whose wake-up bytes have already been read."""
-        return bool(self.events or self._wakes or self._ring.owed)
+        return bool(self.events or self._wakeups or self._ring.announced)
 
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
         """Wait on the response ring's semaphore and return the reply, or None on timeout."""
         self._check_open()
         self.announce()
-        end = time.monotonic() + timeout_seconds
+        deadline = time.monotonic() + timeout_seconds
         while not self._semaphore.try_wait():
             if self._has_hung_up():
                 if self._semaphore.try_wait():
                     break  # the daemon replied just before it disconnected
-                raise self._lost("the daemon closed the connection")
-            left = end - time.monotonic()
-            if left <= 0:
+                raise self._disconnect("the daemon closed the connection")
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 return None
-            if self._semaphore.timed_wait(min(left, _SLICE_SECONDS)):
+            if self._semaphore.timed_wait(min(remaining, _LIVENESS_CHECK_SECONDS)):
                 break
         try:
             return bytes(self._replies.take(1, counted=False)[0])
         except RingBroken as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
 
     def _release(self) -> None:
         for ring in self._rings:
@@ -518,7 +518,7 @@ class SocketClient(QbClient):
         self._check_open()
         raw = os.pread(self._control_fd, CONTROL.size, 0)
         if len(raw) < CONTROL.size:
-            raise self._lost("the libqb control file is truncated")
+            raise self._disconnect("the libqb control file is truncated")
         return int.from_bytes(raw[CONTROL_FLOW_AT : CONTROL_FLOW_AT + 4], "little")
 
     def try_send(self, pieces: Sequence[Buffer]) -> bool:
@@ -535,7 +535,7 @@ class SocketClient(QbClient):
             self._check_alive()
             return False
         except OSError as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
         return True
 
     @property
@@ -553,7 +553,7 @@ class SocketClient(QbClient):
             if not self.events:
                 self._check_alive()
         except OSError as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
 
     def read_reply(self, timeout_seconds: float = 0.0) -> bytes | None:
         """Return the next reply datagram, or None on timeout."""
@@ -575,7 +575,7 @@ class SocketClient(QbClient):
         except BlockingIOError:
             return None
         except OSError as reason:
-            raise self._lost(str(reason)) from reason
+            raise self._disconnect(str(reason)) from reason
 
     def _release(self) -> None:
         for sock in self._sockets:

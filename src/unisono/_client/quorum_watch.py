@@ -67,7 +67,7 @@ class QuorumWatch:
         """
         try:
             service = self._connect(quorum.TRACK_CHANGES)
-            is_quorate = service.ask(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
+            is_quorate = service.query(quorum.encode_getquorate(), quorum.decode_getquorate_reply)
             return [is_quorate, *self.read()][-1]
         except ClusterError as error:
             self.close()
@@ -122,9 +122,9 @@ class QuorumWatch:
     def _connect(self, flags: int) -> Service:
         service = Service("quorum", self._instance)
         try:
-            quorum_type = service.ask(quorum.encode_gettype(), quorum.decode_gettype_reply)
+            quorum_type = service.query(quorum.encode_gettype(), quorum.decode_gettype_reply)
             self.has_provider = quorum_type != quorum.TYPE_FREE
-            service.order(quorum.encode_trackstart(flags))
+            service.execute(quorum.encode_trackstart(flags))
         except BaseException:
             service.close()
             raise

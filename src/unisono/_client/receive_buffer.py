@@ -13,23 +13,23 @@ from unisono._base.wire import stream_protocol
 
 SMALL_BYTES: Final = 16 * 1024
 """The initial buffer size, which is enough for a quiet connection."""
-USUAL_BYTES: Final = 256 * 1024
+NORMAL_BYTES: Final = 256 * 1024
 """The buffer size of a busy connection, roughly the capacity of a socket."""
 _SHORT_BYTES: Final = 4 * 1024
 """Partial frames shorter than this are always moved to the front, to allow a large read."""
-_CALM_READS_MAX: Final = 64
+_SHRINK_AFTER_READS: Final = 64
 """The number of reads without a large frame after which an enlarged buffer shrinks again."""
 
 
 class ReceiveBuffer:
     """A receive buffer that grows and shrinks with the size of the frames."""
 
-    __slots__ = ("_calm", "_end", "_start", "_view", "frames")
+    __slots__ = ("_small_reads", "_end", "_start", "_view", "frames")
 
     def __init__(self) -> None:
         self._view = memoryview(bytearray(SMALL_BYTES))
         self._start = self._end = 0
-        self._calm = 0
+        self._small_reads = 0
         self.frames: list[memoryview] = []
         """The complete frames found by the last call of `add`."""
 
@@ -41,20 +41,20 @@ class ReceiveBuffer:
     def space(self) -> memoryview:
         """Return a non-empty buffer for the next read. This invalidates all earlier frames."""
         start, end, size = self._start, self._end, len(self._view)
-        if start == end and size == USUAL_BYTES:
+        if start == end and size == NORMAL_BYTES:
             self._start = self._end = 0
             return self._view
-        kept = end - start
-        need = stream_protocol.HEADER_BYTES
-        if kept >= need:
-            need = stream_protocol.frame_bytes(self._view, start)
-        if need > size or (end == size and size < USUAL_BYTES):
-            self._resize(USUAL_BYTES if need <= USUAL_BYTES else STREAM_FRAME_BYTES_MAX)
-        elif size > USUAL_BYTES and self._is_calm(need):
-            self._resize(USUAL_BYTES)
-        elif start and (kept < _SHORT_BYTES or start + need > size):
-            self._view[:kept] = self._view[start:end]
-            self._start, self._end = 0, kept
+        partial_bytes = end - start
+        needed = stream_protocol.HEADER_BYTES
+        if partial_bytes >= needed:
+            needed = stream_protocol.frame_bytes(self._view, start)
+        if needed > size or (end == size and size < NORMAL_BYTES):
+            self._resize(NORMAL_BYTES if needed <= NORMAL_BYTES else STREAM_FRAME_BYTES_MAX)
+        elif size > NORMAL_BYTES and self._should_shrink(needed):
+            self._resize(NORMAL_BYTES)
+        elif start and (partial_bytes < _SHORT_BYTES or start + needed > size):
+            self._view[:partial_bytes] = self._view[start:end]
+            self._start, self._end = 0, partial_bytes
         return self._view[self._end :]
 
     def add(self, counts: list[int]) -> None:
@@ -70,16 +70,16 @@ class ReceiveBuffer:
         self.frames, self._start, self._end = frames, start, end
         counts.clear()
 
-    def _is_calm(self, need: int) -> bool:
+    def _should_shrink(self, needed: int) -> bool:
         """Count this read, and return True if no recent frame has needed the enlarged buffer."""
-        is_large = need > USUAL_BYTES
-        self._calm = 0 if is_large else self._calm + 1
-        return self._calm > _CALM_READS_MAX
+        is_large = needed > NORMAL_BYTES
+        self._small_reads = 0 if is_large else self._small_reads + 1
+        return self._small_reads > _SHRINK_AFTER_READS
 
     def _resize(self, size: int) -> None:
-        kept = self._end - self._start
+        partial_bytes = self._end - self._start
         view = memoryview(bytearray(size))
-        view[:kept] = self._view[self._start : self._end]
+        view[:partial_bytes] = self._view[self._start : self._end]
         self._view = view
-        self._start, self._end = 0, kept
-        self._calm = 0
+        self._start, self._end = 0, partial_bytes
+        self._small_reads = 0

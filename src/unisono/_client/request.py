@@ -26,27 +26,27 @@ from unisono._client.discovery import connect_stream, stream_endpoint
 from unisono._client.sync.retry import is_try_again, retry
 from unisono._linux.credentials import peer_credentials
 
-REQUEST: Final = 1
+REQUEST_ID: Final = 1
 """The request ID. It is constant because each connection carries a single request."""
 _RECEIVE_BYTES: Final = 64 * 1024
-_RETRY_SECONDS: Final = 0.05
+_TIMEOUT_SECONDS_MIN: Final = 0.05
 _GRACE_SECONDS: Final = 15.0
 """The timeout for the handshake, and the margin added to the daemon's own timeout."""
-_PATIENCE_SECONDS: Final = 3.0
+_REPORT_AFTER_SECONDS: Final = 3.0
 """How long to wait before reporting what the request is waiting for."""
-_HANGS: Final = (
+_UNRESPONSIVE: Final = (
     "The daemon (process {}) is running but not responding. Check its log, and restart it if the "
     "problem persists; the other nodes will keep running"
 )
-Tell: TypeAlias = Callable[[str], object]
+WaitCallback: TypeAlias = Callable[[str], object]
 
 
 def call(
     directory: Path | None,
-    question: bytes,
+    request: bytes,
     *,
     seconds: float,
-    tell: Tell = lambda _text: None,
+    on_wait: WaitCallback = lambda _text: None,
 ) -> Iterator[stream_protocol.Progress | stream_protocol.Answer]:
     """Send a request, and yield the progress reports followed by the final response.
 
@@ -61,10 +61,10 @@ def call(
         ClusterTimeout: If the daemon does not respond in time.
         ClusterError: With code ACCESS, SECURITY or VERSION, if the handshake fails.
     """
-    with _greeted(directory, time.monotonic() + _GRACE_SECONDS, tell) as stream:
-        stream.sendall(question)
+    with _connect(directory, time.monotonic() + _GRACE_SECONDS, on_wait) as stream:
+        stream.sendall(request)
         deadline = time.monotonic() + seconds + _GRACE_SECONDS
-        for frame in _frames(stream, deadline, partial(tell, "the other nodes")):
+        for frame in _read_frames(stream, deadline, partial(on_wait, "the other nodes")):
             match stream_protocol.decode_to_client(frame):
                 case stream_protocol.Progress() as progress:
                     yield progress
@@ -75,26 +75,28 @@ def call(
                     continue
 
 
-def _greeted(directory: Path | None, deadline: float, tell: Tell) -> socket.socket:
+def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
     """Connect and complete the handshake, retrying while the daemon is forming its ring."""
-    attempt = partial(_greet, directory, deadline, tell)
+    attempt = partial(_handshake, directory, deadline, on_wait)
     try:
-        return retry(attempt, is_try_again, min(time.monotonic() + _PATIENCE_SECONDS, deadline))
+        return retry(attempt, is_try_again, min(time.monotonic() + _REPORT_AFTER_SECONDS, deadline))
     except ClusterError as error:
         if not is_try_again(error):
             raise
-    tell("the daemons to agree on a membership")
+    on_wait("the daemons to agree on a membership")
     return retry(attempt, is_try_again, deadline)
 
 
-def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket:
+def _handshake(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
     stream = connect_stream(stream_endpoint(directory))
     pid = peer_credentials(stream).pid
-    tell_hanging = partial(tell, f"the daemon (process {pid})")
+    on_slow_handshake = partial(on_wait, f"the daemon (process {pid})")
     try:
-        stream.settimeout(max(deadline - time.monotonic(), _RETRY_SECONDS))
+        stream.settimeout(max(deadline - time.monotonic(), _TIMEOUT_SECONDS_MIN))
         stream.sendall(stream_protocol.encode_hello())
-        match stream_protocol.decode_to_client(next(_frames(stream, deadline, tell_hanging))):
+        match stream_protocol.decode_to_client(
+            next(_read_frames(stream, deadline, on_slow_handshake))
+        ):
             case stream_protocol.Welcome(version):
                 if version != stream_protocol.VERSION:
                     raise ClusterError(CsError.VERSION)
@@ -104,7 +106,7 @@ def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket
                 raise WireError(f"unexpected handshake response {other}: expected WELCOME")
     except ClusterTimeout:
         stream.close()
-        raise ClusterTimeout(_HANGS.format(pid)) from None
+        raise ClusterTimeout(_UNRESPONSIVE.format(pid)) from None
     except OSError as reason:
         stream.close()
         raise ConnectionLost from reason
@@ -114,21 +116,21 @@ def _greet(directory: Path | None, deadline: float, tell: Tell) -> socket.socket
     return stream
 
 
-def _frames(
-    stream: socket.socket, deadline: float, tell: Callable[[], object]
+def _read_frames(
+    stream: socket.socket, deadline: float, on_wait: Callable[[], object]
 ) -> Iterator[memoryview]:
     """Yield frames as they arrive until `deadline`, and call `on_wait` once if that is slow."""
     decoder = FrameDecoder()
-    patience = min(time.monotonic() + _PATIENCE_SECONDS, deadline)
+    wake_at = min(time.monotonic() + _REPORT_AFTER_SECONDS, deadline)
     while True:
-        stream.settimeout(max(patience - time.monotonic(), _RETRY_SECONDS))
+        stream.settimeout(max(wake_at - time.monotonic(), _TIMEOUT_SECONDS_MIN))
         try:
             chunk = stream.recv(_RECEIVE_BYTES)
         except TimeoutError:
-            if patience == deadline:
+            if wake_at == deadline:
                 raise ClusterTimeout from None
-            tell()
-            patience = deadline
+            on_wait()
+            wake_at = deadline
             continue
         except OSError as reason:
             raise ConnectionLost from reason

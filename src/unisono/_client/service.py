@@ -28,7 +28,7 @@ CALL_SECONDS_MAX: Final = 30.0
 VOTE_SECONDS_MAX: Final = 600.0
 """The timeout for requests that other processes must approve. libqb waits indefinitely."""
 PAUSE_SECONDS: Final = 1.0
-Answer = TypeVar("Answer")
+_T = TypeVar("_T")
 
 
 class ServiceError(ClusterError):
@@ -59,7 +59,7 @@ def check(number: int) -> None:
 
 
 @contextmanager
-def naming(text: str) -> Iterator[None]:
+def report_errors_as(text: str) -> Iterator[None]:
     """Convert a ClusterError into a UsageError that reads `text` followed by the code's C name."""
     try:
         yield
@@ -67,11 +67,11 @@ def naming(text: str) -> Iterator[None]:
         raise UsageError(text + error_name(error)) from error
 
 
-def insist(act: Callable[[], Answer], attempts: int) -> Answer:
+def retry_try_again(operation: Callable[[], _T], attempts: int) -> _T:
     """Call `operation` up to `attempts` times, one second apart, while it fails with TRY_AGAIN."""
     retries = iter(range(1, attempts))
     return retry(
-        act,
+        operation,
         lambda error: is_try_again(error) and next(retries, None) is not None,
         None,
         delay=PAUSE_SECONDS,
@@ -109,36 +109,36 @@ class Service:
         """Send a request and return the raw reply, without checking its error code."""
         return memoryview(self._client.call(request, seconds))
 
-    def order(self, request: bytes, seconds: float = CALL_SECONDS_MAX) -> None:
+    def execute(self, request: bytes, seconds: float = CALL_SECONDS_MAX) -> None:
         """Send a request whose reply is only a status. Raises ServiceError if it fails."""
-        check(self._decoded(qb.decode_status, self.call(request, seconds)))
+        check(self._decode(qb.decode_status, self.call(request, seconds)))
 
-    def ask(self, request: bytes, decode: Callable[[memoryview], tuple[int, Answer]]) -> Answer:
+    def query(self, request: bytes, decode: Callable[[memoryview], tuple[int, _T]]) -> _T:
         """Send a request and return the decoded result. Raises ServiceError if it fails."""
-        error, answer = self._decoded(decode, self.call(request))
+        error, result = self._decode(decode, self.call(request))
         check(error)
-        return answer
+        return result
 
     def read_event(self) -> memoryview | None:
         """Return the next event, or None if none is available."""
         event = self._client.read_event()
         return None if event is None else memoryview(event)
 
-    def await_event(self, seconds: float = CALL_SECONDS_MAX) -> memoryview:
+    def wait_for_event(self, seconds: float = CALL_SECONDS_MAX) -> memoryview:
         """Wait for the next event, or raise ClusterTimeout after `seconds`, which may be infinite."""
-        end = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         while (event := self.read_event()) is None:
-            left = end - time.monotonic()
-            if left <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 raise ClusterTimeout
             poll = select.poll()
             for descriptor in self.descriptors():
                 poll.register(descriptor, select.POLLIN)
-            poll.poll(min(left, CALL_SECONDS_MAX) * 1000)
+            poll.poll(min(remaining, CALL_SECONDS_MAX) * 1000)
         return event
 
-    def _decoded(self, decode: Callable[[memoryview], Answer], reply: memoryview) -> Answer:
+    def _decode(self, decode: Callable[[memoryview], _T], reply: memoryview) -> _T:
         try:
             return decode(reply)
-        except WireError as reason:
-            raise ConnectionLost(f"malformed reply from the daemon: {reason}") from reason
+        except WireError as error:
+            raise ConnectionLost(f"malformed reply from the daemon: {error}") from error

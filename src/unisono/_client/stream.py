@@ -22,13 +22,13 @@ from unisono._base.wire.batch import (
     encode_batch,
     encode_sole,
 )
-from unisono._client.core import Added, Core, Entry, State, as_bytes, too_big
+from unisono._client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
 from unisono._client.receive_buffer import ReceiveBuffer
 
-_SPACE: Final = BATCH_BYTES_MAX - HEADER_BYTES
+_BATCH_CAPACITY: Final = BATCH_BYTES_MAX - HEADER_BYTES
 """The space in a batch for payloads and their end offsets."""
-_BUFFERED: Final = Added.BUFFERED
-_MANY_MAX: Final = 8_192
+_BUFFERED: Final = AddResult.BUFFERED
+_ADD_MANY_MAX: Final = 8_192
 """The maximum number of messages that one call of `add_many` considers."""
 _PIECES_MAX: Final = 256
 """The maximum number of buffers per `sendmsg` call. IOV_MAX is 1024."""
@@ -41,8 +41,8 @@ class StreamCore(Core):
 
     __slots__ = (
         "_append",
-        "_gone",
-        "_intake",
+        "_sent_bytes",
+        "_input",
         "_output",
         "_pending",
         "_safe",
@@ -65,15 +65,15 @@ class StreamCore(Core):
         self._output: deque[Buffer] = deque()
         self._start = 0
         """The offset of the unsent part within the first output buffer."""
-        self._gone = 0
+        self._sent_bytes = 0
         """The number of bytes that have been sent but not yet removed from the output."""
         self._pending: list[bytes] = []
         self._append = self._pending.append
         self._space = -1
         """The largest payload that fits in the open batch. Negative if no batch is open."""
         self._safe = False
-        self._intake = ReceiveBuffer()
-        self.space = self._intake.space
+        self._input = ReceiveBuffer()
+        self.space = self._input.space
         """Returns the buffer for the next read. It must not be called while `has_frames` is true.
         """
 
@@ -94,39 +94,39 @@ class StreamCore(Core):
     def sent(self, count: int = 0) -> None:
         """Discard `count` bytes of output, in addition to those recorded in `sent_counts`."""
         counts, output = self.sent_counts, self._output
-        self._gone += count
+        self._sent_bytes += count
         while counts:
-            self._gone += counts[-1]
+            self._sent_bytes += counts[-1]
             counts.pop()
-        while self._gone:
-            left = len(output[0]) - self._start
-            if self._gone < left:
-                self.unsent_bytes -= self._gone
-                self._start += self._gone
-                self._gone = 0
+        while self._sent_bytes:
+            remaining = len(output[0]) - self._start
+            if self._sent_bytes < remaining:
+                self.unsent_bytes -= self._sent_bytes
+                self._start += self._sent_bytes
+                self._sent_bytes = 0
             else:
-                self.unsent_bytes -= left
-                self._gone -= left
+                self.unsent_bytes -= remaining
+                self._sent_bytes -= remaining
                 self._start = 0
                 output.popleft()
 
-    def greet(self) -> None:
+    def start_handshake(self) -> None:
         """Queue a HELLO frame."""
-        self._put_out(stream_protocol.encode_hello())
+        self._queue_frame(stream_protocol.encode_hello())
 
-    def _put_out(self, frame: Buffer) -> None:
+    def _queue_frame(self, frame: Buffer) -> None:
         length = len(frame)
         self.unsent_bytes += length
         self._output.append(frame)
 
-    def _put_join(self) -> None:
-        self._put_out(stream_protocol.encode_join(self.name, rings=self._rings))
+    def _queue_join(self) -> None:
+        self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
 
-    def _put_leave(self) -> None:
+    def _queue_leave(self) -> None:
         self._close_batch()
-        self._put_out(stream_protocol.encode_leave())
+        self._queue_frame(stream_protocol.encode_leave())
 
-    def add(self, data: Buffer, safe: bool = False) -> Added:
+    def add(self, data: Buffer, safe: bool = False) -> AddResult:
         """Queue one message, appending it to the open batch if it fits."""
         # Hot path. No state check is needed: `_space` is negative unless the group is joined.
         if safe is self._safe and type(data) is bytes:
@@ -137,23 +137,23 @@ class StreamCore(Core):
                 return _BUFFERED
         return self._open_batch(as_bytes(data), safe)
 
-    def _open_batch(self, data: bytes, safe: bool) -> Added:
+    def _open_batch(self, data: bytes, safe: bool) -> AddResult:
         """Start a new batch with a message that cannot be appended to the open one."""
         if self.state is not State.JOINED:
             self._check_joined()
         if len(data) > MESSAGE_BYTES_MAX:
-            raise too_big(len(data))
+            raise too_big_error(len(data))
         if self.unsent_bytes >= CLIENT_UNSENT_BYTES_MAX:
-            return Added.REFUSED
-        added = Added.FULL if self._pending else Added.FIRST
+            return AddResult.REFUSED
+        added = AddResult.FULL if self._pending else AddResult.FIRST
         self.finish()
         self._safe = safe
         self._append(data)
-        self._space = _SPACE - len(data) - 2 * WORD_BYTES
+        self._space = _BATCH_CAPACITY - len(data) - 2 * WORD_BYTES
         if self._space >= 0:
             return added
         self._close_batch()
-        return Added.FULL
+        return AddResult.FULL
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool = False) -> int:
         """Queue messages from index `start` until the buffer is full, and return the next index.
@@ -161,16 +161,16 @@ class StreamCore(Core):
         The sizes are checked first, so this call queues nothing if it raises TOO_BIG.
         """
         self._check_joined()
-        some = payloads[start : start + _MANY_MAX]
-        plain = set(map(type, some)) == {bytes}
-        messages = cast(list[bytes], some) if plain else list(map(as_bytes, some))
+        chunk = payloads[start : start + _ADD_MANY_MAX]
+        all_bytes = set(map(type, chunk)) == {bytes}
+        messages = cast(list[bytes], chunk) if all_bytes else list(map(as_bytes, chunk))
         sizes = list(map(len, messages))
         if max(sizes, default=0) > MESSAGE_BYTES_MAX:
-            raise too_big(max(sizes))
+            raise too_big_error(max(sizes))
         if safe is not self._safe:
             self._close_batch()
             self._safe = safe
-        space = self._space + WORD_BYTES if self._pending else _SPACE
+        space = self._space + WORD_BYTES if self._pending else _BATCH_CAPACITY
         total = sum(sizes) + WORD_BYTES * len(sizes)
         if 0 < total <= space and self.unsent_bytes < CLIENT_UNSENT_BYTES_MAX:
             # Common case: everything fits in the open batch, so no running totals are needed.
@@ -178,16 +178,16 @@ class StreamCore(Core):
             self._space = space - total - WORD_BYTES
             return start + len(messages)
         ends = list(accumulate(map(WORD_BYTES.__add__, sizes)))
-        taken = before = 0
+        taken = previous = 0
         while taken < len(messages) and self.unsent_bytes < CLIENT_UNSENT_BYTES_MAX:
-            space = self._space + WORD_BYTES if self._pending else _SPACE
-            stop = bisect_right(ends, before + space, lo=taken)
+            space = self._space + WORD_BYTES if self._pending else _BATCH_CAPACITY
+            stop = bisect_right(ends, previous + space, lo=taken)
             if stop == taken and not self._pending:
                 stop = taken + 1
             if stop > taken:
                 self._pending += messages[taken:stop]
-                self._space = space - (ends[stop - 1] - before) - WORD_BYTES
-                taken, before = stop, ends[stop - 1]
+                self._space = space - (ends[stop - 1] - previous) - WORD_BYTES
+                taken, previous = stop, ends[stop - 1]
             if taken < len(messages):
                 self._close_batch()
         return start + taken
@@ -220,46 +220,48 @@ class StreamCore(Core):
         self.unsent_bytes += length
         self._output.extend(frame)
 
-    def _count_added(self) -> int:
+    def _queued_count(self) -> int:
         return self.commits.sent + len(self._pending)
 
-    def _take_unsent(self, before: Core) -> None:
-        assert isinstance(before, StreamCore), "the protocol must not change on reconnect"
-        before.sent()
-        before.finish()
+    def _take_unsent(self, previous: Core) -> None:
+        assert isinstance(previous, StreamCore), "the protocol must not change on reconnect"
+        previous.sent()
+        previous.finish()
         # Drop the remainder of a partly sent frame.
-        pieces = islice(before._output, 1 if before._start else 0, None)
-        whole = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
-        for frame in stream_protocol.split_frames(memoryview(whole))[0]:
+        pieces = islice(previous._output, 1 if previous._start else 0, None)
+        unsent = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
+        for frame in stream_protocol.split_frames(memoryview(unsent))[0]:
             sent = stream_protocol.decode_to_daemon(frame)
             if isinstance(sent, stream_protocol.Send):
-                self._put_out(bytes(frame))
+                self._queue_frame(bytes(frame))
                 self.commits.sent += count_batch(sent.batch)
-                before.commits.sent -= count_batch(sent.batch)
+                previous.commits.sent -= count_batch(sent.batch)
 
-    def ask_status(self) -> int:
+    def request_status(self) -> int:
         """Queue a status query, whose response is JSON, and return its request ID."""
-        question = self._question()
-        self._put_out(stream_protocol.encode_query(question, stream_protocol.What.STATUS))
-        return question
+        request_id = self._new_request_id()
+        self._queue_frame(stream_protocol.encode_query(request_id, stream_protocol.What.STATUS))
+        return request_id
 
-    def ask_members(self, name: bytes) -> int:
+    def request_members(self, name: bytes) -> int:
         """Queue a query for a group's members and return its request ID."""
-        question = self._question()
-        self._put_out(stream_protocol.encode_query(question, stream_protocol.What.MEMBERS, name))
-        return question
+        request_id = self._new_request_id()
+        self._queue_frame(
+            stream_protocol.encode_query(request_id, stream_protocol.What.MEMBERS, name)
+        )
+        return request_id
 
-    def read_members(self, body: bytes) -> tuple[Member, ...]:
+    def decode_members(self, body: bytes) -> tuple[Member, ...]:
         """Decode the response to a membership query, which has the body of a VIEW frame."""
         view = stream_protocol.decode_view_body(memoryview(body))
-        return tuple(self._member(entry.node_id, entry.pid) for entry in view.members)
+        return tuple(self._intern_member(entry.node_id, entry.pid) for entry in view.members)
 
     # -- receiving ---------------------------------------------------------------------------------
 
     @property
     def has_frames(self) -> bool:
         """Whether an interrupted `received` has to be called again before the next read."""
-        return bool(self.received_counts or self._intake.frames)
+        return bool(self.received_counts or self._input.frames)
 
     def received(self, count: int = 0) -> bool:
         """Process the bytes that were read into `space`, and return True if a frame was complete.
@@ -270,12 +272,12 @@ class StreamCore(Core):
         Raises:
             WireError: If a frame is malformed.
         """
-        intake = self._intake
+        buffer = self._input
         if count:
             self.received_counts.append(count)
         if self.received_counts:
-            intake.add(self.received_counts)
-        frames = intake.frames
+            buffer.add(self.received_counts)
+        frames = buffer.frames
         if not frames:
             return False
         handled = self._handled
@@ -288,7 +290,7 @@ class StreamCore(Core):
             handled += 1
             self._handled = handled
         self.version += 1
-        self._handled, intake.frames = 0, []
+        self._handled, buffer.frames = 0, []
         return True
 
     def _on_frame(self, frame: memoryview) -> None:
@@ -298,20 +300,22 @@ class StreamCore(Core):
                 node_id, pid, batch, transitional
             ):  # normally handled by `split_batch`
                 self._on_batch(node_id, pid, batch, transitional)
-            case stream_protocol.View(members, joined, left, quorate):
-                parts = ([Entry(*entry) for entry in part] for part in (members, joined, left))
+            case stream_protocol.View(members, joined, remaining, quorate):
+                parts = (
+                    [MemberEntry(*entry) for entry in part] for part in (members, joined, remaining)
+                )
                 self._on_view(*parts, quorate=quorate)
             case stream_protocol.Ring(ring, nodes):
                 self._on_ring(Ring(ring, tuple(nodes)))
             case stream_protocol.Reply(_, error):
                 self._on_reply(error)
-            case stream_protocol.Answer(question, error, body):
-                self._on_answer(question, error, bytes(body))
+            case stream_protocol.Answer(request_id, error, body):
+                self._on_response(request_id, error, bytes(body))
             case stream_protocol.Progress():
                 pass  # this core sends no request that reports progress
             case stream_protocol.Welcome(version, node_id, pid, _):
                 if version == stream_protocol.VERSION:
-                    self._on_greeted(node_id, pid)
+                    self._on_handshake(node_id, pid)
                 else:
                     self._on_reply(CsError.VERSION)
             case _:

@@ -13,8 +13,8 @@ from typing import Final
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import MS
 from unisono._base.wire.ipc import cmap
-from unisono._client.key_map import KeyMap, Value
-from unisono._client.service import insist
+from unisono._client.cmap_client import CmapClient, Value
+from unisono._client.service import retry_try_again
 from unisono.sam.machine import Policy, PublishedState, Restart
 
 WRITE_RETRY_SECONDS: Final = 10.0
@@ -34,7 +34,9 @@ class StateKeys:
         self._instance, self._policy = instance, policy
         self._prefix = f"resources.process.{os.getpid()}."
         self._retry_at = 0.0
-        self._keys: KeyMap | None = insist(lambda: KeyMap(instance), START_SECONDS_MAX)
+        self._keys: CmapClient | None = retry_try_again(
+            lambda: CmapClient(instance), START_SECONDS_MAX
+        )
 
     def publish(self, state: PublishedState | None) -> None:
         """Write `state` to CMAP, or delete the keys if it is None.
@@ -45,7 +47,7 @@ class StateKeys:
         if self._keys is None and time.monotonic() < self._retry_at:
             return
         try:
-            self._keys = self._keys or KeyMap(self._instance)
+            self._keys = self._keys or CmapClient(self._instance)
             for name, value_type, value in self._values(state):
                 self._write(self._prefix + name, value_type, value, keep=state is not None)
         except ClusterError as error:

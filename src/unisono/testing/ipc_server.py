@@ -8,7 +8,7 @@ close when the daemon exits, and a process can join each group only once.
 from collections.abc import Callable
 from itertools import count
 
-from unisono._base.errors import CsError, find_doubt
+from unisono._base.errors import CsError, explain_uncertain_commit
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import (
     ClientBehind,
@@ -140,7 +140,9 @@ class Connection:
             )
             if key in self._uncommitted:
                 self._uncommitted.remove(key)
-                doubt = find_doubt(transitional=batch.transitional, quorate=self._is_quorate)
+                doubt = explain_uncertain_commit(
+                    transitional=batch.transitional, quorate=self._is_quorate
+                )
                 self._server.add(
                     trace.GroupCommitted(
                         *self._server.record_prefix, self.member, self.group, key, doubt

@@ -187,22 +187,22 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self, fd: FileDescriptorLike, callback: Callable[[Unpack[_Ts]], Any], *args: *_Ts
     ) -> None:
         """Call `callback` whenever the simulated socket `fd` is readable."""
-        _simulated(fd).watch_input(partial(copy_context().run, callback, *args))
+        _simulated(fd).watch_readable(partial(copy_context().run, callback, *args))
 
     def remove_reader(self, fd: FileDescriptorLike) -> bool:
         """Stop watching the simulated socket `fd` for readability."""
-        _simulated(fd).watch_input(None)
+        _simulated(fd).watch_readable(None)
         return True
 
     def add_writer(
         self, fd: FileDescriptorLike, callback: Callable[[Unpack[_Ts]], Any], *args: *_Ts
     ) -> None:
         """Call `callback` whenever the simulated socket `fd` is writable."""
-        _simulated(fd).watch_room(partial(copy_context().run, callback, *args))
+        _simulated(fd).watch_writable(partial(copy_context().run, callback, *args))
 
     def remove_writer(self, fd: FileDescriptorLike) -> bool:
         """Stop watching the simulated socket `fd` for writability."""
-        _simulated(fd).watch_room(None)
+        _simulated(fd).watch_writable(None)
         return True
 
     # -- time --------------------------------------------------------------------------------------

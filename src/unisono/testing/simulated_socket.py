@@ -48,13 +48,13 @@ class WatchableSocket:
         self._on_readable: Watcher = None
         self._on_writable: Watcher = None
 
-    def watch_input(self, call: Watcher) -> None:
+    def watch_readable(self, call: Watcher) -> None:
         """Set the callback to run while the socket is readable, or remove it if None."""
         self._on_readable = call
         if call is not None and (self._arrived or self._peer_closed):
             self._events.schedule(self._notify)
 
-    def watch_room(self, call: Watcher) -> None:
+    def watch_writable(self, call: Watcher) -> None:
         """Set the callback to run when the socket is writable, or remove it if None."""
         self._on_writable = call
         if call is not None and self._is_writable():

@@ -95,7 +95,7 @@ async def test_each_request_times_out_at_its_own_deadline() -> None:
 
     async def wait(number: int, seconds: float) -> None:
         with pytest.raises(ClusterError) as caught:
-            await connection.answer(number, now() + seconds)
+            await connection.wait_for_response(number, now() + seconds)
         assert caught.value.code is CsError.TIMEOUT
         ended.append(number)
 

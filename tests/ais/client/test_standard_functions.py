@@ -387,7 +387,7 @@ def test_dispatch_overflow_drops_oldest_notifications(
     callbacks = {"saCkptTrackCallback": lambda _checkpoint, sections: told.extend(sections)}
     error, handle, _ = sa.saCkptInitialize(callbacks, instance=instance)
     assert error == Error.OK
-    notices = find_service(handle).connection.core.everything
+    notices = find_service(handle).connection.core.catch_all
     assert notices is not None
     for number in range(AIS_NOTIFICATIONS_UNREAD_MAX + 5):
         notices.put(SectionsChanged(1, (b"%d" % number,)))

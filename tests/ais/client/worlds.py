@@ -131,22 +131,22 @@ class _Connection:
 
     def __init__(self, world: "Simulated", asynchronous: backend.Connection) -> None:
         self.core = asynchronous.core
-        self.turns = threading.Semaphore(100)
+        self.request_slots = threading.Semaphore(100)
         self._world = world
         self._connection = asynchronous
         self._descriptor = os.eventfd(0)
 
-    def order(self, do: Callable[[], Any]) -> Any:
-        return self._connection.order(do)
+    def run_locked(self, do: Callable[[], Any]) -> Any:
+        return self._connection.run_locked(do)
 
     def flush(self, deadline: float | None = None) -> None:
         self._world.call(partial(self._connection.flush, deadline))
 
-    def answer(self, number: int, deadline: float | None) -> None:
-        self._world.call(partial(self._connection.answer, number, deadline))
+    def wait_for_response(self, number: int, deadline: float | None) -> None:
+        self._world.call(partial(self._connection.wait_for_response, number, deadline))
 
-    def progress(self, seen: int, deadline: float | None) -> None:
-        self._world.call(partial(self._connection.progress, seen, deadline))
+    def wait_for_change(self, seen: int, deadline: float | None) -> None:
+        self._world.call(partial(self._connection.wait_for_change, seen, deadline))
 
     def fileno(self) -> int:
         return self._descriptor

@@ -14,7 +14,7 @@ from tests.engine.embedded.cluster import unique_addresses
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, LockLost, UsageError
 from unisono._cli.local_cluster import await_members, make_daemons
-from unisono._client.sync.loop_thread import _Turns
+from unisono._client.sync.loop_thread import _FairLock
 from unisono.replicated import Change, Counter, Dict, Queue, Replicated, command
 
 SECONDS_MAX = 60
@@ -225,12 +225,12 @@ def test_forked_child_must_open_its_own_node(
 
 
 def test_read_lock_is_reentrant_for_signal_handlers() -> None:
-    turns = _Turns()
-    with turns._next:  # the thread is waiting for the lock
-        turns.take()
-        turns.take()  # or has acquired it without recording that yet
-        turns.give()
-        turns.give()
+    lock = _FairLock()
+    with lock._gate:  # the thread is waiting for the lock
+        lock.acquire()
+        lock.acquire()  # or has acquired it without recording that yet
+        lock.release()
+        lock.release()
 
 
 def test_objects_and_locks_also_work_through_a_daemon(tmp_path: Path) -> None:

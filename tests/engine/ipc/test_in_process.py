@@ -70,7 +70,7 @@ async def test_request_is_answered_before_sendmsg_returns() -> None:
     handler = RecordingHandler()
     handler.on_request = lambda client: handler.clients.reply(client, b"answer")
     end, seen = handler.server.connect(), []
-    end.watch_input(lambda: seen.append(read(end)))
+    end.watch_readable(lambda: seen.append(read(end)))
     assert end.sendmsg([FRAME[:9], FRAME[9:]], (), 0) == len(FRAME)
     assert handler.received == [ClientConnected, FRAME]
     assert seen == [b"answer"]
@@ -100,7 +100,7 @@ async def test_paused_server_buffers_requests_up_to_its_limit() -> None:
         sent += 1
     assert sent * len(FRAME) >= IN_PROCESS_BYTES_MAX
     assert handler.received == [], "the client has not been announced yet"
-    end.watch_room(lambda: wakeups.append(handler.requests()))
+    end.watch_writable(lambda: wakeups.append(handler.requests()))
     await run_loop_briefly()
     assert wakeups == []
     handler.server.resume()
@@ -121,7 +121,7 @@ async def test_handler_is_notified_of_a_client_that_does_not_read() -> None:
     assert handler.received[2:] == [ClientBehind]
     assert handler.clients.connections[client].output_bytes == 24
     seen: list[bytes] = []
-    end.watch_input(lambda: seen.append(read(end, 10)))
+    end.watch_readable(lambda: seen.append(read(end, 10)))
     assert seen == [], "delivery waits for a later iteration"
     await run_loop_briefly()
     assert b"".join(seen) == b"headbody" * 3

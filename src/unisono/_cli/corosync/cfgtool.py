@@ -20,13 +20,13 @@ from unisono._cli.corosync.options import (
     print_json,
     tool_parser,
 )
-from unisono._client.key_map import KeyMap
+from unisono._client.cmap_client import CmapClient
 from unisono._client.service import (
     VOTE_SECONDS_MAX,
     Service,
     error_name,
     error_number,
-    insist,
+    retry_try_again,
 )
 from unisono._runtime.cli_arguments import CommandParser
 
@@ -86,9 +86,9 @@ class Links:
 
     def __init__(self, instance: str | None) -> None:
         """Query the daemon. Raises UnisonoError on failure."""
-        with _connect(instance) as service, KeyMap(instance) as keys:
+        with _connect(instance) as service, CmapClient(instance) as keys:
             self.transport = keys.text("totem.transport") or KNET
-            self.local = service.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
+            self.local = service.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
             node_ids = [keys.number(key) for key in keys.keys("nodelist.node.") if _is_node_id(key)]
             self.nodes = {
                 node: _query_node_status(service, node) for node in sorted(filter(None, node_ids))
@@ -120,7 +120,7 @@ def _is_node_id(key: str) -> bool:
 
 def _query_node_status(service: Service, node: int) -> cfg_status.NodeStatus:
     request = cfg_status.encode_node_status_get(node)
-    status = service.ask(request, cfg_status.decode_node_status_reply)
+    status = service.query(request, cfg_status.decode_node_status_reply)
     assert status is not None
     return status
 
@@ -260,7 +260,7 @@ def _send_command(options: argparse.Namespace, request: bytes, error_message: st
     """Send a request and return the exit status: 0, or the cs_error_t value on failure."""
     with _connect(options.instance, use_error_name=True) as service:
         try:
-            service.order(request, VOTE_SECONDS_MAX)
+            service.execute(request, VOTE_SECONDS_MAX)
         except ClusterError as error:
             fail(f"{error_message} Error {error_name(error)}")
             return error_number(error)
@@ -273,7 +273,9 @@ def _shut_down(options: argparse.Namespace) -> int:
         _log(options, "Shutting down corosync")
         request = cfg.encode_tryshutdown(flag)
         try:
-            insist(lambda: service.order(request, VOTE_SECONDS_MAX), SHUTDOWN_ATTEMPTS_MAX)
+            retry_try_again(
+                lambda: service.execute(request, VOTE_SECONDS_MAX), SHUTDOWN_ATTEMPTS_MAX
+            )
         except ClusterError as error:
             return fail(f"Could not shutdown (error = {error_number(error)})")
     return 0
@@ -283,7 +285,7 @@ def _kill(options: argparse.Namespace) -> int:
     _log(options, f"Killing node {options.node}")
     with _connect(options.instance) as service:
         try:
-            service.order(cfg.encode_killnode(options.node, KILL_REASON))
+            service.execute(cfg.encode_killnode(options.node, KILL_REASON))
         except ClusterError as error:
             return fail(f"Could not kill node (error = {error_name(error)})")
     return 0

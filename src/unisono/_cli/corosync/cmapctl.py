@@ -23,8 +23,8 @@ from unisono._cli.corosync.options import (
     print_json,
     tool_parser,
 )
-from unisono._client.key_map import TYPE_NAMES, KeyMap, Value
-from unisono._client.service import error_name, insist, naming
+from unisono._client.cmap_client import TYPE_NAMES, CmapClient, Value
+from unisono._client.service import error_name, report_errors_as, retry_try_again
 from unisono._runtime.cli_arguments import CommandParser
 
 ATTEMPTS_MAX: Final = 10
@@ -171,15 +171,15 @@ def _print(options: argparse.Namespace, pairs: Iterable[tuple[str, Value]]) -> i
     return count
 
 
-def _print_prefixes(options: argparse.Namespace, keys: KeyMap) -> int:
+def _print_prefixes(options: argparse.Namespace, keys: CmapClient) -> int:
     matches = (pair for prefix in options.keys or [""] for pair in keys.items(prefix))
     return 0 if _print(options, matches) else 1
 
 
-def _get(options: argparse.Namespace, keys: KeyMap) -> int:
+def _get(options: argparse.Namespace, keys: CmapClient) -> int:
     def matches() -> Iterable[tuple[str, Value]]:
         for key in options.keys:
-            with naming(f"Can't get key {key}. Error "):
+            with report_errors_as(f"Can't get key {key}. Error "):
                 value = keys.get(key)
             yield key, value
 
@@ -187,7 +187,7 @@ def _get(options: argparse.Namespace, keys: KeyMap) -> int:
     return 0
 
 
-def _set(options: argparse.Namespace, keys: KeyMap) -> int:
+def _set(options: argparse.Namespace, keys: CmapClient) -> int:
     if len(options.keys) != 3:
         too_few_message = "At least 3 parameters are expected for set"
         return fail(
@@ -199,21 +199,21 @@ def _set(options: argparse.Namespace, keys: KeyMap) -> int:
     return 0
 
 
-def write(keys: KeyMap, key: str, type_name: str, text: str) -> None:
+def write(keys: CmapClient, key: str, type_name: str, text: str) -> None:
     """Parse `text` as a value of the named type and store it under `key`."""
     value = parse_value(type_name, text)
-    with naming(f"Failed to set key {key}. Error "):
+    with report_errors_as(f"Failed to set key {key}. Error "):
         keys.set(key, value)
 
 
-def _delete(options: argparse.Namespace, keys: KeyMap) -> int:
+def _delete(options: argparse.Namespace, keys: CmapClient) -> int:
     for key in options.keys:
-        with naming(f"Can't delete key {key}. Error "):
+        with report_errors_as(f"Can't delete key {key}. Error "):
             keys.delete(key)
     return 0
 
 
-def delete_prefix(keys: KeyMap, prefix: str) -> int:
+def delete_prefix(keys: CmapClient, prefix: str) -> int:
     """Delete all keys with `prefix`, continuing after errors, and return the exit status."""
     status = 0
     for key in list(keys.keys(prefix)):
@@ -225,11 +225,11 @@ def delete_prefix(keys: KeyMap, prefix: str) -> int:
     return status
 
 
-def _delete_prefixes(options: argparse.Namespace, keys: KeyMap) -> int:
+def _delete_prefixes(options: argparse.Namespace, keys: CmapClient) -> int:
     return max([delete_prefix(keys, prefix) for prefix in options.keys])
 
 
-def _load(options: argparse.Namespace, keys: KeyMap) -> int:
+def _load(options: argparse.Namespace, keys: CmapClient) -> int:
     status = 0
     with Path(options.file).open(errors="surrogateescape") as file:
         for text in file:
@@ -239,14 +239,14 @@ def _load(options: argparse.Namespace, keys: KeyMap) -> int:
     return status
 
 
-def _apply_line(keys: KeyMap, words: Sequence[str]) -> int:
+def _apply_line(keys: CmapClient, words: Sequence[str]) -> int:
     """Execute one line of a `-p` file and return its exit status."""
     key = words[0]
     if key.startswith("^^"):
         return delete_prefix(keys, key[2:])
     try:
         if key.startswith("^"):
-            with naming(f"Can't delete key {key[1:]}. Error "):
+            with report_errors_as(f"Can't delete key {key[1:]}. Error "):
                 keys.delete(key[1:])
         elif len(words) < 3:
             raise UsageError(f"Both type and value for key {key} are required")
@@ -257,16 +257,16 @@ def _apply_line(keys: KeyMap, words: Sequence[str]) -> int:
     return 0
 
 
-def _clear(options: argparse.Namespace, keys: KeyMap) -> int:
+def _clear(options: argparse.Namespace, keys: CmapClient) -> int:
     write(keys, f"stats.clear.{options.stats_category}", "u32", "1")
     return 0
 
 
-def _track(options: argparse.Namespace, keys: KeyMap) -> int:
+def _track(options: argparse.Namespace, keys: CmapClient) -> int:
     """Print changes until the user enters `q` or standard input ends."""
     scope = cmap.Track.PREFIX if options.action == "track_prefix" else cmap.Track(0)
     for key in options.keys:
-        with naming("Failed to add tracking function. Error "):
+        with report_errors_as("Failed to add tracking function. Error "):
             keys.track(key, ALL_CHANGES | scope)
     if not options.json:
         print('Type "q" to finish', flush=True)
@@ -293,7 +293,7 @@ def _print_change(options: argparse.Namespace, change: cmap.Change) -> None:
         print(f"{kind}> {format_entry(key, value, binary=options.binary, quiet=options.quiet)}")
 
 
-_ACTIONS: Final[dict[str, Callable[[argparse.Namespace, KeyMap], int]]] = {
+_ACTIONS: Final[dict[str, Callable[[argparse.Namespace, CmapClient], int]]] = {
     "print": _print_prefixes,
     "get": _get,
     "set": _set,
@@ -326,8 +326,8 @@ def run(arguments: Sequence[str]) -> int:
         return fail("Expected key after options")
     try:
         selected_map = _select_map(options)
-        with naming("Failed to initialize the cmap API. Error "):
-            keys = insist(lambda: KeyMap(options.instance, selected_map), ATTEMPTS_MAX)
+        with report_errors_as("Failed to initialize the cmap API. Error "):
+            keys = retry_try_again(lambda: CmapClient(options.instance, selected_map), ATTEMPTS_MAX)
         with keys:
             return _ACTIONS[options.action](options, keys)
     except UnisonoError as error:

@@ -41,7 +41,7 @@ def iter_processes(service: Service, kind: cpg.IterationType) -> Iterator[cpg.It
         ClusterError: If the daemon fails the iteration.
     """
     request = cpg.encode_iteration_initialize(kind)
-    handle = service.ask(request, cpg.decode_iteration_initialize_reply)
+    handle = service.query(request, cpg.decode_iteration_initialize_reply)
     while True:
         reply = cpg.decode_iteration_next_reply(service.call(cpg.encode_iteration_next(handle)))
         if reply.error == CsError.NO_SECTIONS:

@@ -6,7 +6,7 @@ See corosync_cfg_get_node_addrs in lib/cfg.c, and the nodelist keys in cmap_keys
 import socket
 
 from unisono._base.wire.ipc import cfg
-from unisono._client.key_map import KeyMap
+from unisono._client.cmap_client import CmapClient
 from unisono._client.service import Service
 
 
@@ -21,11 +21,11 @@ def node_addresses(service: Service, node: int) -> list[str]:
         decoded = cfg.decode_get_node_addrs_reply(reply)
         return decoded.error, decoded
 
-    reply = service.ask(cfg.encode_get_node_addrs(node), decode)
+    reply = service.query(cfg.encode_get_node_addrs(node), decode)
     return [socket.inet_ntop(reply.family, address) for address in reply.addresses]
 
 
-def node_name(keys: KeyMap, node: int) -> str | None:
+def node_name(keys: CmapClient, node: int) -> str | None:
     """Return the name of a node in the nodelist, or None if it has no name."""
     for key in keys.keys("nodelist.node."):
         if key.endswith(".nodeid") and keys.number(key) == node:

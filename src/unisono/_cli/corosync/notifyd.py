@@ -21,7 +21,7 @@ from unisono._base.wire.ipc import cfg, cmap, quorum
 from unisono._cli.corosync.cmapctl import format_value
 from unisono._cli.corosync.nodelist import node_name
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
-from unisono._client.key_map import KeyMap, Value
+from unisono._client.cmap_client import CmapClient, Value
 from unisono._client.service import Service, error_name
 from unisono._linux.notify import Notifier
 from unisono._runtime.cli_arguments import CommandParser
@@ -65,12 +65,12 @@ class EventMonitor:
     def __init__(self, instance: str | None, *, numeric: bool) -> None:
         """Connect to the daemon's services. Raises ClusterError on failure."""
         self._numeric = numeric
-        self._keys = KeyMap(instance)
-        self._lookups = KeyMap(instance)
-        self._statistics = KeyMap(instance, cmap.Map.STATS)
+        self._keys = CmapClient(instance)
+        self._lookups = CmapClient(instance)
+        self._statistics = CmapClient(instance, cmap.Map.STATS)
         self._quorum = Service("quorum", instance)
         with Service("cfg", instance) as service:
-            local = service.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
+            local = service.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
         self._local = f"{socket.gethostname()}[{local}]"
         self._quorate = False
         self.sources: dict[int, Callable[[], Iterator[str]]] = {
@@ -97,7 +97,7 @@ class EventMonitor:
         for key in list(self._statistics.keys("stats.knet.")):
             if LINK.fullmatch(key):
                 self._statistics.track(key, cmap.Track.MODIFY)
-        self._quorum.order(quorum.encode_trackstart(quorum.TRACK_CHANGES))
+        self._quorum.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES))
 
     def _member_events(self) -> Iterator[str]:
         for change in self._keys.changes():

@@ -16,8 +16,8 @@ from unisono._base.event import event
 from unisono._base.ids import RingId
 from unisono._base.wire.ipc import cfg, qb, quorum, votequorum
 from unisono._cli.corosync.nodelist import node_addresses, node_name
-from unisono._client.key_map import KeyMap
-from unisono._client.service import CALL_SECONDS_MAX, Service, naming
+from unisono._client.cmap_client import CmapClient
+from unisono._client.service import CALL_SECONDS_MAX, Service, report_errors_as
 
 VOTES_PROVIDER: Final = "corosync_votequorum"
 _MODEL: Final = 1
@@ -56,7 +56,7 @@ class QuorumServices:
         """Connect to the services. Raises UsageError with the exact messages that pcs parses."""
         with ExitStack() as stack:
             with _fail_with("Cannot initialize CMAP service"):
-                self._keys = stack.enter_context(KeyMap(instance))
+                self._keys = stack.enter_context(CmapClient(instance))
             with _fail_with("Cannot initialize QUORUM service"):
                 self._quorum = stack.enter_context(Service("quorum", instance))
             with _fail_with("Cannot initialise CFG service"):
@@ -66,7 +66,7 @@ class QuorumServices:
             if self._provider == VOTES_PROVIDER:
                 with _fail_with("Cannot initialise VOTEQUORUM service"):
                     self.votes = stack.enter_context(Service("votequorum", instance))
-            self.local = self.cfg.ask(cfg.encode_local_get(), cfg.decode_local_get_reply)
+            self.local = self.cfg.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
             self._stack = stack.pop_all()
 
     def __enter__(self) -> "QuorumServices":
@@ -77,11 +77,11 @@ class QuorumServices:
 
     def views(self, *, follow: bool = False, addresses: "AddressFormat") -> Iterator[QuorumView]:
         """Yield the current view and, if `follow` is set, a new one after every change."""
-        self._quorum.ask(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
+        self._quorum.query(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
         flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
-        self._quorum.order(quorum.encode_trackstart(flags))
+        self._quorum.execute(quorum.encode_trackstart(flags))
         while True:
-            message = self._quorum.await_event(inf if follow else CALL_SECONDS_MAX)
+            message = self._quorum.wait_for_event(inf if follow else CALL_SECONDS_MAX)
             if qb.message_id(message) != quorum.Response.V1_QUORUM:
                 continue
             notification = quorum.decode_v1_quorum(message)
@@ -99,15 +99,17 @@ class QuorumServices:
         """Return the vote information of a node, or None without votequorum."""
         if self.votes is None:
             return None
-        with naming(f"Unable to get node {node} info: "):
-            return self.votes.ask(votequorum.encode_getinfo(node), votequorum.decode_getinfo_reply)
+        with report_errors_as(f"Unable to get node {node} info: "):
+            return self.votes.query(
+                votequorum.encode_getinfo(node), votequorum.decode_getinfo_reply
+            )
 
     def _name(self, node: int, addresses: "AddressFormat") -> str:
         """Return the display name of a node.
 
         Its nodelist name takes the place of the first address.
         """
-        with naming(f"Unable to get node address for nodeid {node}: "):
+        with report_errors_as(f"Unable to get node address for nodeid {node}: "):
             node_ips = node_addresses(self.cfg, node)
         nodelist_name = None if addresses.numeric else node_name(self._keys, node)
         labels = [nodelist_name or addresses.show(node_ips[0])] if node_ips or nodelist_name else []

@@ -29,7 +29,7 @@ from unisono._cli.corosync.quorum_view import (
     QuorumServices,
     QuorumView,
 )
-from unisono._client.service import Service, naming
+from unisono._client.service import Service, report_errors_as
 from unisono._runtime.cli_arguments import CommandParser
 
 EXIT_NOT_QUORATE: Final = 2
@@ -245,23 +245,23 @@ def _show(options: argparse.Namespace, services: QuorumServices) -> int:
 
 
 def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
-    with naming("Unable to set expected votes: "):
-        votes.order(votequorum.encode_setexpected(options.expected))
+    with report_errors_as("Unable to set expected votes: "):
+        votes.execute(votequorum.encode_setexpected(options.expected))
 
 
 def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
     node = options.node or local
-    with naming(f"Unable to set votes {options.votes} for nodeid: {node}: "):
-        votes.order(votequorum.encode_setvotes(options.votes, node))
+    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
+        votes.execute(votequorum.encode_setvotes(options.votes, node))
 
 
 def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
-    with naming("Unable to get quorum device info: "):
-        info = votes.ask(votequorum.encode_getinfo(local), votequorum.decode_getinfo_reply)
+    with report_errors_as("Unable to get quorum device info: "):
+        info = votes.query(votequorum.encode_getinfo(local), votequorum.decode_getinfo_reply)
     if info is not None and _has_device(info):
         kind = votequorum.Request.QDEVICE_UNREGISTER
-        with naming("Unable to unregister quorum device: "):
-            votes.order(votequorum.encode_device_name(kind, info.device_name))
+        with report_errors_as("Unable to unregister quorum device: "):
+            votes.execute(votequorum.encode_device_name(kind, info.device_name))
 
 
 _CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}

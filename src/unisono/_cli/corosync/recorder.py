@@ -13,8 +13,8 @@ from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.blackbox import decode_any_dump, describe, read_file
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._cli.local_config import state_directory
+from unisono._client.cmap_client import CmapClient, Value
 from unisono._client.discovery import find_instance
-from unisono._client.key_map import KeyMap, Value
 from unisono._client.service import error_name
 from unisono._runtime.cli_arguments import CommandParser
 
@@ -40,7 +40,7 @@ def _trigger_dump(instance: str | None) -> int:
     """Trigger a dump through CMAP and return the exit status."""
     now = str(int(time.time())).encode()
     try:
-        with KeyMap(instance) as keys:
+        with CmapClient(instance) as keys:
             for key in DUMP_KEYS:
                 keys.set(key, Value(ValueType.STRING, now))
     except ClusterError as error:

@@ -20,12 +20,12 @@ from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.clock import now, sleep
+from unisono._client.aio.leaks import call, close_leaked
 from unisono._client.aio.stream import StreamConnection
 from unisono._client.aio.waiters import Waiters
-from unisono._client.aio.watch import call, end_forgotten
 from unisono._client.aio.watched_socket import WatchedSocket
 from unisono._client.commits import Commit
-from unisono._client.core import Added, State
+from unisono._client.core import AddResult, State
 from unisono._client.cpg import CpgCore
 from unisono._client.discovery import connect_stream
 from unisono._client.limits import (
@@ -41,9 +41,9 @@ __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 Lock = asyncio.Lock
 _T = TypeVar("_T")
 
-_EVENTS_PER_TURN_MAX: Final = 256
-_PAUSE_SECONDS_MIN: Final = 0.0002
-_PAUSE_SECONDS_MAX: Final = 0.01
+_EVENTS_PER_ITERATION_MAX: Final = 256
+_POLL_SECONDS_MIN: Final = 0.0002
+_POLL_SECONDS_MAX: Final = 0.01
 """The bounds of the exponential back-off used to poll libqb for replies and send space."""
 
 
@@ -52,11 +52,11 @@ class QbConnection:
 
     __slots__ = (
         "__weakref__",
-        "_answering",
+        "_is_awaiting_reply",
         "_client",
         "_descriptors",
-        "_due",
-        "_paused",
+        "_is_flush_scheduled",
+        "_is_paused",
         "_reference",
         "_sending",
         "_waiters",
@@ -67,16 +67,16 @@ class QbConnection:
 
     def __init__(self, client: qb_client.QbClient) -> None:
         self.core = CpgCore(os.getpid())
-        self.add: Callable[[Buffer, bool], Added] = self.core.add
+        self.add: Callable[[Buffer, bool], AddResult] = self.core.add
         self.add_many: Callable[[Sequence[Buffer], int, bool], int] = self.core.add_many
         self._client = client
         self._descriptors: tuple[int, ...] = ()
         self._reference = weakref.ref(self)
         self._waiters = Waiters()
         self._sending = asyncio.Lock()
-        self._answering = False
-        self._due = False
-        self._paused = True
+        self._is_awaiting_reply = False
+        self._is_flush_scheduled = False
+        self._is_paused = True
         self._descriptors = events, liveness = (client.fileno(), client.liveness_fileno())
         self._pause(False)
         if liveness != events:
@@ -85,7 +85,7 @@ class QbConnection:
 
     def __del__(self) -> None:
         if self._descriptors:
-            end_forgotten(
+            close_leaked(
                 self.core.describe_leak(), self._waiters.loop, self._descriptors, self._client.close
             )
 
@@ -97,14 +97,14 @@ class QbConnection:
 
     # -- interface ---------------------------------------------------------------------------------
 
-    def order(self, do: Callable[[], _T], _deadline: float | None = None) -> _T:
+    def run_locked(self, operation: Callable[[], _T], _deadline: float | None = None) -> _T:
         """Call `operation`, which may modify the core. Under asyncio this needs no lock."""
-        return do()
+        return operation()
 
     def flush_soon(self) -> bool:
         """Schedule a send for the next event-loop iteration. Always return True."""
-        if not self._due:
-            self._due = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._waiters.loop.call_soon(self._send_some)
         return True
 
@@ -115,38 +115,38 @@ class QbConnection:
             ClusterTimeout: If `deadline` passes, or the application has stopped reading.
             ConnectionLost: If the connection has ended.
         """
-        pause, taken, start = _PAUSE_SECONDS_MIN, self.core.taken_bytes, now()
+        pause, taken, start = _POLL_SECONDS_MIN, self.core.taken_bytes, now()
         try:
             async with self._sending:
                 while self.core.output and self.core.state is not State.LOST:
                     if self._step():
-                        pause = _PAUSE_SECONDS_MIN
+                        pause = _POLL_SECONDS_MIN
                         continue
                     if deadline is not None and now() > deadline:
                         raise ClusterTimeout
-                    self.core.check_read(taken, now() - start)
+                    self.core.check_stalled(taken, now() - start)
                     self.resume()
                     await sleep(pause)
-                    pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+                    pause = min(pause * 2, _POLL_SECONDS_MAX)
         finally:
             # Some requests may still have to be announced to the daemon.
             self.flush_soon()
         self.core.check()
 
-    async def progress(self, seen: int, deadline: float | None) -> None:
+    async def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Wait until the core's version may differ from `seen`, or raise ClusterTimeout."""
         self.resume()
         if self.core.version == seen:
             await self._waiters.wait(deadline)
 
-    async def settle(self, commit: Commit) -> None:
+    async def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
-            await self._waiters.settle(commit, CLIENT_UNREAD_SECONDS_MAX)
+            await self._waiters.wait_for_commit(commit, CLIENT_UNREAD_SECONDS_MAX)
             if not commit.is_settled:
-                self.core.check_read(taken, CLIENT_UNREAD_SECONDS_MAX)
+                self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
 
     def close(self) -> None:
         """Send what can be sent without waiting, then close the connection."""
@@ -158,11 +158,11 @@ class QbConnection:
 
     def _send_some(self) -> None:
         """Send requests that need no reply while there is space, unless `flush` is running."""
-        self._due = False
+        self._is_flush_scheduled = False
         if self._sending.locked() or self.core.state is State.LOST:
             return
         try:
-            while self.core.output and not self.core.output[0].called:
+            while self.core.output and not self.core.output[0].expects_reply:
                 if not self._send_front():
                     self._send_later()
                     return
@@ -172,34 +172,34 @@ class QbConnection:
             self._end(str(reason))
 
     def _send_later(self) -> None:
-        self._due = True
-        self._waiters.loop.call_later(_PAUSE_SECONDS_MAX, self._send_some)
+        self._is_flush_scheduled = True
+        self._waiters.loop.call_later(_POLL_SECONDS_MAX, self._send_some)
 
     def _step(self) -> bool:
         """Send the first request or read its reply. Return False if the caller has to wait."""
         try:
-            if not self._answering:
+            if not self._is_awaiting_reply:
                 return self._send_front()
             reply = self._client.read_reply()
             if reply is None:
                 return False
-            self._answering = False
-            going = self.core.answer(reply)
+            self._is_awaiting_reply = False
+            made_progress = self.core.handle_reply(reply)
         except (ConnectionLost, WireError) as reason:
             self._end(str(reason))
             return True
         self._waiters.wake()
-        return going
+        return made_progress
 
     def _send_front(self) -> bool:
         request = self.core.output[0]
-        held = self._client.flow_control
-        if held == 1 or (held and request.multicast):
+        flow_control = self._client.flow_control
+        if flow_control == 1 or (flow_control and request.multicast):
             return False
         if not self._client.try_send(request.pieces):
             return False
-        if request.called:
-            self._answering = True
+        if request.expects_reply:
+            self._is_awaiting_reply = True
         else:
             self.core.sent()
         return True
@@ -207,12 +207,12 @@ class QbConnection:
     # -- receiving ---------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
-        if self._paused or self.core.state is State.LOST:
+        if self._is_paused or self.core.state is State.LOST:
             return
         events: list[Buffer] = []
         ended = ""
         try:
-            while len(events) < _EVENTS_PER_TURN_MAX:
+            while len(events) < _EVENTS_PER_ITERATION_MAX:
                 event = self._client.read_event()
                 if event is None:
                     break
@@ -239,16 +239,16 @@ class QbConnection:
     def _pause(self, pause: bool) -> None:
         if self.core.state is State.LOST:
             return
-        self._paused = pause
+        self._is_paused = pause
         if pause:
             self._waiters.loop.remove_reader(self._descriptors[0])
         else:
-            do = QbConnection._on_readable
-            self._waiters.loop.add_reader(self._descriptors[0], call, self._reference, do)
+            operation = QbConnection._on_readable
+            self._waiters.loop.add_reader(self._descriptors[0], call, self._reference, operation)
 
     def resume(self) -> None:
         """Resume reading if the application has consumed enough of the inbox."""
-        if self._paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
+        if self._is_paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
             self._pause(False)
             self._on_readable()
 

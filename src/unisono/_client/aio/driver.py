@@ -11,8 +11,8 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from unisono._base.errors import WireError
+from unisono._client.aio.leaks import call, close_leaked
 from unisono._client.aio.waiters import Waiters
-from unisono._client.aio.watch import call, end_forgotten
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.socket_core import SocketCore
 from unisono._linux import forks
@@ -41,12 +41,12 @@ class SocketDriver(ABC, Generic[_Core]):
         self._is_open = True
         self._is_write_blocked = False
         self._read_callback = partial(call, weakref.ref(self), type(self)._on_readable)
-        stream.watch_input(self._read_callback)
+        stream.watch_readable(self._read_callback)
         forks.watch(self)
 
     def __del__(self) -> None:
         if self._is_open:
-            end_forgotten(self._describe_leak(), self._waiters.loop, (), self._socket.close)
+            close_leaked(self._describe_leak(), self._waiters.loop, (), self._socket.close)
 
     def disown(self) -> None:
         """Release the socket in a forked child without touching the parent's event loop."""
@@ -95,7 +95,7 @@ class SocketDriver(ABC, Generic[_Core]):
     def _set_write_blocked(self, is_blocked: bool) -> None:
         if self._is_open and is_blocked is not self._is_write_blocked:
             self._is_write_blocked = is_blocked
-            self._socket.watch_room(self._on_writable if is_blocked else None)
+            self._socket.watch_writable(self._on_writable if is_blocked else None)
 
     def _receive(self) -> bool:
         """Read once. Return False if no data was available or the connection has ended."""

@@ -13,11 +13,11 @@ from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError,
 from unisono._base.ids import NodeId
 from unisono._base.values import Member
 from unisono._client.aio.backend import Connection, now
-from unisono._client.aio.backend import Lock as Turn
+from unisono._client.aio.backend import Lock as Mutex
 from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
-from unisono._client.core import Answer, Core, cs_error
-from unisono._client.discovery import find_instance, read_protocol
+from unisono._client.core import Core, Response, cs_error
+from unisono._client.discovery import find_instance, parse_protocol
 
 if TYPE_CHECKING:
     from unisono.replicated._aio.interfaces import OpenObject
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from unisono.replicated._aio.replica import Watch
 
 TIMEOUT_SECONDS: Final = 15.0
-Question: TypeAlias = Callable[[Core], int]
+Query: TypeAlias = Callable[[Core], int]
 
 
 # -- only with an event loop -----------------------------------------------------------------------
@@ -86,7 +86,7 @@ class Node:
         "_connection",
         "_directory",
         "_protocol",
-        "_reopening",
+        "_reconnect_lock",
         "_groups",
         "_hang_seconds_max",  # only with an event loop
         "_objects",  # only with an event loop
@@ -103,9 +103,9 @@ class Node:
         timeout: float,
     ) -> None:
         self._directory = find_instance(instance)
-        self._protocol = read_protocol(protocol)
+        self._protocol = parse_protocol(protocol)
         self._connection: Connection | None = None
-        self._reopening = Turn()
+        self._reconnect_lock = Mutex()
         self._reconnect = reconnect
         self._timeout = timeout
         self._groups: WeakSet[Group] = WeakSet()
@@ -119,9 +119,9 @@ class Node:
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         await self._close_objects()  # only with an event loop
         self.close()
@@ -152,7 +152,7 @@ class Node:
     @property
     def node_id(self) -> NodeId:
         """The ID of the local node. Raises `UsageError` if the node is not open."""
-        return self._opened.core.me.node_id
+        return self._control_connection.core.me.node_id
 
     @property
     def protocol(self) -> str:
@@ -220,8 +220,8 @@ class Node:
 
     async def _close_objects(self) -> None:
         """Close all replicated objects cleanly, so that later versions can read their files."""
-        for each in sorted(self._objects, key=lambda each: each.name):
-            await each.close()
+        for obj in sorted(self._objects, key=lambda obj: obj.name):
+            await obj.close()
 
     def lock(self, name: str, *, ttl: float | None = None, nodes: int | None = None) -> Lock:
         """Create a cluster-wide lock, to be acquired with `async with`.
@@ -285,8 +285,8 @@ class Node:
             UsageError: If the node is not open.
         """
         name = group.encode() if isinstance(group, str) else group
-        connection, answer = await self._ask(lambda core: core.ask_members(name))
-        return connection.core.read_members(answer.body)
+        connection, response = await self._query(lambda core: core.request_members(name))
+        return connection.core.decode_members(response.body)
 
     async def status(self) -> dict[str, Any]:
         """Return the daemon's status, in the format of `unisono status --json`.
@@ -297,9 +297,9 @@ class Node:
             ConnectionLost: If the daemon is lost and cannot be reached again.
             UsageError: If the node is not open.
         """
-        _, answer = await self._ask(lambda core: core.ask_status())
+        _, response = await self._query(lambda core: core.request_status())
         try:
-            status = json.loads(answer.body)
+            status = json.loads(response.body)
         except ValueError as reason:
             raise WireError(f"the daemon's status is not valid JSON: {reason}") from reason
         return dict(status)
@@ -327,41 +327,41 @@ class Node:
         return connection
 
     @property
-    def _opened(self) -> Connection:
+    def _control_connection(self) -> Connection:
         if self._connection is None:
             raise UsageError("the node is not open: use `async with` or call open() first")
         return self._connection
 
-    async def _ask(self, question: Question) -> tuple[Connection, Answer]:
+    async def _query(self, query: Query) -> tuple[Connection, Response]:
         deadline = now() + self._timeout
-        connection = self._opened
+        connection = self._control_connection
         try:
-            return connection, await _ask_once(connection, question, deadline)
+            return connection, await _query_once(connection, query, deadline)
         except ConnectionLost:
             if not self._reconnect:
                 raise
-        async with self._reopening:  # concurrent callers share one reconnect
+        async with self._reconnect_lock:  # concurrent callers share one reconnect
             if self._connection is connection:
-                found = await self._open_connection(deadline)
+                replacement = await self._open_connection(deadline)
                 connection.close()
                 if self._connection is connection:
-                    self._connection = found
+                    self._connection = replacement
                 else:  # the node was closed in the meantime
-                    found.close()
-        connection = self._opened
-        return connection, await _ask_once(connection, question, deadline)
+                    replacement.close()
+        connection = self._control_connection
+        return connection, await _query_once(connection, query, deadline)
 
 
-async def _ask_once(connection: Connection, question: Question, deadline: float) -> Answer:
+async def _query_once(connection: Connection, query: Query, deadline: float) -> Response:
     core = connection.core
     core.check()
-    number = connection.order(lambda: question(core), deadline)
+    request_id = connection.run_locked(lambda: query(core), deadline)
     try:
         await connection.flush(deadline)
-        await wait_until(connection, lambda: core.has_answer(number), deadline)
+        await wait_until(connection, lambda: core.has_response(request_id), deadline)
     finally:
-        answer = core.forget(number)
-    assert answer is not None
-    if answer.error != CsError.OK:
-        raise error_from_code(cs_error(answer.error))
-    return answer
+        response = core.pop_response(request_id)
+    assert response is not None
+    if response.error != CsError.OK:
+        raise error_from_code(cs_error(response.error))
+    return response

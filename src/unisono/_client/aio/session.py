@@ -7,7 +7,7 @@ from typing import Final
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.aio.backend import Connection, open_qb, open_stream
 from unisono._client.aio.retry import retry
-from unisono._client.core import State, refusal
+from unisono._client.core import State, rejection_error
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
@@ -33,7 +33,7 @@ async def open_session(
 
     async def attempt() -> tuple[Connection, Protocol]:
         connection, detected = await _open(directory, protocol, deadline)
-        await greet(connection, deadline)
+        await handshake(connection, deadline)
         return connection, detected
 
     return await retry(attempt, _is_busy, deadline)
@@ -51,10 +51,10 @@ async def _open(
     return await open_qb(cpg_endpoint(directory), deadline), Protocol.QB
 
 
-async def greet(connection: Connection, deadline: float) -> None:
+async def handshake(connection: Connection, deadline: float) -> None:
     """Perform the handshake, and close the connection if it fails."""
     try:
-        connection.order(connection.core.greet, deadline)
+        connection.run_locked(connection.core.start_handshake, deadline)
         await connection.flush(deadline)
         await wait_until(connection, lambda: connection.core.state is State.READY, deadline)
     except BaseException:
@@ -73,19 +73,19 @@ async def wait_until(connection: Connection, done: Callable[[], bool], deadline:
         seen = core.version
         if done():
             return
-        if core.refused is not None:
-            raise refusal(core.refused, core.name)
+        if core.rejection is not None:
+            raise rejection_error(core.rejection, core.name)
         core.check()
-        await connection.progress(seen, deadline)
+        await connection.wait_for_change(seen, deadline)
 
 
 async def retry_while_busy(
-    connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
+    connection: Connection, request: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
     """Send `request` and wait until `done()`, repeating it while the daemon is busy."""
 
     async def attempt() -> None:
-        connection.order(order, deadline)
+        connection.run_locked(request, deadline)
         await connection.flush(deadline)
         await wait_until(connection, done, deadline)
 

@@ -14,7 +14,7 @@ from unisono._base.ring_interface import Buffer
 from unisono._client.aio.driver import SocketDriver
 from unisono._client.aio.watched_socket import Socket
 from unisono._client.commits import Commit
-from unisono._client.core import Added
+from unisono._client.core import AddResult
 from unisono._client.limits import (
     CLIENT_INBOX_BYTES_MAX,
     CLIENT_INBOX_BYTES_RESUME,
@@ -28,15 +28,15 @@ _T = TypeVar("_T")
 class StreamConnection(SocketDriver[StreamCore]):
     """An asyncio connection that speaks the stream protocol."""
 
-    __slots__ = ("_due", "_full", "_paused", "add", "add_many")
+    __slots__ = ("_is_flush_scheduled", "_is_full", "_is_paused", "add", "add_many")
 
     def __init__(self, stream: Socket) -> None:
-        self._paused = False
-        self._full = False
+        self._is_paused = False
+        self._is_full = False
         """Whether senders must wait. Set at the limit of unsent data, cleared at a quarter of it."""
-        self._due = False
+        self._is_flush_scheduled = False
         super().__init__(stream, StreamCore())
-        self.add: Callable[[Buffer, bool], Added] = self.core.add
+        self.add: Callable[[Buffer, bool], AddResult] = self.core.add
         self.add_many = self.core.add_many
 
     def _describe_leak(self) -> str:
@@ -44,9 +44,9 @@ class StreamConnection(SocketDriver[StreamCore]):
 
     # -- interface ---------------------------------------------------------------------------------
 
-    def order(self, do: Callable[[], _T], _deadline: float | None = None) -> _T:
+    def run_locked(self, operation: Callable[[], _T], _deadline: float | None = None) -> _T:
         """Call `operation`, which may modify the core. Under asyncio this needs no lock."""
-        return do()
+        return operation()
 
     def flush_soon(self) -> bool:
         """Arrange for all queued messages to be sent. Return False if the caller must `flush`.
@@ -54,14 +54,14 @@ class StreamConnection(SocketDriver[StreamCore]):
         As in Nagle's algorithm (RFC 896), messages are sent immediately if none is in flight.
         Otherwise they are batched until the end of this event-loop iteration.
         """
-        if not self._due:
+        if not self._is_flush_scheduled:
             commits = self.core.commits
-            if commits.sent == commits.back:
+            if commits.sent == commits.delivered:
                 self._flush_all()
             else:
-                self._due = True
+                self._is_flush_scheduled = True
                 self._waiters.loop.call_soon(self._flush_all)
-        return not self._full
+        return not self._is_full
 
     async def flush(self, deadline: float | None = None) -> None:
         """Send the closed batches, and wait while the send buffer is full.
@@ -71,25 +71,25 @@ class StreamConnection(SocketDriver[StreamCore]):
             ConnectionLost: If the connection has ended.
         """
         self._send()
-        if self._full:
-            await self._wait_for_room(deadline)
+        if self._is_full:
+            await self._wait_until_writable(deadline)
         self.core.check()
 
-    async def progress(self, seen: int, deadline: float | None) -> None:
+    async def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Wait until the core's version may differ from `seen`, or raise ClusterTimeout."""
-        if self._paused:
+        if self._is_paused:
             self.resume()
         if self.core.version == seen:
             await self._waiters.wait(deadline)
 
-    async def settle(self, commit: Commit) -> None:
+    async def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading."""
         while not commit.is_settled:
             taken = self.core.taken_bytes
             self.resume()
-            await self._waiters.settle(commit, CLIENT_UNREAD_SECONDS_MAX)
+            await self._waiters.wait_for_commit(commit, CLIENT_UNREAD_SECONDS_MAX)
             if not commit.is_settled:
-                self.core.check_read(taken, CLIENT_UNREAD_SECONDS_MAX)
+                self.core.check_stalled(taken, CLIENT_UNREAD_SECONDS_MAX)
 
     def close(self) -> None:
         """Send what the socket accepts without waiting, then close the connection."""
@@ -97,33 +97,33 @@ class StreamConnection(SocketDriver[StreamCore]):
         self._write()
         self._end("closed")
 
-    async def _wait_for_room(self, deadline: float | None) -> None:
+    async def _wait_until_writable(self, deadline: float | None) -> None:
         core, loop = self.core, self._waiters.loop
         taken, start = core.taken_bytes, loop.time()
-        while self._full:
-            core.check_read(taken, loop.time() - start)
+        while self._is_full:
+            core.check_stalled(taken, loop.time() - start)
             self.resume()
             await self._waiters.wait(deadline, CLIENT_UNREAD_SECONDS_MAX)
 
     def resume(self) -> None:
         """Resume reading if the application has consumed enough of the inbox."""
-        if self._paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
+        if self._is_paused and self.core.inbox_bytes < CLIENT_INBOX_BYTES_RESUME:
             self._pause(False)
 
     def _pause(self, pause: bool) -> None:
         if self._is_open:
-            self._paused = pause
-            self._socket.watch_input(None if pause else self._read_callback)
+            self._is_paused = pause
+            self._socket.watch_readable(None if pause else self._read_callback)
 
     def _end(self, reason: str) -> None:
         self.core.fail(reason)
-        self._full = False
+        self._is_full = False
         self._close_socket()
 
     # -- sending -----------------------------------------------------------------------------------
 
     def _flush_all(self) -> None:
-        self._due = False
+        self._is_flush_scheduled = False
         self.core.finish()
         self._send()
 
@@ -131,25 +131,25 @@ class StreamConnection(SocketDriver[StreamCore]):
         """Write to the socket unless it is known to be full."""
         if not self._is_write_blocked:
             self._write()
-        self._look_at_rest()
+        self._update_backpressure()
 
     def _on_writable(self) -> None:
         self._write()
-        self._look_at_rest()
+        self._update_backpressure()
 
-    def _look_at_rest(self) -> None:
+    def _update_backpressure(self) -> None:
         """Block or release senders according to the amount of unsent data."""
         unsent = self.core.unsent_bytes
-        if not self._full:
+        if not self._is_full:
             # The core refuses messages at the same limit, so a refused sender always has to wait.
-            self._full = self._is_open and unsent >= CLIENT_UNSENT_BYTES_MAX
+            self._is_full = self._is_open and unsent >= CLIENT_UNSENT_BYTES_MAX
         elif unsent <= CLIENT_UNSENT_BYTES_MAX // 4:
-            self._full = False
+            self._is_full = False
             self._waiters.wake()
 
     # -- receiving ---------------------------------------------------------------------------------
 
     def _on_readable(self) -> None:
         self._receive()
-        if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX and not self._paused:
+        if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX and not self._is_paused:
             self._pause(True)

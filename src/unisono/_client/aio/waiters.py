@@ -42,12 +42,12 @@ class Waiters:
         if seconds is not None:
             end = self.loop.time() + seconds
             end = end if deadline is None else min(deadline, end)
-        alarm = None if end is None else self.loop.call_at(end, resolve, future, False)
+        timer = None if end is None else self.loop.call_at(end, resolve, future, False)
         try:
             woken = await future
         finally:
-            if alarm is not None:
-                alarm.cancel()
+            if timer is not None:
+                timer.cancel()
             # `wake` has already removed the futures that it resolved.
             if future in self._futures:
                 self._futures.remove(future)
@@ -56,15 +56,15 @@ class Waiters:
         if not woken and end == deadline:
             raise ClusterTimeout
 
-    async def settle(self, commit: Commit, seconds: float) -> None:
+    async def wait_for_commit(self, commit: Commit, seconds: float) -> None:
         """Wait until `commit` is settled or `seconds` have passed, independently of `wake`."""
         future: asyncio.Future[bool] = self.loop.create_future()
         commit.on_settled = lambda: resolve(future, True)
-        alarm = self.loop.call_later(seconds, resolve, future, False)
+        timer = self.loop.call_later(seconds, resolve, future, False)
         try:
             await future
         finally:
-            alarm.cancel()
+            timer.cancel()
 
 
 def resolve(future: asyncio.Future[bool], woken: bool) -> None:

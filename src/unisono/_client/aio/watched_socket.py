@@ -42,11 +42,11 @@ class RawSocket(_SocketIo, Protocol):
 class Socket(_SocketIo, Protocol):
     """A non-blocking stream that reports its readiness through callbacks."""
 
-    def watch_input(self, call: Watcher) -> None:
+    def watch_readable(self, call: Watcher) -> None:
         """Set the callback to call whenever the socket is readable. None removes it."""
         ...
 
-    def watch_room(self, call: Watcher) -> None:
+    def watch_writable(self, call: Watcher) -> None:
         """Set the callback to call whenever the socket is writable. None removes it."""
         ...
 
@@ -70,14 +70,14 @@ class WatchedSocket:
         self.recv_into = stream.recv_into
         self.sendmsg = stream.sendmsg
 
-    def watch_input(self, call: Watcher) -> None:
+    def watch_readable(self, call: Watcher) -> None:
         """Register or unregister the read callback."""
         if call is None:
             self._loop.remove_reader(self._socket)
         else:
             self._loop.add_reader(self._socket, call)
 
-    def watch_room(self, call: Watcher) -> None:
+    def watch_writable(self, call: Watcher) -> None:
         """Register or unregister the write callback."""
         if call is None:
             self._loop.remove_writer(self._socket)
@@ -86,8 +86,8 @@ class WatchedSocket:
 
     def close(self) -> None:
         """Unregister the callbacks and close the socket."""
-        self.watch_input(None)
-        self.watch_room(None)
+        self.watch_readable(None)
+        self.watch_writable(None)
         self._socket.close()
 
     def disown(self) -> None:

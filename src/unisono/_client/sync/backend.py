@@ -24,7 +24,7 @@ from unisono._base.errors import (
 from unisono._base.ring_interface import Buffer
 from unisono._client import qb_client
 from unisono._client.commits import Commit
-from unisono._client.core import Added, Core, State
+from unisono._client.core import AddResult, Core, State
 from unisono._client.cpg import CpgCore
 from unisono._client.discovery import connect_stream
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS_MAX
@@ -40,11 +40,11 @@ Lock = threading.RLock
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
-_PAUSE_SECONDS_MIN: Final = 0.0002
-_PAUSE_SECONDS_MAX: Final = 0.01
+_POLL_SECONDS_MIN: Final = 0.0002
+_POLL_SECONDS_MAX: Final = 0.01
 """The bounds of the exponential back-off used to poll libqb for replies and send space."""
-_AT_ONCE: Final = (False,)
-_PATIENTLY: Final = (True,)
+_NON_BLOCKING: Final = (False,)
+_BLOCKING: Final = (True,)
 
 
 class IoLock:
@@ -56,63 +56,63 @@ class IoLock:
         self.lock = threading.RLock()
         self.is_taken = False
 
-    def try_to(self, do: Callable[[], None]) -> bool:
+    def try_call(self, operation: Callable[[], None]) -> bool:
         """Call `operation` under the lock if no thread holds it. Return True if it was called."""
-        got: list[bool] = []
+        acquired: list[bool] = []
         try:
             # Acquire and record in one C call, so that a signal handler cannot leak the lock.
-            got.extend(map(self.lock.acquire, _AT_ONCE))
-            if True not in got or self.is_taken:
+            acquired.extend(map(self.lock.acquire, _NON_BLOCKING))
+            if True not in acquired or self.is_taken:
                 return False
             self.is_taken = True
             try:
-                do()
+                operation()
             finally:
                 self.is_taken = False
             return True
         finally:
-            if True in got:
+            if True in acquired:
                 self.lock.release()
 
 
 class Connection(ABC):
     """The locking, waiting and shutdown logic shared by the stream and libqb connections."""
 
-    __slots__ = ("__weakref__", "_closing", "_reading", "_writing")
+    __slots__ = ("__weakref__", "_close_lock", "_read_lock", "_write_lock")
     core: Core
 
     def __init__(self) -> None:
-        self._reading = IoLock()
-        self._writing = IoLock()
-        self._closing = threading.RLock()
+        self._read_lock = IoLock()
+        self._write_lock = IoLock()
+        self._close_lock = threading.RLock()
         forks.watch(self)
 
     def disown(self) -> None:
         """Release the descriptors in a forked child, in which no thread can own the old locks."""
-        self._reading, self._writing, self._closing = IoLock(), IoLock(), threading.RLock()
+        self._read_lock, self._write_lock, self._close_lock = IoLock(), IoLock(), threading.RLock()
         self.core.disown()
         self._disown()
 
     # -- interface ---------------------------------------------------------------------------------
 
-    def order(self, do: Callable[[], _T], deadline: float | None = None) -> _T:
+    def run_locked(self, operation: Callable[[], _T], deadline: float | None = None) -> _T:
         """Call `operation` under the write lock.
 
         Raises ClusterTimeout if the lock is not free in time.
         """
-        return self._alone_until(deadline, self._writing, do)
+        return self._locked_until(deadline, self._write_lock, operation)
 
-    def add(self, data: Buffer, safe: bool) -> Added:
+    def add(self, data: Buffer, safe: bool) -> AddResult:
         """Queue one message under the write lock."""
-        return self._alone(self._writing, self.core.add, data, safe)
+        return self._locked(self._write_lock, self.core.add, data, safe)
 
     def add_many(self, payloads: Sequence[Buffer], start: int, safe: bool) -> int:
         """Queue messages from index `start` under the write lock, and return the next index."""
-        return self._alone(self._writing, self.core.add_many, payloads, start, safe)
+        return self._locked(self._write_lock, self.core.add_many, payloads, start, safe)
 
     def flush_soon(self) -> bool:
         """Send everything immediately, because there is no event loop to defer to. Return True."""
-        self._alone(self._writing, self._send_all, None)
+        self._locked(self._write_lock, self._send_all, None)
         self.core.check()
         return True
 
@@ -123,17 +123,17 @@ class Connection(ABC):
             ClusterTimeout: If `deadline` passes, or the application has stopped reading.
             ConnectionLost: If the connection has ended.
         """
-        self._alone_until(deadline, self._writing, self._send_all, deadline)
+        self._locked_until(deadline, self._write_lock, self._send_all, deadline)
         self.core.check()
 
-    def progress(self, seen: int, deadline: float | None) -> None:
+    def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Read until the core's version differs from `seen`, or raise ClusterTimeout."""
-        self._alone_until(deadline, self._reading, self._await_change, seen, deadline)
+        self._locked_until(deadline, self._read_lock, self._read_until_change, seen, deadline)
 
     def resume(self) -> None:  # noqa: B027  asyncio's connections have something to do here
         """Do nothing, because a blocking connection only reads on demand."""
 
-    def settle(self, commit: Commit) -> None:
+    def wait_for_commit(self, commit: Commit) -> None:
         """Wait until `commit` is settled. Raises ClusterTimeout if the application stops reading.
 
         This reads whenever no other thread does, but holds the read lock only briefly, so that
@@ -145,78 +145,82 @@ class Connection(ABC):
         while not commit.is_settled:
             if core.taken_bytes != taken:
                 taken, start = core.taken_bytes, now()
-            core.check_read(taken, now() - start)
-            if self._read_unless_full(self._read_soon):
-                settled.wait(_PAUSE_SECONDS_MIN)  # let a waiting thread take the read lock
+            core.check_stalled(taken, now() - start)
+            if self._read_unless_full(self._read_briefly):
+                settled.wait(_POLL_SECONDS_MIN)  # let a waiting thread take the read lock
             else:
-                settled.wait(_PAUSE_SECONDS_MAX)
+                settled.wait(_POLL_SECONDS_MAX)
         if core.state is State.LOST:
-            self._let_go()
+            self._release_if_unused()
 
-    def _read_soon(self) -> None:
-        if self._wait(_PAUSE_SECONDS_MAX):
+    def _read_briefly(self) -> None:
+        if self._wait(_POLL_SECONDS_MAX):
             self._read()
 
     def close(self) -> None:
         """Close the connection and wake any thread that is waiting on it."""
         self._end("closed")
-        self._let_go()
+        self._release_if_unused()
 
     # -- locking -----------------------------------------------------------------------------------
 
-    def _alone(self, turn: IoLock, do: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
+    def _locked(self, io_lock: IoLock, operation: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
         """Call `operation` under `io_lock`, then release the descriptors if the connection ended."""
         try:
-            with turn.lock:
-                if turn.is_taken:
+            with io_lock.lock:
+                if io_lock.is_taken:
                     raise UsageError(
                         "a signal handler cannot use the group whose call it has interrupted: "
                         "set a flag in the handler instead"
                     )
-                turn.is_taken = True
+                io_lock.is_taken = True
                 try:
-                    return do(*arguments)
+                    return operation(*arguments)
                 finally:
-                    turn.is_taken = False
+                    io_lock.is_taken = False
         finally:
             if self.core.state is State.LOST:
-                self._let_go()
+                self._release_if_unused()
 
-    def _alone_until(
-        self, deadline: float | None, turn: IoLock, do: Callable[[*_Ts], _T], *arguments: *_Ts
+    def _locked_until(
+        self,
+        deadline: float | None,
+        io_lock: IoLock,
+        operation: Callable[[*_Ts], _T],
+        *arguments: *_Ts,
     ) -> _T:
         """Call `_locked`, but raise ClusterTimeout if the lock is not free by `deadline`."""
         if deadline is None:
-            return self._alone(turn, do, *arguments)
-        got: list[bool] = []
+            return self._locked(io_lock, operation, *arguments)
+        acquired: list[bool] = []
         try:
             # Acquire and record in one C call, as in `IoLock.try_call`.
-            got.extend(map(turn.lock.acquire, _PATIENTLY, (max(deadline - now(), 0),)))
-            if True not in got:
+            acquired.extend(map(io_lock.lock.acquire, _BLOCKING, (max(deadline - now(), 0),)))
+            if True not in acquired:
                 raise ClusterTimeout
-            return self._alone(turn, do, *arguments)
+            return self._locked(io_lock, operation, *arguments)
         finally:
-            if True in got:
-                turn.lock.release()
+            if True in acquired:
+                io_lock.lock.release()
             if self.core.state is State.LOST:
-                self._let_go()
+                self._release_if_unused()
 
-    def _let_go(self) -> None:
+    def _release_if_unused(self) -> None:
         """Close the descriptors of an ended connection, unless another thread is using them.
 
         Every thread calls this after it has used them. The calls are serialised, so the last one
         succeeds.
         """
-        with self._closing:
-            self._writing.try_to(self._release_unless_read)
+        with self._close_lock:
+            self._write_lock.try_call(self._release_unless_read)
 
     def _release_unless_read(self) -> None:
-        self._reading.try_to(self._release)
+        self._read_lock.try_call(self._release)
 
     def _end(self, reason: str) -> None:
         """Mark the connection as lost and wake all waiting threads."""
         self.core.fail(reason)
-        with self._closing:
+        with self._close_lock:
             self._hang_up()
 
     # -- for subclasses ----------------------------------------------------------------------------
@@ -230,26 +234,26 @@ class Connection(ABC):
         except (OSError, WireError, ConnectionLost) as reason:
             self._end(str(reason))
 
-    def _await_change(self, seen: int, deadline: float | None) -> None:
+    def _read_until_change(self, seen: int, deadline: float | None) -> None:
         core = self.core
         while core.version == seen and core.state is not State.LOST:
-            left = None if deadline is None else deadline - now()
-            if left is not None and left <= 0:
+            remaining = None if deadline is None else deadline - now()
+            if remaining is not None and remaining <= 0:
                 raise ClusterTimeout
-            if self._wait(left):
+            if self._wait(remaining):
                 self._read()
 
-    def _read_unless_full(self, do: Callable[[], None]) -> bool:
+    def _read_unless_full(self, operation: Callable[[], None]) -> bool:
         """Call `operation` under the read lock and return True, unless it is busy or the inbox
         full.
         """
         if self.core.inbox_bytes > CLIENT_INBOX_BYTES_MAX:
             return False
         try:
-            return self._reading.try_to(do)
+            return self._read_lock.try_call(operation)
         finally:
             if self.core.state is State.LOST:
-                self._let_go()
+                self._release_if_unused()
 
     def _read(self) -> None:
         """Read once, and end the connection on any error."""
@@ -293,9 +297,9 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
     def __init__(self, stream: socket.socket) -> None:
         SocketDriver.__init__(self, stream, StreamCore())
         Connection.__init__(self)
-        self._arrival = select.poll()
+        self._read_poll = select.poll()
         """The reader's poll object. The descriptor stays open for as long as a thread reads."""
-        self._arrival.register(stream, select.POLLIN)
+        self._read_poll.register(stream, select.POLLIN)
 
     _receive = SocketDriver._receive
     _hang_up = SocketDriver._hang_up
@@ -309,17 +313,17 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
                 if self._write():
                     return
             except OSError:
-                self._reading.try_to(self._read_rest)
+                self._read_lock.try_call(self._drain)
                 raise
-            core.check_read(taken, now() - start)
-            self._wait_for_room(deadline)
+            core.check_stalled(taken, now() - start)
+            self._wait_until_writable(deadline)
 
-    def _wait_for_room(self, deadline: float | None) -> None:
+    def _wait_until_writable(self, deadline: float | None) -> None:
         """Wait until the socket is writable, reading in the meantime unless another thread does."""
-        left = None if deadline is None else deadline - now()
-        if left is not None and left <= 0:
+        remaining = None if deadline is None else deadline - now()
+        if remaining is not None and remaining <= 0:
             raise ClusterTimeout
-        seconds = CLIENT_UNREAD_SECONDS_MAX if left is None else left
+        seconds = CLIENT_UNREAD_SECONDS_MAX if remaining is None else remaining
 
         def read_meanwhile() -> None:
             if self.core.has_frames or self._poll(select.POLLIN | select.POLLOUT, seconds):
@@ -328,7 +332,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
         if not self._read_unless_full(read_meanwhile):
             self._poll(select.POLLOUT, seconds)
 
-    def _read_rest(self) -> None:
+    def _drain(self) -> None:
         """Read whatever the daemon wrote before it disconnected."""
         while self.core.state is not State.LOST and self._wait(0):
             self._read()
@@ -336,7 +340,7 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
     def _wait(self, seconds: float | None) -> bool:
         if self.core.has_frames:
             return True
-        return bool(self._arrival.poll(None if seconds is None else seconds * 1000))
+        return bool(self._read_poll.poll(None if seconds is None else seconds * 1000))
 
     def _disown(self) -> None:
         self._stream.close()
@@ -348,36 +352,36 @@ class StreamConnection(Connection, SocketDriver[StreamCore]):
 class QbConnection(Connection):
     """A blocking connection to the libqb CPG service."""
 
-    __slots__ = ("_answering", "_client", "core")
+    __slots__ = ("_is_awaiting_reply", "_client", "core")
     core: CpgCore
 
     def __init__(self, client: qb_client.QbClient) -> None:
         super().__init__()
         self.core = CpgCore(os.getpid())
         self._client = client
-        self._answering = False
+        self._is_awaiting_reply = False
 
     def _send(self, deadline: float | None) -> None:
-        pause, taken, start = _PAUSE_SECONDS_MIN, self.core.taken_bytes, now()
+        pause, taken, start = _POLL_SECONDS_MIN, self.core.taken_bytes, now()
         while self.core.state is not State.LOST:
             if not self.core.output and self._client.announce():
                 return
             if self.core.output and self._step(pause):
-                pause = _PAUSE_SECONDS_MIN
+                pause = _POLL_SECONDS_MIN
                 continue
             if deadline is not None and now() > deadline:
                 raise ClusterTimeout
-            self.core.check_read(taken, now() - start)
+            self.core.check_stalled(taken, now() - start)
             self._read_meanwhile(pause)
-            pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+            pause = min(pause * 2, _POLL_SECONDS_MAX)
 
-    def _step(self, patience: float) -> bool:
+    def _step(self, timeout: float) -> bool:
         """Send the first request or read its reply. Return False if the caller has to wait."""
         core, client = self.core, self._client
         request = core.output[0]
-        if self._answering:
+        if self._is_awaiting_reply:
             try:
-                return self._take_answer(patience)
+                return self._read_reply(timeout)
             except (UnisonoError, OSError):
                 raise
             except BaseException:
@@ -385,22 +389,26 @@ class QbConnection(Connection):
                 self._end("interrupted while waiting for a reply")
                 raise
         if client.sent == core.sent_count:  # otherwise an interrupted call has already sent it
-            held = client.flow_control
-            if held == 1 or (held and request.multicast) or not client.try_send(request.pieces):
+            flow_control = client.flow_control
+            if (
+                flow_control == 1
+                or (flow_control and request.multicast)
+                or not client.try_send(request.pieces)
+            ):
                 return False
-        if request.called:
+        if request.expects_reply:
             core.sent_count += 1
-            self._answering = True
+            self._is_awaiting_reply = True
         else:
             core.sent()
         return True
 
-    def _take_answer(self, patience: float) -> bool:
-        reply = self._client.read_reply(patience)
+    def _read_reply(self, timeout: float) -> bool:
+        reply = self._client.read_reply(timeout)
         if reply is None:
             return False
-        self._answering = False
-        return self.core.answer(reply)
+        self._is_awaiting_reply = False
+        return self.core.handle_reply(reply)
 
     def _read_meanwhile(self, seconds: float) -> None:
         def read() -> None:

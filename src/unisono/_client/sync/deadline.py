@@ -40,6 +40,6 @@ def timeout(seconds: float) -> Iterator[None]:
         _deadline.reset(token)
 
 
-def find_deadline() -> float | None:
+def current_deadline() -> float | None:
     """Return the calling thread's deadline on the monotonic clock, or None if it has none."""
     return _deadline.get()

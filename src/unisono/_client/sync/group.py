@@ -13,7 +13,7 @@ from typing import Final, Protocol, Self
 from weakref import WeakSet
 
 from unisono._base.errors import (
-    NOT_HELD,
+    REASON_RING_CHANGED,
     ClusterError,
     ClusterTimeout,
     CommitUnknown,
@@ -34,12 +34,12 @@ from unisono._base.values import (
     TransitionalMessage,
 )
 from unisono._client.commits import Commit
-from unisono._client.core import Added, State
+from unisono._client.core import AddResult, State
 from unisono._client.sync.backend import Connection, Lock, now
 from unisono._client.sync.retry import retry
 from unisono._client.sync.session import retry_while_busy
 
-_PATIENCE: Final = frozenset(
+_TRANSIENT_ERRORS: Final = frozenset(
     {
         CsError.LIBRARY,
         CsError.TRY_AGAIN,
@@ -54,7 +54,7 @@ _PATIENCE: Final = frozenset(
 They occur while the daemon is down, busy or forming its ring, or has not yet removed the old
 membership of this process.
 """
-_BUFFERED: Final = Added.BUFFERED
+_BUFFERED: Final = AddResult.BUFFERED
 _BACK_OFF_SECONDS_MAX: Final = 0.5
 """The longest pause between attempts to rejoin. It is short so that a restart is noticed soon."""
 
@@ -103,9 +103,9 @@ class Group:
         "_me",
         "_name",
         "_node",
-        "_recovering",
+        "_reconnect_lock",
         "_rings",
-        "_rounds",
+        "_ring_probe",
         "_unread",
     )
 
@@ -114,12 +114,12 @@ class Group:
         self._name = name
         self._rings = rings
         self._connection: Connection | None = None
-        self._add: Callable[[Buffer, bool], Added] = _refuse
+        self._add: Callable[[Buffer, bool], AddResult] = _raise_not_joined
         self._me: Member | None = None
         self._unread: deque[Iterator[Message]] = deque()
         """Iterators over partly consumed batches. There can be one per concurrent reader."""
-        self._recovering = Lock()
-        self._rounds: Rounds | None = None
+        self._reconnect_lock = Lock()
+        self._ring_probe: RingProbe | None = None
 
     # -- membership --------------------------------------------------------------------------------
 
@@ -129,9 +129,9 @@ class Group:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         # A daemon that is gone or unresponsive removes this member once it sees the disconnect.
         with suppress(ConnectionLost, ClusterTimeout):
@@ -151,7 +151,7 @@ class Group:
         """
         if self._connection is not None:
             raise UsageError(f"group {self._name!r} is already joined")
-        self._use(self._enter(now() + self._node._timeout))
+        self._adopt(self._connect_and_join(now() + self._node._timeout))
 
     def leave(self) -> None:
         """Leave the group, and wait for the view that confirms it.
@@ -177,12 +177,12 @@ class Group:
     def close(self) -> None:
         """Disconnect immediately, without leaving. The other members see `Reason.PROCDOWN`."""
         connection, self._connection = self._connection, None
-        self._add = _refuse
+        self._add = _raise_not_joined
         self._unread.clear()
         self._node._groups.discard(self)
-        rounds, self._rounds = self._rounds, None
-        if rounds is not None:
-            rounds.close()
+        probe, self._ring_probe = self._ring_probe, None
+        if probe is not None:
+            probe.close()
         if connection is not None:
             connection.close()
 
@@ -236,7 +236,7 @@ class Group:
             return self.send(data, safe=safe)
         if added is not _BUFFERED:
             self._flush(self._connection, added)
-            if added is Added.REFUSED:
+            if added is AddResult.REFUSED:
                 self.send(data, safe=safe)
 
     def commit(self, data: Buffer) -> None:
@@ -257,36 +257,40 @@ class Group:
             ClusterError: For the same reasons as `send`. The message has not been sent.
             UsageError: If the group is not joined.
         """
-        ring = self._find_ring()
+        ring = self._current_ring()
         connection, added, commit = self._add_commit(data)
         try:
-            if added is Added.FULL or (added is Added.FIRST and not connection.flush_soon()):
+            if added is AddResult.FULL or (
+                added is AddResult.FIRST and not connection.flush_soon()
+            ):
                 connection.flush()
-            connection.settle(commit)
-            doubt = commit.doubt or (NOT_HELD if self._find_ring() != ring else "")
+            connection.wait_for_commit(commit)
+            uncertainty = commit.uncertainty or (
+                REASON_RING_CHANGED if self._current_ring() != ring else ""
+            )
         except ClusterError as reason:
             raise CommitUnknown(str(reason)) from reason
-        if doubt:
-            raise CommitUnknown(doubt)
+        if uncertainty:
+            raise CommitUnknown(uncertainty)
 
-    def _find_ring(self) -> RingId | None:
+    def _current_ring(self) -> RingId | None:
         """Return the current ring ID over libqb, or None if the protocol makes it unnecessary."""
         connection = self._connection
-        if connection is None or connection.core.tells_worth:
+        if connection is None or connection.core.reports_transitional_delivery:
             return None
-        if self._rounds is None:
-            self._rounds = Rounds(self._node)
-        return self._rounds.find_ring()
+        if self._ring_probe is None:
+            self._ring_probe = RingProbe(self._node)
+        return self._ring_probe.current_ring()
 
-    def _add_commit(self, data: Buffer) -> tuple[Connection, Added, Commit]:
+    def _add_commit(self, data: Buffer) -> tuple[Connection, AddResult, Commit]:
         while True:
             connection = self._connection
             if connection is None:
-                _refuse(data, True)
+                _raise_not_joined(data, True)
             else:
                 try:
-                    added, commit = connection.order(partial(connection.core.commit, data))
-                    if added is not Added.REFUSED:
+                    added, commit = connection.run_locked(partial(connection.core.commit, data))
+                    if added is not AddResult.REFUSED:
                         return connection, added, commit
                     connection.flush()
                 except ConnectionLost:
@@ -307,26 +311,26 @@ class Group:
         while start < len(payloads):
             connection = self._connection
             if connection is None:
-                _refuse(b"", False)
+                _raise_not_joined(b"", False)
                 return
             try:
                 start = connection.add_many(payloads, start, safe)
             except ConnectionLost:
                 self._recover(connection)
             else:
-                added = Added.FULL if start < len(payloads) else Added.FIRST
+                added = AddResult.FULL if start < len(payloads) else AddResult.FIRST
                 self._flush(connection, added)
 
-    def _flush(self, connection: Connection | None, added: Added) -> None:
+    def _flush(self, connection: Connection | None, added: AddResult) -> None:
         """Flush as `added` requires. If the daemon is lost, reconnect or raise ConnectionLost."""
         while connection is not None:
             try:
-                if added is not Added.FIRST or not connection.flush_soon():
+                if added is not AddResult.FIRST or not connection.flush_soon():
                     connection.flush()
                 return
             except ConnectionLost:
                 self._recover(connection)
-            connection, added = self._connection, Added.FULL
+            connection, added = self._connection, AddResult.FULL
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -338,7 +342,7 @@ class Group:
         while True:
             for messages in tuple(self._unread):
                 yield from messages
-                self._forget(messages)
+                self._drop_iterator(messages)
             item = self._take(None)
             if item is None:
                 return
@@ -347,7 +351,7 @@ class Group:
             else:
                 yield item
 
-    def _forget(self, messages: Iterator[Message]) -> None:
+    def _drop_iterator(self, messages: Iterator[Message]) -> None:
         with suppress(ValueError):  # another reader has already removed it
             self._unread.remove(messages)
 
@@ -366,8 +370,10 @@ class Group:
             for messages in tuple(self._unread):
                 if rest := list(messages):
                     first = rest[0]
-                    yield Batch(first.sender, [each.data for each in rest], first.transitional)
-                self._forget(messages)
+                    yield Batch(
+                        first.sender, [message.data for message in rest], first.transitional
+                    )
+                self._drop_iterator(messages)
             item = self._take(None)
             if item is None:
                 return
@@ -393,7 +399,7 @@ class Group:
             for messages in tuple(self._unread):
                 for message in messages:
                     return message
-                self._forget(messages)
+                self._drop_iterator(messages)
             try:
                 item = self._take(deadline)
             except ClusterTimeout:
@@ -421,17 +427,17 @@ class Group:
             if core.state is State.LOST:
                 self._recover(connection)
             else:
-                connection.progress(seen, deadline)
+                connection.wait_for_change(seen, deadline)
 
     # -- connecting and reconnecting ---------------------------------------------------------------
 
-    def _use(self, connection: Connection) -> None:
+    def _adopt(self, connection: Connection) -> None:
         self._connection = connection
         self._add = connection.add
         self._me = connection.core.me
         self._node._groups.add(self)
 
-    def _enter(self, deadline: float) -> Connection:
+    def _connect_and_join(self, deadline: float) -> Connection:
         connection = self._node._open_connection(deadline)
         core = connection.core
         try:
@@ -453,12 +459,12 @@ class Group:
         """
         if lost is None:
             return
-        if not self._node._reconnect or lost.core.is_foreign:
+        if not self._node._reconnect or lost.core.is_inherited:
             lost.core.check()
-        with self._recovering:
+        with self._reconnect_lock:
             retry(
                 partial(self._rejoin, lost),
-                lambda error: error.code in _PATIENCE,
+                lambda error: error.code in _TRANSIENT_ERRORS,
                 None,
                 delay_max=_BACK_OFF_SECONDS_MAX,
             )
@@ -467,36 +473,36 @@ class Group:
         """Replace the connection `lost` with a new one, unless that has already happened."""
         if self._connection is not lost or lost.core.state is not State.LOST:
             return
-        replacement = self._enter(now() + self._node._timeout)
+        replacement = self._connect_and_join(now() + self._node._timeout)
         if self._connection is not lost:  # the group was closed in the meantime
             replacement.close()
             return
         # Taking the write lock waits for senders that are still using the lost connection.
-        lost.order(partial(replacement.core.continue_after, lost.core))
-        self._use(replacement)
+        lost.run_locked(partial(replacement.core.resume_from, lost.core))
+        self._adopt(replacement)
         lost.close()
         with suppress(ConnectionLost):  # the next operation detects the loss again
             replacement.flush_soon()
 
 
-class Rounds:
+class RingProbe:
     """Detects ring changes over libqb, which does not report transitional delivery.
 
     The probe sends a message to a private single-member group and notes the ring on which it was
     ordered. Anything ordered between two probes on the same ring was ordered on that ring too.
     """
 
-    __slots__ = ("_group", "_is_joined", "_ring", "_turn")
+    __slots__ = ("_group", "_is_joined", "_ring", "_lock")
 
     def __init__(self, node: GroupOwner) -> None:
         self._group = Group(node, b"unisono/commit/%d" % next(_PROBE_NUMBERS), rings=True)
         self._is_joined = False
         self._ring: RingId | None = None
-        self._turn = Lock()
+        self._lock = Lock()
 
-    def find_ring(self) -> RingId | None:
+    def current_ring(self) -> RingId | None:
         """Return the ring on which a message sent now is ordered, joining the group on first use."""
-        with self._turn:
+        with self._lock:
             if not self._is_joined:
                 self._group.join()
                 self._is_joined = True
@@ -518,9 +524,9 @@ class Rounds:
 
 
 def _split(batch: Batch) -> Iterator[Message]:
-    kind = TransitionalMessage if batch.transitional else Message
-    return map(kind, repeat(batch.sender), batch.payloads)
+    message_type = TransitionalMessage if batch.transitional else Message
+    return map(message_type, repeat(batch.sender), batch.payloads)
 
 
-def _refuse(_data: Buffer, _safe: bool) -> Added:
+def _raise_not_joined(_data: Buffer, _safe: bool) -> AddResult:
     raise UsageError("cannot send to a group that is not joined: use `with` or call join() first")

@@ -40,7 +40,7 @@ class Lock:
     def __init__(self, loop: LoopThread, lock: locks.Lock) -> None:
         self._loop = loop
         self._lock = lock
-        self._watch: asyncio.Future[str] | None = None
+        self._loss_watcher: asyncio.Future[str] | None = None
 
     @property
     def token(self) -> int:
@@ -81,9 +81,9 @@ class Lock:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         reason = self._loop.run(self._release)
         if reason and error is None:
@@ -92,18 +92,18 @@ class Lock:
     async def _acquire(self, wait: bool) -> bool:
         is_held = await self._lock.acquire(wait=wait)
         if is_held:
-            self._watch = asyncio.ensure_future(self._lock.lost())
+            self._loss_watcher = asyncio.ensure_future(self._lock.lost())
         return is_held
 
     async def _release(self) -> str:
         """Release the lock. Return the reason if it had already been lost, or "" otherwise."""
-        watch, self._watch = self._watch, None
+        watcher, self._loss_watcher = self._loss_watcher, None
         self._lock.release()
-        if watch is None:
+        if watcher is None:
             return ""
-        if watch.done():
-            return watch.result()
-        watch.cancel()
+        if watcher.done():
+            return watcher.result()
+        watcher.cancel()
         return ""
 
 

@@ -17,55 +17,55 @@ from selectors import EpollSelector, SelectorKey
 from typing import Any, TypeVar, TypeVarTuple
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
-from unisono._client.sync.deadline import find_deadline
+from unisono._client.sync.deadline import current_deadline
 from unisono._linux import forks
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
-class _Turns:
+class _FairLock:
     """A fair lock: a waiting thread acquires it before the releasing thread can do so again.
 
     It is reentrant, so that a signal handler can read an object in the middle of a call.
     """
 
-    __slots__ = ("_next", "_now")
+    __slots__ = ("_gate", "_owner")
 
     def __init__(self) -> None:
-        self._next = threading.RLock()
-        self._now = threading.RLock()
+        self._gate = threading.RLock()
+        self._owner = threading.RLock()
 
-    def take(self) -> None:
-        with self._next:
-            self._now.acquire()
+    def acquire(self) -> None:
+        with self._gate:
+            self._owner.acquire()
 
-    def give(self) -> None:
-        self._now.release()
+    def release(self) -> None:
+        self._owner.release()
 
 
 class _Selector(EpollSelector):
     """A selector that releases the loop's lock while it waits for I/O."""
 
-    def __init__(self, turns: _Turns) -> None:
+    def __init__(self, lock: _FairLock) -> None:
         super().__init__()
-        self._turns = turns
+        self._lock = lock
 
     def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
-        self._turns.give()
+        self._lock.release()
         try:
             return super().select(timeout)
         finally:
-            self._turns.take()
+            self._lock.acquire()
 
 
 class LoopThread:
     """A background thread that runs an event loop until `close` is called."""
 
     def __init__(self) -> None:
-        self._turns = _Turns()
-        self._loop = asyncio.SelectorEventLoop(_Selector(self._turns))
-        self._end = asyncio.Event()
+        self._lock = _FairLock()
+        self._loop = asyncio.SelectorEventLoop(_Selector(self._lock))
+        self._stop = asyncio.Event()
         self._is_forked = False
         self._has_ended = threading.Event()
         self._awaited: set[Future[Any]] = set()
@@ -73,33 +73,33 @@ class LoopThread:
         self._reader = 0
         """The ID of the thread that has paused the loop, or 0."""
         # A daemon thread, so that the program can exit without calling `close`.
-        self._thread = threading.Thread(target=self._work, name="unisono-loop", daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name="unisono-loop", daemon=True)
         self._thread.start()
         forks.watch(self)
 
-    def _work(self) -> None:
-        self._turns.take()
+    def _run_loop(self) -> None:
+        self._lock.acquire()
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-                runner.run(self._end.wait())
+                runner.run(self._stop.wait())
         finally:
             self._has_ended.set()
             for future in list(self._awaited):
                 future.cancel()
-            self._turns.give()
+            self._lock.release()
 
     def run(self, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts) -> T:
         """Run `work(*arguments)` on the loop, and return its result or raise its exception."""
         self._check_process()
         if self._has_ended.is_set() or self._loop.is_closed():
             raise ConnectionLost("The node is closed")
-        if self._is_own:
-            what = "cannot wait for the node from a callback that the node is running"
+        if self._holds_loop:
+            problem = "cannot wait for the node from a callback that the node is running"
             raise UsageError(
-                f"{what}: only read in the callback, and make other calls after it has returned"
+                f"{problem}: only read in the callback, and make other calls after it has returned"
             )
-        doing = _within(find_deadline(), work, *arguments)
-        future = asyncio.run_coroutine_threadsafe(doing, self._loop)
+        coroutine = _run_with_deadline(current_deadline(), work, *arguments)
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         self._awaited.add(future)
         if self._has_ended.is_set():  # the loop may have ended before it saw this future
             future.cancel()
@@ -114,22 +114,22 @@ class LoopThread:
             self._awaited.discard(future)
 
     @contextmanager
-    def alone(self) -> Iterator[None]:
+    def paused(self) -> Iterator[None]:
         """Suspend the loop for the duration of the block, which must be short and must not block.
 
         This also works after the loop has ended.
         """
-        if self._is_own:
+        if self._holds_loop:
             yield
             return
         self._check_process()
-        self._turns.take()
+        self._lock.acquire()
         self._reader = threading.get_ident()
         try:
             yield
         finally:
             self._reader = 0
-            self._turns.give()
+            self._lock.release()
 
     def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
         """Iterate over an asynchronous iterator by running each step on the loop."""
@@ -148,7 +148,7 @@ class LoopThread:
     def close(self) -> None:
         """Stop the loop, cancel its tasks and join the thread. This is idempotent."""
         if not self._is_forked and self._thread.is_alive():
-            self._loop.call_soon_threadsafe(self._end.set)
+            self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
     def disown(self) -> None:
@@ -156,17 +156,17 @@ class LoopThread:
         self._is_forked = True
 
     @property
-    def _is_own(self) -> bool:
+    def _holds_loop(self) -> bool:
         """Whether the calling thread is running the loop or has paused it."""
         return threading.get_ident() in (self._thread.ident, self._reader)
 
     def _check_process(self) -> None:
         if self._is_forked:
-            what = "The node belongs to the parent process"
-            raise ConnectionLost(f"{what}: open a new node after fork()")
+            problem = "The node belongs to the parent process"
+            raise ConnectionLost(f"{problem}: open a new node after fork()")
 
 
-async def _within(
+async def _run_with_deadline(
     deadline: float | None, work: Callable[[*Ts], Awaitable[T]], *arguments: *Ts
 ) -> T:
     scope = asyncio.timeout_at(deadline)

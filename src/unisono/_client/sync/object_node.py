@@ -69,7 +69,7 @@ class Node(node.Node):
         True
     """
 
-    __slots__ = ("_beginning", "_twin")
+    __slots__ = ("_start_lock", "_background")
 
     def __init__(
         self,
@@ -80,17 +80,17 @@ class Node(node.Node):
         timeout: float,
     ) -> None:
         super().__init__(instance, protocol=protocol, reconnect=reconnect, timeout=timeout)
-        self._beginning = threading.Lock()
-        self._twin: tuple[LoopThread, AsyncioNode] | None = None
+        self._start_lock = threading.Lock()
+        self._background: tuple[LoopThread, AsyncioNode] | None = None
         """The background loop and the asyncio node that hosts the objects, created on first use."""
 
     def close(self) -> None:
         """Close the connection, all joined groups and all replicated objects. This is idempotent."""
         super().close()
-        with self._beginning:
-            twin, self._twin = self._twin, None
-        if twin is not None:
-            loop, node = twin
+        with self._start_lock:
+            background, self._background = self._background, None
+        if background is not None:
+            loop, node = background
             try:
                 loop.run(node.__aexit__, None, None, None)
             except ConnectionLost:  # in a forked child there is nothing to close
@@ -136,11 +136,11 @@ class Node(node.Node):
             UsageError: If an argument is invalid, the node is not open, the object is already open
                 on this node, or other replicas run a different version of the class.
         """
-        from unisono._client.sync.objects import open_shared
+        from unisono._client.sync.objects import open_proxy
 
-        loop, node = self._open_twin()
+        loop, node = self._open_async_node()
         return loop.run(
-            lambda: open_shared(
+            lambda: open_proxy(
                 loop, node, name, kind, writes=writes, nodes=nodes, file=file, watch=watch
             )
         )
@@ -161,7 +161,7 @@ class Node(node.Node):
         """
         from unisono._client.sync.locks import Lock
 
-        loop, node = self._open_twin()
+        loop, node = self._open_async_node()
         return Lock(loop, node.lock(name, ttl=ttl, nodes=nodes))
 
     def leader(self, name: str, *, nodes: int | None = None) -> Iterator[Leadership]:
@@ -177,7 +177,7 @@ class Node(node.Node):
         Raises:
             UsageError: If the node is not open.
         """
-        loop, node = self._open_twin()
+        loop, node = self._open_async_node()
         return loop.iterate(aiter(node.leader(name, nodes=nodes)))
 
     def barrier(self, name: str, parties: int, *, nodes: int | None = None) -> Barrier:
@@ -196,16 +196,16 @@ class Node(node.Node):
         """
         from unisono._client.sync.locks import Barrier
 
-        loop, node = self._open_twin()
+        loop, node = self._open_async_node()
         return Barrier(loop, node.barrier(name, parties, nodes=nodes))
 
     # -- the background node -----------------------------------------------------------------------
 
-    def _make_twin(self) -> AsyncioNode:
+    def _create_async_node(self) -> AsyncioNode:
         """Create an unopened asyncio node with the same settings."""
         from unisono._client.aio.node import connect
 
-        _ = self._opened  # raises UsageError if this node is not open
+        _ = self._control_connection  # raises UsageError if this node is not open
         return connect(
             self._directory,
             protocol=self.protocol,
@@ -213,16 +213,16 @@ class Node(node.Node):
             timeout=self._timeout,
         )
 
-    def _open_twin(self) -> tuple[LoopThread, AsyncioNode]:
+    def _open_async_node(self) -> tuple[LoopThread, AsyncioNode]:
         from unisono._client.sync.loop_thread import LoopThread
 
-        with self._beginning:
-            if self._twin is None:
-                node, loop = self._make_twin(), LoopThread()
+        with self._start_lock:
+            if self._background is None:
+                node, loop = self._create_async_node(), LoopThread()
                 try:
                     loop.run(node.open)
                 except BaseException:
                     loop.close()
                     raise
-                self._twin = loop, node
-            return self._twin
+                self._background = loop, node
+            return self._background

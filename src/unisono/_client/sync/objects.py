@@ -21,65 +21,65 @@ if TYPE_CHECKING:
     from unisono._client.sync.loop_thread import LoopThread
     from unisono.replicated._aio.objects import ReplicatedContextManager
 
-_OWN: Final = frozenset(
+_NOT_FORWARDED: Final = frozenset(
     {"__init__", "__getattr__", "__getattribute__", "__setattr__", "__delattr__"}
 )
 """Special methods that belong to the proxy and are not forwarded to the object."""
 
 
-class SharedObject:
+class ObjectProxy:
     """A blocking proxy with the methods and attributes of a replicated object.
 
     The object stays open until its node is closed or the proxy's `with` block ends.
     """
 
-    __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_opening")
+    __slots__ = ("_unisono_loop", "_unisono_object", "_unisono_manager")
     _unisono_loop: LoopThread
     _unisono_object: Replicated
-    _unisono_opening: ReplicatedContextManager[Any]
+    _unisono_manager: ReplicatedContextManager[Any]
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        cls: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
-        self._unisono_loop.run(self._unisono_opening.close)
+        self._unisono_loop.run(self._unisono_manager.close)
 
     def __getattr__(self, name: str) -> Any:
         # the proxy is uninitialised, for example during copy.copy()
-        if name in SharedObject.__slots__:
+        if name in ObjectProxy.__slots__:
             raise AttributeError(name)
-        with self._unisono_loop.alone():
-            found = getattr(self._unisono_object, name)
-            if not callable(found):
-                return self._unisono_detach(found)
-        function = getattr(found, "__func__", found)
+        with self._unisono_loop.paused():
+            attribute = getattr(self._unisono_object, name)
+            if not callable(attribute):
+                return self._unisono_detach(attribute)
+        function = getattr(attribute, "__func__", attribute)
         if hasattr(function, COMMAND_ATTRIBUTE) or iscoroutinefunction(function):
-            return partial(self._unisono_call, found)
-        return partial(self._unisono_read, found)
+            return partial(self._unisono_call, attribute)
+        return partial(self._unisono_read, attribute)
 
     def __repr__(self) -> str:
-        with self._unisono_loop.alone():
+        with self._unisono_loop.paused():
             return repr(self._unisono_object)
 
     def __setattr__(self, name: str, value: object) -> None:
-        with self._unisono_loop.alone():
+        with self._unisono_loop.paused():
             # the object raises an error that explains the problem
             setattr(self._unisono_object, name, value)
 
-    def _unisono_call(self, method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+    def _unisono_call(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
         async def call() -> Any:
-            return self._unisono_detach(await method(*arguments, **named))
+            return self._unisono_detach(await method(*arguments, **keywords))
 
         return self._unisono_loop.run(call)
 
-    def _unisono_read(self, method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        with self._unisono_loop.alone():
-            return self._unisono_detach(method(*arguments, **named))
+    def _unisono_read(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        with self._unisono_loop.paused():
+            return self._unisono_detach(method(*arguments, **keywords))
 
     def _unisono_detach(self, value: Any) -> Any:
         """Return a copy of `value` that later commands cannot change.
@@ -99,9 +99,9 @@ def _copy(value: Any) -> Any:
     """Copy a value recursively, replacing tracked containers and views with plain ones."""
     match value:
         case dict():
-            return {key: _copy(each) for key, each in value.items()}
+            return {key: _copy(item) for key, item in value.items()}
         case list():
-            return [_copy(each) for each in value]
+            return [_copy(item) for item in value]
         case tuple() if type(value) is tuple:
             return tuple(map(_copy, value))
         case KeysView():
@@ -109,13 +109,13 @@ def _copy(value: Any) -> Any:
         case ValuesView():
             return dict(enumerate(map(_copy, value))).values()
         case ItemsView():
-            return {key: _copy(each) for key, each in value}.items()
+            return {key: _copy(item) for key, item in value}.items()
         case Iterator():
-            return iter([_copy(each) for each in value])
+            return iter([_copy(item) for item in value])
     return value
 
 
-def _type_of(kind: type[Replicated]) -> type[SharedObject]:
+def _proxy_class(cls: type[Replicated]) -> type[ObjectProxy]:
     """Create a proxy class that forwards special methods, which Python looks up on the type."""
 
     def forward(name: str) -> Callable[..., Any]:
@@ -123,24 +123,22 @@ def _type_of(kind: type[Replicated]) -> type[SharedObject]:
 
     names = {
         name
-        for each in kind.__mro__
-        if issubclass(each, Replicated) and each is not Replicated
-        for name, value in vars(each).items()
+        for item in cls.__mro__
+        if issubclass(item, Replicated) and item is not Replicated
+        for name, value in vars(item).items()
         if name.startswith("__") and isinstance(value, FunctionType)
     }
-    methods = {name: forward(name) for name in names - _OWN}
-    return type(
-        kind.__name__, (SharedObject,), {"__slots__": (), "__doc__": kind.__doc__} | methods
-    )
+    methods = {name: forward(name) for name in names - _NOT_FORWARDED}
+    return type(cls.__name__, (ObjectProxy,), {"__slots__": (), "__doc__": cls.__doc__} | methods)
 
 
-async def open_shared(
-    loop: LoopThread, node: Node, name: str | bytes, kind: type[Replicated], **options: Any
-) -> SharedObject:
+async def open_proxy(
+    loop: LoopThread, node: Node, name: str | bytes, cls: type[Replicated], **options: Any
+) -> ObjectProxy:
     """Open a replicated object on the background loop and return its proxy."""
-    opening = node.replicated(name, kind, **options)
-    found = await opening
-    shared = object.__new__(_type_of(kind))
-    for slot, value in zip(SharedObject.__slots__, (loop, found, opening), strict=True):
-        object.__setattr__(shared, slot, value)
-    return shared
+    manager = node.replicated(name, cls, **options)
+    attribute = await manager
+    proxy = object.__new__(_proxy_class(cls))
+    for slot, value in zip(ObjectProxy.__slots__, (loop, attribute, manager), strict=True):
+        object.__setattr__(proxy, slot, value)
+    return proxy

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._client.core import State, refusal
+from unisono._client.core import State, rejection_error
 from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
 from unisono._client.sync.backend import Connection, open_qb, open_stream
 from unisono._client.sync.retry import retry
@@ -34,7 +34,7 @@ def open_session(
 
     def attempt() -> tuple[Connection, Protocol]:
         connection, detected = _open(directory, protocol, deadline)
-        greet(connection, deadline)
+        handshake(connection, deadline)
         return connection, detected
 
     return retry(attempt, _is_busy, deadline)
@@ -52,10 +52,10 @@ def _open(
     return open_qb(cpg_endpoint(directory), deadline), Protocol.QB
 
 
-def greet(connection: Connection, deadline: float) -> None:
+def handshake(connection: Connection, deadline: float) -> None:
     """Perform the handshake, and close the connection if it fails."""
     try:
-        connection.order(connection.core.greet, deadline)
+        connection.run_locked(connection.core.start_handshake, deadline)
         connection.flush(deadline)
         wait_until(connection, lambda: connection.core.state is State.READY, deadline)
     except BaseException:
@@ -74,19 +74,19 @@ def wait_until(connection: Connection, done: Callable[[], bool], deadline: float
         seen = core.version
         if done():
             return
-        if core.refused is not None:
-            raise refusal(core.refused, core.name)
+        if core.rejection is not None:
+            raise rejection_error(core.rejection, core.name)
         core.check()
-        connection.progress(seen, deadline)
+        connection.wait_for_change(seen, deadline)
 
 
 def retry_while_busy(
-    connection: Connection, order: Callable[[], None], done: Callable[[], bool], deadline: float
+    connection: Connection, request: Callable[[], None], done: Callable[[], bool], deadline: float
 ) -> None:
     """Send `request` and wait until `done()`, repeating it while the daemon is busy."""
 
     def attempt() -> None:
-        connection.order(order, deadline)
+        connection.run_locked(request, deadline)
         connection.flush(deadline)
         wait_until(connection, done, deadline)
 

@@ -14,7 +14,7 @@ from unisono._base.errors import ClusterError, UsageError
 from unisono._client.sync.backend import StreamConnection
 from unisono._client.sync.node import TIMEOUT_SECONDS
 from unisono._client.sync.object_node import Node
-from unisono._client.sync.session import greet
+from unisono._client.sync.session import handshake
 from unisono._engine.embedded import node
 
 
@@ -94,7 +94,7 @@ class EmbeddedNode(Node):
             UsageError: If the node is already open or its own address cannot be determined.
             ConfigError: If the address or the key file cannot be used.
         """
-        if self._twin is not None:
+        if self._background is not None:
             raise UsageError("the node is already open")
         self._is_opening = True
         try:
@@ -114,12 +114,12 @@ class EmbeddedNode(Node):
 
     def _open_connection(self, deadline: float) -> StreamConnection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
-        loop, _ = self._open_twin()
+        loop, _ = self._open_async_node()
         connection = StreamConnection(loop.run(self._async_node._open_socket))
-        greet(connection, deadline)
+        handshake(connection, deadline)
         return connection
 
-    def _make_twin(self) -> node.EmbeddedNode:
+    def _create_async_node(self) -> node.EmbeddedNode:
         if not self._is_opening:
-            _ = self._opened  # raises UsageError unless the node is open
+            _ = self._control_connection  # raises UsageError unless the node is open
         return self._async_node

@@ -14,7 +14,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._base.limits import NODES_MAX
 from unisono._client.aio.backend import Connection, now
 from unisono._client.aio.node import TIMEOUT_SECONDS, Node
-from unisono._client.aio.session import greet
+from unisono._client.aio.session import handshake
 from unisono._client.aio.stream import StreamConnection
 from unisono._engine.embedded.addresses import Peer, parse_peers
 from unisono._engine.embedded.dynamic_members import DynamicMembers
@@ -176,7 +176,7 @@ class EmbeddedNode(Node):
     async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
         connection = StreamConnection(self._running.connect())
-        await greet(connection, deadline)
+        await handshake(connection, deadline)
         return connection
 
     @property

@@ -41,7 +41,7 @@ class _Pump:
 
     def start(self) -> None:
         """Start or resume copying."""
-        self._source.watch_input(self._read)
+        self._source.watch_readable(self._read)
 
     def _read(self) -> None:
         try:
@@ -55,8 +55,8 @@ class _Pump:
             return
         self._pending = bytes(self._buffer[:count])
         if not self._write():
-            self._source.watch_input(None)
-            self._target.watch_room(self._on_writable)
+            self._source.watch_readable(None)
+            self._target.watch_writable(self._on_writable)
 
     def _write(self) -> bool:
         """Write the pending bytes, and return False if some must wait for room."""
@@ -72,5 +72,5 @@ class _Pump:
 
     def _on_writable(self) -> None:
         if self._write():
-            self._target.watch_room(None)
+            self._target.watch_writable(None)
             self.start()

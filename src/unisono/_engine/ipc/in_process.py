@@ -57,13 +57,13 @@ class ClientEnd:
         """
         return self._connection.write(b"".join(pieces))
 
-    def watch_input(self, callback: Watcher) -> None:
+    def watch_readable(self, callback: Watcher) -> None:
         """Set the callback to run whenever the connection is readable. None removes it."""
-        self._connection.watch_input(callback)
+        self._connection.watch_readable(callback)
 
-    def watch_room(self, callback: Watcher) -> None:
+    def watch_writable(self, callback: Watcher) -> None:
         """Set the callback to run whenever the connection is writable. None removes it."""
-        self._connection.watch_room(callback)
+        self._connection.watch_writable(callback)
 
     def close(self) -> None:
         """Close the connection. Requests that were already sent are still served."""
@@ -133,13 +133,13 @@ class InProcessConnection(Connection):
             raise BlockingIOError
         return offset
 
-    def watch_input(self, callback: Watcher) -> None:
+    def watch_readable(self, callback: Watcher) -> None:
         """Set the read callback. Output already queued is signalled in a later iteration."""
         self._on_readable = callback
         if callback is not None and (self._output or not self.alive):
             self.owner.loop.call_soon(self.flush_or_drop if self.alive else self._notify_readable)
 
-    def watch_room(self, callback: Watcher) -> None:
+    def watch_writable(self, callback: Watcher) -> None:
         """Set the write callback. It never runs before this call has returned."""
         self._on_writable = callback
         if callback is not None:

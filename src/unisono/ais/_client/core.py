@@ -45,10 +45,10 @@ from unisono.ais._wire.stream import (
 )
 
 _UNCONFIRMED_MAX: Final = AIS_REQUESTS_PER_CONNECTION_MAX // 2
-WAITING: Final = frozenset((Lock, Get, Send))
+BLOCKING_REQUESTS: Final = frozenset((Lock, Get, Send))
 """Request types that may block in the daemon, and that can be cancelled there."""
-_ENDING: Final = (Close, Unlock, Unsubscribe)
-_FINAL: Final = (
+_RELEASE_REQUESTS: Final = (Close, Unlock, Unsubscribe)
+_FATAL_ERRORS: Final = (
     CsError.ACCESS, CsError.SECURITY, CsError.VERSION, CsError.NO_RESOURCES, CsError.MESSAGE_ERROR,
 )  # fmt: skip
 
@@ -94,11 +94,11 @@ class Core:
         """The error with which the connection ended, or None while it is alive."""
         self.has_quorum = True
         """The quorum state reported by the daemon. Without quorum, only CLM is available."""
-        self.is_over = False
+        self.is_closed = False
         """Whether the connection was ended on purpose, in which case it must not be replaced."""
         self.holdings = Holdings()
         self.inboxes: dict[Key, Inbox] = {}
-        self.everything: Inbox | None = None
+        self.catch_all: Inbox | None = None
         """If set, receives all notifications, for clients that dispatch them on their own."""
         self.sent_counts: list[int] = []
         self.received_counts: list[int] = []
@@ -106,27 +106,27 @@ class Core:
         self._input = ReceiveBuffer()
         self._handled = 0
         """The number of frames from the last read that have been processed."""
-        self._last = 0
+        self._last_number = 0
         self._confirmed = 0
-        self._waiting: dict[int, Any] = {}
+        self._pending: dict[int, Any] = {}
         """The requests that have no response yet, by number."""
         self._abandoned: set[int] = set()
         """The numbers of pending requests for which no caller is waiting."""
-        self.answered: list[int] = []
+        self.completed: list[int] = []
         """The numbers of newly completed requests. The driver wakes their waiters and clears this.
         """
-        self._answers: dict[int, tuple[Any, Any]] = {}
+        self._responses: dict[int, tuple[Any, Any]] = {}
         """Completed requests and their results or refusals, by number."""
-        self._owed: list[Any] = []
+        self._deferred: list[Any] = []
         """Release requests that the daemon could not serve, to be resent when it can."""
-        self._returned: dict[int, deque[Received]] = {}
+        self._requeued: dict[int, deque[Received]] = {}
         """Messages that arrived for an abandoned request, by queue handle."""
         self._output += encode_frame(FrameKind.HELLO, Hello())
 
     # -- requests and notifications ----------------------------------------------------------------
 
     @property
-    def doubt(self) -> ClusterError | None:
+    def loss_reason(self) -> ClusterError | None:
         """The reason why the session may have lost its locks, or None if they are safe."""
         if self.lost is not None:
             return self.lost
@@ -144,57 +144,59 @@ class Core:
         if self.lost is not None:
             raise self.lost
 
-    def ask(self, request: Any) -> int:
+    def send_request(self, request: Any) -> int:
         """Queue a request and return its number."""
         self.check()
-        number = self._last + 1
-        theirs = self.holdings.to_daemon(request)
-        self._output += encode_frame(FrameKind.REQUEST, theirs, number)  # may raise, so do it first
+        number = self._last_number + 1
+        translated = self.holdings.to_daemon(request)
+        self._output += encode_frame(
+            FrameKind.REQUEST, translated, number
+        )  # may raise, so do it first
         if isinstance(request, Close | Unlock):
             self.holdings.forget(request[0])
-        self._last = number
-        self._waiting[number] = request
+        self._last_number = number
+        self._pending[number] = request
         return number
 
-    def has_answer(self, number: int) -> bool:
+    def has_response(self, number: int) -> bool:
         """Return True if the response to request `number` has arrived."""
-        return number in self._answers
+        return number in self._responses
 
-    def forget(self, number: int) -> Any:
+    def pop_response(self, number: int) -> Any:
         """Remove and return a request's result or `Refusal`, or None if it has not arrived."""
-        return self._answers.pop(number, (None, None))[1]
+        return self._responses.pop(number, (None, None))[1]
 
     def abandon(self, number: int) -> None:
         """Stop waiting for a request, and release anything that it has acquired or will acquire."""
-        request, result = self._answers.pop(number, (None, None))
+        request, result = self._responses.pop(number, (None, None))
         if self.lost is not None:
             return
         if result is not None:
-            self._give_back(request, result)
-        elif number in self._waiting:
+            self._undo(request, result)
+        elif number in self._pending:
             self._abandoned.add(number)
-            if type(self._waiting[number]) in WAITING:
-                self._abandoned.add(self.ask(Cancel(number)))
+            if type(self._pending[number]) in BLOCKING_REQUESTS:
+                self._abandoned.add(self.send_request(Cancel(number)))
 
-    def owe(self, request: Any) -> None:
+    def defer_release(self, request: Any) -> None:
         """Queue a release request until the daemon can serve it, so that the resource is not
         leaked.
         """
-        self._owed.append(request)
+        self._deferred.append(request)
 
-    def _pay(self) -> None:
-        owed, self._owed = self._owed, []
-        for request in owed:
-            self._abandoned.add(self.ask(request))
+    def _send_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        for request in deferred:
+            self._abandoned.add(self.send_request(request))
 
-    def take_returned(self, handle: int) -> Received | None:
+    def pop_requeued(self, handle: int) -> Received | None:
         """Return a message that arrived on this queue for an abandoned request, or None."""
-        messages = self._returned.get(handle)
+        messages = self._requeued.get(handle)
         if not messages:
             return None
         message = messages.popleft()
         if not messages:
-            del self._returned[handle]
+            del self._requeued[handle]
         return message
 
     def register(self, key: Key, events_max: int = 0) -> Inbox:
@@ -202,16 +204,16 @@ class Core:
         inbox = self.inboxes[key] = Inbox(events_max)
         return inbox
 
-    def end_opening(self, handle: int) -> None:
+    def close_handle(self, handle: int) -> None:
         """Discard a handle together with its inboxes and requeued messages."""
         self.holdings.forget(handle)
-        self._returned.pop(handle, None)
+        self._requeued.pop(handle, None)
         for key in [key for key in self.inboxes if handle_of(key) == handle]:
             del self.inboxes[key]
 
-    def fail(self, reason: ClusterError, *, is_over: bool = False) -> None:
+    def fail(self, reason: ClusterError, *, is_closed: bool = False) -> None:
         """Mark the connection as ended. Only the first reason is kept."""
-        self.is_over |= is_over
+        self.is_closed |= is_closed
         if self.lost is None:
             self.lost = reason
             self.holdings.lose(reason)
@@ -220,51 +222,51 @@ class Core:
 
     # -- reconnection ------------------------------------------------------------------------------
 
-    def follow(self, former: "Core") -> dict[int, int]:
+    def resume_from(self, previous: "Core") -> dict[int, int]:
         """Take over the handles and inboxes of a lost connection.
 
         Returns:
             The queue handle of each abandoned `Get` request, by request number. These requests may
             have dequeued a message that has to be recovered.
         """
-        self.inboxes, self._returned = former.inboxes, former._returned
-        self.everything = former.everything
-        self.holdings = former.holdings
+        self.inboxes, self._requeued = previous.inboxes, previous._requeued
+        self.catch_all = previous.catch_all
+        self.holdings = previous.holdings
         self.holdings.move()
-        waiting = ((each, former._waiting.get(each)) for each in former._abandoned)
-        return {number: each.handle for number, each in waiting if isinstance(each, Get)}
+        waiting = ((item, previous._pending.get(item)) for item in previous._abandoned)
+        return {number: item.handle for number, item in waiting if isinstance(item, Get)}
 
-    def renewed(self, number: int, opened: Any) -> None:
+    def on_reopened(self, number: int, opened: Any) -> None:
         """Record that a handle has been reopened, and prompt its waiters to check for changes."""
         self.holdings.renew(number, opened.handle)
         if isinstance(opened, GroupMembers):
             self.inboxes.pop(opened.handle, None)
-            self._put(number, opened._replace(handle=number))
+            self._notify(number, opened._replace(handle=number))
         elif isinstance(self.holdings.openings[number], OpenQueue):
-            self._put(number, MessageArrived(number))
+            self._notify(number, MessageArrived(number))
 
-    def told_again(self, key: Key, result: Any) -> None:
+    def on_resubscribed(self, key: Key, result: Any) -> None:
         """Notify a renewed subscriber of the current state, or that it may have missed events."""
         if isinstance(result, ClusterView):
-            self._put(key, result)
+            self._notify(key, result)
         elif isinstance(key, tuple):
             assert self.welcome is not None
-            self._put(key, lost_event(*key, self.welcome.node, 0))
+            self._notify(key, lost_event(*key, self.welcome.node, 0))
         else:
-            self._put(key, SectionsChanged(key, ()))
+            self._notify(key, SectionsChanged(key, ()))
 
-    def end(self, key: Key, reason: ClusterError) -> None:
+    def invalidate(self, key: Key, reason: ClusterError) -> None:
         """Fail a handle or subscription that the daemon has closed or refused to restore."""
-        for each, inbox in self.inboxes.items():
-            if each == key or handle_of(each) == key:
+        for item, inbox in self.inboxes.items():
+            if item == key or handle_of(item) == key:
                 inbox.ended = reason
         if isinstance(key, int):
             self.holdings.end(key, reason)
 
-    def give_back(self, handle: int, message: Received) -> None:
+    def requeue(self, handle: int, message: Received) -> None:
         """Keep a message that arrived for an abandoned request, for the queue's next reader."""
-        self._returned.setdefault(handle, deque()).append(message)
-        self._put(handle, MessageArrived(handle))
+        self._requeued.setdefault(handle, deque()).append(message)
+        self._notify(handle, MessageArrived(handle))
 
     # -- the SocketCore interface ------------------------------------------------------------------
 
@@ -317,7 +319,7 @@ class Core:
 
     def close(self) -> None:
         """Mark the connection as closed by the application."""
-        self.fail(ConnectionLost("The AIS session is closed"), is_over=True)
+        self.fail(ConnectionLost("The AIS session is closed"), is_closed=True)
 
     def disown(self) -> None:
         """Mark the connection as belonging to the parent process. Called after a fork."""
@@ -325,7 +327,7 @@ class Core:
             ConnectionLost(
                 "The AIS session belongs to the parent process: connect again after fork()"
             ),
-            is_over=True,
+            is_closed=True,
         )
 
     def _on_frame(self, frame: Frame) -> None:
@@ -336,11 +338,11 @@ class Core:
             case FrameKind.WELCOME:
                 self._on_welcome(value)
             case FrameKind.RESULT:
-                self._on_answer(frame.sequence, value)
+                self._on_response(frame.sequence, value)
             case FrameKind.NOTICE:
-                self._on_notice(value)
+                self._on_notification(value)
             case FrameKind.GOODBYE:
-                self.fail(ended_by(value))
+                self.fail(goodbye_error(value))
             case _:
                 raise WireError(f"unexpected frame kind {frame.kind} from the daemon")
 
@@ -355,22 +357,22 @@ class Core:
             )
         self.welcome = welcome
 
-    def _on_answer(self, number: int, answer: Response) -> None:
-        request = self._waiting.pop(number, None)
+    def _on_response(self, number: int, response: Response) -> None:
+        request = self._pending.pop(number, None)
         if request is None:
             return  # responses may be repeated after a membership change
-        result = read_answer(answer)
+        result = decode_response(response)
         if type(request) in LASTING and not isinstance(result, Refusal):
             result = self.holdings.heard(request, result)
-        if answer.code != CsError.TRY_AGAIN:
-            self._pay()
+        if response.code != CsError.TRY_AGAIN:
+            self._send_deferred()
         if number in self._abandoned:
             self._abandoned.discard(number)
-            if answer.code == CsError.TRY_AGAIN and isinstance(request, _ENDING):
-                self.owe(request)
-            self._give_back(request, result)
+            if response.code == CsError.TRY_AGAIN and isinstance(request, _RELEASE_REQUESTS):
+                self.defer_release(request)
+            self._undo(request, result)
             return
-        if self.everything is None:  # notifications may arrive before the caller has the handle
+        if self.catch_all is None:  # notifications may arrive before the caller has the handle
             match result:
                 case Locked(key) | GroupMembers(key) if key:
                     self.register(key)
@@ -378,43 +380,43 @@ class Core:
                     inbox = self.inboxes.get(request.handle)
                     if inbox is not None and inbox.readers > 1:  # wake the next reader as well
                         inbox.put(MessageArrived(request.handle))
-        self._answers[number] = request, result
-        self.answered.append(number)
+        self._responses[number] = request, result
+        self.completed.append(number)
 
-    def _give_back(self, request: Any, result: Any) -> None:
+    def _undo(self, request: Any, result: Any) -> None:
         """Undo the effect of a request whose caller is no longer waiting."""
         match result:
             case Locked(lock) if lock:
-                self._abandoned.add(self.ask(Unlock(lock)))
+                self._abandoned.add(self.send_request(Unlock(lock)))
             case Opened(handle) | GroupMembers(handle) if handle:
-                self._abandoned.add(self.ask(Close(handle)))
+                self._abandoned.add(self.send_request(Close(handle)))
             case Received():
-                self.give_back(request.handle, result)
+                self.requeue(request.handle, result)
 
-    def _on_notice(self, notice: Any) -> None:
-        notice = self.holdings.to_program(notice)
-        match notice:
+    def _on_notification(self, notification: Any) -> None:
+        notification = self.holdings.to_program(notification)
+        match notification:
             case Closed(0, reason):
-                self.fail(ConnectionLost(_text(reason)))
+                self.fail(ConnectionLost(_decode_text(reason)))
             case Closed(handle, reason):
-                self.end(handle, ClusterError(CsError.BAD_HANDLE, _text(reason)))
+                self.invalidate(handle, ClusterError(CsError.BAD_HANDLE, _decode_text(reason)))
             case EventDelivered(handle, subscription):
-                self._put((handle, subscription), notice)
+                self._notify((handle, subscription), notification)
             case QuorumChanged(has_quorum):
                 self.has_quorum = has_quorum
                 if has_quorum:
-                    self._pay()
+                    self._send_deferred()
             case ClusterView():
-                self._put(CLUSTER, notice)
+                self._notify(CLUSTER, notification)
             case LockWanted(lock):
-                self._put(lock, notice)
+                self._notify(lock, notification)
             case _:
-                self._put(getattr(notice, "handle", -1), notice)
+                self._notify(getattr(notification, "handle", -1), notification)
 
-    def _put(self, key: Key, notice: Any) -> None:
-        inbox = self.inboxes.get(key) if self.everything is None else self.everything
+    def _notify(self, key: Key, notification: Any) -> None:
+        inbox = self.inboxes.get(key) if self.catch_all is None else self.catch_all
         if inbox is not None:
-            inbox.put(notice)
+            inbox.put(notification)
 
     def _confirm(self) -> None:
         """Acknowledge responses, so that the daemons can discard their copies.
@@ -423,10 +425,10 @@ class Core:
         indefinitely, so it is skipped once too many responses are unacknowledged. Its own response
         is then lost if this node misses it and receives a state transfer instead.
         """
-        done = self._last if not self._waiting else min(self._waiting) - 1
-        if self._last - done > _UNCONFIRMED_MAX:
-            short = [at for at, each in self._waiting.items() if not may_wait(each)]
-            done = min(short, default=self._last + 1) - 1
+        done = self._last_number if not self._pending else min(self._pending) - 1
+        if self._last_number - done > _UNCONFIRMED_MAX:
+            non_blocking = [number for number, item in self._pending.items() if not may_block(item)]
+            done = min(non_blocking, default=self._last_number + 1) - 1
         if done > self._confirmed and self.lost is None:
             self._confirmed = done
             self._output += encode_frame(FrameKind.CONFIRMED, sequence=done)
@@ -437,35 +439,35 @@ def is_busy(error: ClusterError) -> bool:
     return isinstance(error, Refusal) and error.code is CsError.TRY_AGAIN
 
 
-def may_wait(request: Any) -> bool:
+def may_block(request: Any) -> bool:
     """Return True if this request may remain pending in the daemons."""
     wants_reply = not isinstance(request, Send) or request.reply_bytes_max != NO_REPLY
-    return type(request) in WAITING and request.timeout > 0 and wants_reply
+    return type(request) in BLOCKING_REQUESTS and request.timeout > 0 and wants_reply
 
 
-def read_answer(answer: Response) -> Any:
+def decode_response(response: Response) -> Any:
     """Decode a response into its result or a `Refusal`."""
-    if answer == DONE_RESPONSE:
+    if response == DONE_RESPONSE:
         return DONE
-    if answer.code == CsError.TIMEOUT:
-        return TimeoutRefusal(_text(answer.reason), answer.part)
-    if answer.code != CsError.OK:
-        return Refusal(cs_error(answer.code), _text(answer.reason), answer.part)
-    return decode_message(answer.body)
+    if response.code == CsError.TIMEOUT:
+        return TimeoutRefusal(_decode_text(response.reason), response.part)
+    if response.code != CsError.OK:
+        return Refusal(cs_error(response.code), _decode_text(response.reason), response.part)
+    return decode_message(response.body)
 
 
-def result_of(found: Any) -> Any:
+def unwrap_result(result: Any) -> Any:
     """Return a value from `Core.pop_response`, or raise it if it is a `Refusal`."""
-    if isinstance(found, Refusal):
-        raise found
-    return found
+    if isinstance(result, Refusal):
+        raise result
+    return result
 
 
-def ended_by(goodbye: Goodbye) -> ClusterError:
+def goodbye_error(goodbye: Goodbye) -> ClusterError:
     """Return the error for a GOODBYE frame: ConnectionLost if reconnecting may help."""
-    code, text = cs_error(goodbye.code), _text(goodbye.reason)
-    return ClusterError(code, text) if code in _FINAL else ConnectionLost(text)
+    code, text = cs_error(goodbye.code), _decode_text(goodbye.reason)
+    return ClusterError(code, text) if code in _FATAL_ERRORS else ConnectionLost(text)
 
 
-def _text(reason: bytes) -> str:
+def _decode_text(reason: bytes) -> str:
     return reason.decode(errors="backslashreplace")

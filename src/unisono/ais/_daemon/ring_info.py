@@ -7,7 +7,7 @@ The `nodelist.node.N` and `totem` keys are described in cmap_keys(7) and corosyn
 import time
 from typing import Any, Final
 
-from unisono._client.key_map import KeyMap
+from unisono._client.cmap_client import CmapClient
 from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
 
 NODELIST: Final = "nodelist.node."
@@ -22,7 +22,7 @@ def boot_time() -> int:
 def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
     """Return the configured nodes, by node ID."""
     by_position: dict[str, dict[str, Any]] = {}
-    with KeyMap(instance) as keys:
+    with CmapClient(instance) as keys:
         for key, value in keys.items(NODELIST):
             position, _, name = key.removeprefix(NODELIST).partition(".")
             by_position.setdefault(position, {})[name] = value.content
@@ -40,7 +40,7 @@ def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
 
 def has_quorum_provider(instance: str | None) -> bool:
     """Return True if the ring is configured with a quorum provider."""
-    with KeyMap(instance) as keys:
+    with CmapClient(instance) as keys:
         return bool(keys.text("quorum.provider"))
 
 
@@ -55,7 +55,7 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
         if kind == "knet":
             return "" if crypto != "none" else "knet is used without crypto_hash"
         return "" if kind == "ust" else f"transport {kind} is unauthenticated"
-    with KeyMap(instance) as keys:
+    with CmapClient(instance) as keys:
         if (kind := keys.text("totem.transport")) in ("udp", "udpu"):
             return f"transport {kind} is unauthenticated"
         is_on = keys.text("totem.secauth") in ("on", "yes")

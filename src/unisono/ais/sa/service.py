@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import SECOND
-from unisono.ais._client.core import Refusal, result_of
+from unisono.ais._client.core import Refusal, unwrap_result
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._client.sync.backend import Connection, now
 from unisono.ais._client.sync.link import TIMEOUT_SECONDS
@@ -134,7 +134,7 @@ class Service:
         self.session = Session(instance, TIMEOUT_SECONDS, reconnect=True)
         self.session.open()
         self._inbox = _ServiceInbox(AIS_DELIVERY_QUEUE_EVENTS_MAX)
-        self.session.connection.core.everything = self._inbox
+        self.session.connection.core.catch_all = self._inbox
         self._lock = threading.RLock()
         self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._poll = select.epoll()
@@ -196,7 +196,7 @@ class Service:
     def begin(self, request: Any, invocation: Invocation) -> None:
         """Send a request whose response will be passed to a callback."""
         connection = self.connection
-        number = connection.order(lambda: connection.core.ask(request))
+        number = connection.run_locked(lambda: connection.core.send_request(request))
         self.invocations[connection, number] = invocation._replace(request=request)
 
     def update_readiness(self) -> None:
@@ -229,7 +229,7 @@ class Service:
             if not self.is_open or flag != DISPATCH_BLOCKING:
                 self.update_readiness()
                 return
-            connection.progress(seen, None)
+            connection.wait_for_change(seen, None)
 
     def _reconnect(self, lost: Connection) -> None:
         try:
@@ -251,15 +251,17 @@ class Service:
         """Turn responses and notifications into callbacks until one is ready."""
         for key in [item for item in self.invocations if _is_finished(item)]:
             connection, number = key
-            answer = connection.order(partial(connection.core.forget, number))
+            answer = connection.run_locked(partial(connection.core.pop_response, number))
             self._finish(self.invocations.pop(key), _UNKNOWN if answer is None else answer)
-        while not self.ready and (notice := self.connection.order(self._inbox.take)) is not None:
+        while (
+            not self.ready and (notice := self.connection.run_locked(self._inbox.take)) is not None
+        ):
             self.on_notification(self, notice)
 
     def _finish(self, invocation: Invocation, answer: Any) -> None:
         spec, number, object_handle, request = invocation
         try:
-            result, code = result_of(answer), CsError.OK
+            result, code = unwrap_result(answer), CsError.OK
         except Refusal as refusal:
             self.schedule_callback(spec.callback, number, *[None] * spec.output_count, refusal.code)
             return
@@ -309,7 +311,7 @@ _UNKNOWN: Final = Refusal(
 def _is_finished(invocation: tuple[Connection, int]) -> bool:
     """Return True if the invocation has a response or will never get one."""
     connection, number = invocation
-    return connection.core.has_answer(number) or connection.core.lost is not None
+    return connection.core.has_response(number) or connection.core.lost is not None
 
 
 # -- table-driven calls ------------------------------------------------------------------------

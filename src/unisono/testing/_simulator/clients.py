@@ -17,7 +17,7 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono._base.errors import CsError, WireError, find_doubt
+from unisono._base.errors import CsError, WireError, explain_uncertain_commit
 from unisono._base.ids import MS, ClientId, NodeId, Pid
 from unisono._base.ipc_interface import (
     ClientBehind,
@@ -227,7 +227,7 @@ class SimulatedClient:
     def _committed(self, key: int, transitional: bool) -> None:
         if key in self._uncommitted:
             self._uncommitted.remove(key)
-            doubt = find_doubt(transitional=transitional, quorate=self._is_quorate)
+            doubt = explain_uncertain_commit(transitional=transitional, quorate=self._is_quorate)
             self._server.committed(self, key, doubt)
 
     def _viewed(

@@ -16,17 +16,17 @@ from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.driver import SocketDriver
+from unisono._client.aio.leaks import call
 from unisono._client.aio.retry import is_try_again, retry
 from unisono._client.aio.waiters import resolve
-from unisono._client.aio.watch import call
 from unisono._client.aio.watched_socket import RawSocket, WatchedSocket
 from unisono._client.discovery import connect_ais
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
 
-__all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
+__all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
 
-Turn = asyncio.Lock
+Mutex = asyncio.Lock
 _T = TypeVar("_T")
 
 opener: Final[ContextVar[Callable[[Path | None], Awaitable[RawSocket]] | None]] = ContextVar(
@@ -42,7 +42,7 @@ class Connection(SocketDriver[Core]):
     """An asyncio connection to the AIS daemon."""
 
     def __init__(self, stream: RawSocket) -> None:
-        self.turns = asyncio.Semaphore(AIS_REQUEST_WINDOW)
+        self.request_slots = asyncio.Semaphore(AIS_REQUEST_WINDOW)
         """Limits concurrent short requests to the number that the daemon accepts."""
         self._futures: dict[int, asyncio.Future[bool]] = {}
         """The future of each waiting task, by request number."""
@@ -52,9 +52,9 @@ class Connection(SocketDriver[Core]):
         self._is_send_scheduled = False
         super().__init__(WatchedSocket(stream), Core())
 
-    def order(self, do: Callable[[], _T]) -> _T:
-        """Call `do`, which may modify the core, and schedule any output that it produces."""
-        result = do()
+    def run_locked(self, operation: Callable[[], _T]) -> _T:
+        """Call `operation`, which may modify the core, and schedule any output that it produces."""
+        result = operation()
         if not self._is_send_scheduled and self.core.unsent_bytes:
             self._is_send_scheduled = True
             self._waiters.loop.call_soon(self._send)
@@ -65,13 +65,13 @@ class Connection(SocketDriver[Core]):
         while self.core.unsent_bytes > CLIENT_UNSENT_BYTES_MAX:
             await self._waiters.wait(deadline)
 
-    async def answer(self, number: int, deadline: float | None) -> None:
+    async def wait_for_response(self, number: int, deadline: float | None) -> None:
         """Wait until request `number` has a response or the connection is lost.
 
         Raises:
             ClusterTimeout: If neither happens before `deadline`.
         """
-        if self.core.has_answer(number) or self.core.lost is not None:
+        if self.core.has_response(number) or self.core.lost is not None:
             return
         future = self._futures[number] = self._waiters.loop.create_future()
         _awaited.add(self)
@@ -91,7 +91,7 @@ class Connection(SocketDriver[Core]):
         if not in_time:
             raise ClusterTimeout
 
-    async def progress(self, seen: int, deadline: float | None) -> None:
+    async def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Wait until the core's version may differ from `seen`, or raise `ClusterTimeout`."""
         if self.core.version == seen:
             await self._waiters.wait(deadline)
@@ -121,10 +121,10 @@ class Connection(SocketDriver[Core]):
     def _on_readable(self) -> None:
         if not self._receive():
             return
-        for number in self.core.answered:
+        for number in self.core.completed:
             if future := self._futures.get(number):
                 resolve(future, True)
-        self.core.answered.clear()
+        self.core.completed.clear()
         self._send()  # the core may have queued confirmations and releases
 
     def _on_writable(self) -> None:

@@ -14,8 +14,15 @@ from typing import Any, Final
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, UsageError
 from unisono._client.aio.retry import retry
-from unisono.ais._client.aio.backend import Connection, Turn, now, open_connection
-from unisono.ais._client.core import WAITING, Refusal, is_busy, may_wait, read_answer, result_of
+from unisono.ais._client.aio.backend import Connection, Mutex, now, open_connection
+from unisono.ais._client.core import (
+    BLOCKING_REQUESTS,
+    Refusal,
+    decode_response,
+    is_busy,
+    may_block,
+    unwrap_result,
+)
 from unisono.ais._client.holdings import REPEATABLE
 from unisono.ais._client.inbox import Inbox
 from unisono.ais._wire.msg import Received, Send
@@ -32,7 +39,7 @@ class Link:
         self.reconnects = reconnects
         self._directory = directory
         self._connection: Connection | None = None
-        self._turn = Turn()
+        self._turn = Mutex()
         """Serialises reconnection attempts."""
         self._is_closed = False
 
@@ -60,12 +67,12 @@ class Link:
     async def _connect(self, deadline: float) -> Connection:
         connection = await open_connection(self._directory, deadline)
         try:
-            connection.order(lambda: None)
+            connection.run_locked(lambda: None)
             while connection.core.welcome is None:
                 seen = connection.core.version
                 connection.core.check()
                 if connection.core.welcome is None:
-                    await connection.progress(seen, deadline)
+                    await connection.wait_for_change(seen, deadline)
         except BaseException:
             connection.close()
             raise
@@ -79,25 +86,27 @@ class Link:
         The number is 0 if the request was not sent. The result is None if the connection was lost.
         """
         core = connection.core
-        async with nullcontext() if type(request) in WAITING else connection.turns:
+        async with (
+            nullcontext() if type(request) in BLOCKING_REQUESTS else connection.request_slots
+        ):
             try:
-                number = connection.order(lambda: core.ask(request))
+                number = connection.run_locked(lambda: core.send_request(request))
             except ConnectionLost:
                 return 0, None
             try:
                 await connection.flush(deadline)
-                await connection.answer(number, deadline)
+                await connection.wait_for_response(number, deadline)
             except BaseException:
-                connection.order(lambda: core.abandon(number))
+                connection.run_locked(lambda: core.abandon(number))
                 raise
-            return number, connection.order(lambda: core.forget(number))
+            return number, connection.run_locked(lambda: core.pop_response(number))
 
     async def ask_here(self, connection: Connection, request: Any, deadline: float | None) -> Any:
         """Send a request on `connection` and return its result, without reconnecting."""
         _, found = await self._try(connection, request, deadline)
         if found is None:
             connection.core.check()
-        return result_of(found)
+        return unwrap_result(found)
 
     async def _insist(self, connection: Connection, request: Any, deadline: float | None) -> Any:
         """Send an idempotent request on `connection`, retrying while the cluster is busy."""
@@ -114,25 +123,25 @@ class Link:
                 connection.core.holdings.check()
             number, found = await self._try(connection, request, deadline)
             if found is not None:
-                return result_of(found)
+                return unwrap_result(found)
             await self.reconnect(connection, deadline)
             if number and type(request) not in REPEATABLE:
                 assert connection.core.welcome is not None
                 question = GetOutcome(connection.core.welcome.connection, number)
                 if (found := await self._find_outcome(question, request, deadline)) is not None:
-                    return result_of(found)
+                    return unwrap_result(found)
 
     async def next(self, inbox: Inbox, deadline: float | None = None) -> Any:
         """Wait for the next notification in `inbox`, reconnecting if necessary."""
         while True:
             connection = self.connection
             seen = connection.core.version
-            value = connection.order(inbox.take)
+            value = connection.run_locked(inbox.take)
             if value is not None:
                 return value
             if connection.core.lost is None:
                 connection.core.holdings.check()
-                await connection.progress(seen, deadline)
+                await connection.wait_for_change(seen, deadline)
             else:
                 await self.reconnect(connection, deadline)
 
@@ -153,11 +162,11 @@ class Link:
             except ConnectionLost:
                 await self.reconnect(connection, deadline)
         if outcome.response is not None:
-            return read_answer(outcome.response)
+            return decode_response(outcome.response)
         if (
             outcome.state is RequestState.ABORTED
             and isinstance(request, Send)
-            and may_wait(request)
+            and may_block(request)
         ):
             raise ClusterTimeout("The message was sent; the daemon was lost before the reply came")
         return None
@@ -166,7 +175,7 @@ class Link:
 
     async def reconnect(self, lost: Connection, deadline: float | None) -> None:
         """Replace the connection `lost`, or raise its error if reconnection is not allowed."""
-        if not self.reconnects or lost.core.is_over or self._is_closed:
+        if not self.reconnects or lost.core.is_closed or self._is_closed:
             lost.core.check()
         lost.core.holdings.check()
         async with self._turn:
@@ -183,7 +192,7 @@ class Link:
             lost.core.check()  # the daemon has rejected this client
         fresh = await self._connect(now() + self.timeout if deadline is None else deadline)
         try:
-            messages = fresh.core.follow(lost.core)
+            messages = fresh.core.resume_from(lost.core)
             await self._renew(fresh, deadline)
             assert lost.core.welcome is not None
             for number, queue in messages.items():
@@ -201,14 +210,14 @@ class Link:
         core = fresh.core
         for number, request in list(core.holdings.openings.items()):
             try:
-                core.renewed(number, await self._insist(fresh, request, deadline))
+                core.on_reopened(number, await self._insist(fresh, request, deadline))
             except Refusal as reason:
-                core.end(number, reason)
+                core.invalidate(number, reason)
         for key, request in list(core.holdings.notices.items()):
             try:
-                core.told_again(key, await self._insist(fresh, request, deadline))
+                core.on_resubscribed(key, await self._insist(fresh, request, deadline))
             except Refusal as reason:
-                core.end(key, reason)
+                core.invalidate(key, reason)
 
     async def _return_message(
         self, fresh: Connection, question: GetOutcome, queue: int, deadline: float | None
@@ -218,6 +227,6 @@ class Link:
             outcome: Outcome = await self._insist(fresh, question, deadline)
         except Refusal:
             return
-        found = outcome.response and read_answer(outcome.response)
+        found = outcome.response and decode_response(outcome.response)
         if isinstance(found, Received):
-            fresh.core.give_back(queue, found)
+            fresh.core.requeue(queue, found)

@@ -212,7 +212,7 @@ class Lock:
         """Release the lock. Does nothing if it is not held."""
         number, self._number = self._number, 0
         connection = self._session.connection
-        connection.order(lambda: connection.core.inboxes.pop(number, None))
+        connection.run_locked(lambda: connection.core.inboxes.pop(number, None))
         if not connection.core.holdings.let_go(number):
             await self._session.end(wire.Unlock(number))
         if self._owns:

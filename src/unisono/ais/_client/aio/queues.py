@@ -120,7 +120,7 @@ class Queue(Opening):
         """
         await super().open()
         connection = self._session.connection
-        self._arrivals = connection.order(lambda: connection.core.register(self.handle))
+        self._arrivals = connection.run_locked(lambda: connection.core.register(self.handle))
 
     async def get(self, timeout: float | None = None) -> Message:
         """Wait for the next message, remove it from the queue and return it.
@@ -138,7 +138,7 @@ class Queue(Opening):
         self._count_readers(1)
         try:
             while True:
-                message = self._session.connection.order(self._take_returned)
+                message = self._session.connection.run_locked(self._take_returned)
                 message = message or await self._get_now()
                 if message is not None:
                     return Message(self._session, message)
@@ -152,10 +152,10 @@ class Queue(Opening):
         def count() -> None:
             self._arrivals.readers += more
 
-        self._session.connection.order(count)
+        self._session.connection.run_locked(count)
 
     def _take_returned(self) -> Received | None:
-        return self._session.connection.core.take_returned(self.handle)
+        return self._session.connection.core.pop_requeued(self.handle)
 
     async def _get_now(self) -> Received | None:
         try:

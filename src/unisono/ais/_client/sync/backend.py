@@ -25,9 +25,9 @@ from unisono._linux import forks
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
 
-__all__ = ["Connection", "Turn", "now", "open_connection", "sleep"]
+__all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
 
-Turn = threading.Lock
+Mutex = threading.Lock
 POLL_SECONDS_MAX: Final = 1e6
 """An upper bound that keeps the timeout of poll(2) within a C int of milliseconds."""
 _T = TypeVar("_T")
@@ -38,7 +38,7 @@ class Connection(SocketDriver[Core]):
 
     def __init__(self, stream: socket.socket) -> None:
         super().__init__(stream, Core())
-        self.turns = threading.Semaphore(AIS_REQUEST_WINDOW)
+        self.request_slots = threading.Semaphore(AIS_REQUEST_WINDOW)
         """Limits concurrent short requests to the number that the daemon accepts."""
         self._condition = threading.Condition()
         self._has_reader = False
@@ -55,10 +55,10 @@ class Connection(SocketDriver[Core]):
         self._stream.close()
         self._waker.close()
 
-    def order(self, do: Callable[[], _T]) -> _T:
-        """Call `do` with exclusive access to the core, then send without blocking."""
+    def run_locked(self, operation: Callable[[], _T]) -> _T:
+        """Call `operation` with exclusive access to the core, then send without blocking."""
         with self._condition:
-            result = do()
+            result = operation()
             self._send()
             return result
 
@@ -69,7 +69,7 @@ class Connection(SocketDriver[Core]):
                 self._wait(deadline, select.POLLOUT)
                 self._send()
 
-    def answer(self, number: int, deadline: float | None) -> None:
+    def wait_for_response(self, number: int, deadline: float | None) -> None:
         """Wait until request `number` has a response or the connection is lost.
 
         Raises:
@@ -77,11 +77,11 @@ class Connection(SocketDriver[Core]):
         """
         while True:
             seen = self.core.version
-            if self.core.has_answer(number) or self.core.lost is not None:
+            if self.core.has_response(number) or self.core.lost is not None:
                 return
-            self.progress(seen, deadline)
+            self.wait_for_change(seen, deadline)
 
-    def progress(self, seen: int, deadline: float | None) -> None:
+    def wait_for_change(self, seen: int, deadline: float | None) -> None:
         """Wait until the core's version differs from `seen`, or raise `ClusterTimeout`."""
         with self._condition:
             while self.core.version == seen and self.core.lost is None:
@@ -153,7 +153,7 @@ class Connection(SocketDriver[Core]):
             self._receive()
         except OSError as error:
             self._end(str(error))
-        self.core.answered.clear()  # each waiting thread checks for its own response
+        self.core.completed.clear()  # each waiting thread checks for its own response
 
     def _send(self) -> None:
         try:

@@ -90,7 +90,7 @@ class Notices(Generic[T]):
             raise UsageError(
                 "this session already receives these notifications: share the existing stream"
             )
-        self._inbox = connection.order(
+        self._inbox = connection.run_locked(
             lambda: connection.core.register(self._key, self._events_max)
         )
         try:
@@ -101,4 +101,4 @@ class Notices(Generic[T]):
 
     def _forget(self) -> None:
         connection = self._session.connection
-        connection.order(lambda: connection.core.inboxes.pop(self._key, None))
+        connection.run_locked(lambda: connection.core.inboxes.pop(self._key, None))

@@ -68,5 +68,5 @@ class Opening:
         """
         handle, self._handle = self.handle, 0
         connection = self._session.connection
-        connection.order(lambda: connection.core.end_opening(handle))
+        connection.run_locked(lambda: connection.core.close_handle(handle))
         self._session.end(Close(handle))

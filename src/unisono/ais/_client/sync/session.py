@@ -105,7 +105,7 @@ class Session(Link):
     @property
     def lost(self) -> ClusterError | None:
         """The reason that this session may have lost its locks, or None if they are safe."""
-        return self.connection.core.doubt
+        return self.connection.core.loss_reason
 
     def wait_lost(self, timeout: float | None = None) -> ClusterError:
         """Wait until this session may have lost its locks, and return the reason.
@@ -123,9 +123,9 @@ class Session(Link):
         deadline = None if timeout is None else now() + timeout
         while True:
             seen = connection.core.version
-            if (reason := connection.core.doubt) is not None:
+            if (reason := connection.core.loss_reason) is not None:
                 return reason
-            connection.progress(seen, deadline)
+            connection.wait_for_change(seen, deadline)
 
     def ask(self, request: Any, wait: float | None = 0.0) -> Any:
         """Execute a request and return its result, retrying while the cluster is busy.
@@ -148,7 +148,7 @@ class Session(Link):
         except Refusal as reason:
             if reason.code is not CsError.TRY_AGAIN:
                 raise
-            connection.order(lambda: connection.core.owe(request))
+            connection.run_locked(lambda: connection.core.defer_release(request))
 
     # -- objects -----------------------------------------------------------------------------------
 

@@ -16,14 +16,14 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 
-def call(reference: weakref.ref[_T], do: Callable[[_T], None]) -> None:
+def call(reference: weakref.ref[_T], operation: Callable[[_T], None]) -> None:
     """Call `method` on the referent, unless it has been garbage-collected."""
     connection = reference()
     if connection is not None:
-        do(connection)
+        operation(connection)
 
 
-def end_forgotten(
+def close_leaked(
     warning: str,
     loop: asyncio.AbstractEventLoop,
     descriptors: tuple[int, ...],

@@ -42,21 +42,21 @@ class Value(NamedTuple):
         return cmap.decode_value(self.kind, self.raw)
 
 
-class KeyMap(Service):
+class CmapClient(Service):
     """A connection to one of the daemon's CMAP maps.
 
     Methods raise ServiceError if the daemon rejects a request.
     """
 
-    def __init__(self, instance: str | None = None, which: cmap.Map = cmap.Map.ICMAP) -> None:
+    def __init__(self, instance: str | None = None, map_id: cmap.Map = cmap.Map.ICMAP) -> None:
         super().__init__("cmap", instance)
-        if which is not cmap.Map.ICMAP:
-            self.order(cmap.encode_set_current_map(which))
+        if map_id is not cmap.Map.ICMAP:
+            self.execute(cmap.encode_set_current_map(map_id))
 
     def get(self, key: str) -> Value:
         """Return the value of `key`, which must exist."""
         request = cmap.encode_get(key.encode(errors="surrogateescape"), cmap.VALUE_BYTES_MAX)
-        reply = self._decoded(cmap.decode_get_reply, self.call(request))
+        reply = self._decode(cmap.decode_get_reply, self.call(request))
         check(reply.error)
         return Value(reply.type, reply.value)
 
@@ -81,19 +81,19 @@ class KeyMap(Service):
 
     def keys(self, prefix: str = "") -> Iterator[str]:
         """Iterate over the keys that start with `prefix`, in the daemon's order."""
-        begin = cmap.encode_iter_init(prefix.encode(errors="surrogateescape"))
-        handle = self.ask(begin, cmap.decode_iter_init_reply)
+        init_request = cmap.encode_iter_init(prefix.encode(errors="surrogateescape"))
+        handle = self.query(init_request, cmap.decode_iter_init_reply)
         try:
             while True:
                 request = cmap.encode_iter_next(handle)
-                reply = self._decoded(cmap.decode_iter_next_reply, self.call(request))
+                reply = self._decode(cmap.decode_iter_next_reply, self.call(request))
                 if reply.error == CsError.NO_SECTIONS:
                     return
                 check(reply.error)
                 yield reply.key.decode(errors="surrogateescape")
         finally:
             if not self._client.closed:  # an abandoned generator may outlive the connection
-                self.order(cmap.encode_iter_finalize(handle))
+                self.execute(cmap.encode_iter_finalize(handle))
 
     def items(self, prefix: str = "") -> Iterator[tuple[str, Value]]:
         """Iterate over the keys that start with `prefix` and their values, skipping deleted keys."""
@@ -108,18 +108,18 @@ class KeyMap(Service):
 
     def set(self, key: str, value: Value, seconds: float = CALL_SECONDS_MAX) -> None:
         """Set `key` to `value`, waiting up to `seconds` for the reply."""
-        self.order(cmap.encode_set(key.encode(errors="surrogateescape"), *value), seconds)
+        self.execute(cmap.encode_set(key.encode(errors="surrogateescape"), *value), seconds)
 
     def delete(self, key: str, seconds: float = CALL_SECONDS_MAX) -> None:
         """Delete `key`, waiting up to `seconds` for the reply."""
-        self.order(cmap.encode_delete(key.encode(errors="surrogateescape")), seconds)
+        self.execute(cmap.encode_delete(key.encode(errors="surrogateescape")), seconds)
 
     def track(self, key: str, flags: cmap.Track) -> None:
         """Subscribe to the changes of `key` that `flags` selects."""
         request = cmap.encode_track_add(key.encode(errors="surrogateescape"), flags, 0)
-        self.ask(request, cmap.decode_track_reply)
+        self.query(request, cmap.decode_track_reply)
 
     def changes(self) -> Iterator[cmap.Change]:
         """Yield the change notifications that have arrived, without blocking."""
         while (event := self.read_event()) is not None:
-            yield self._decoded(cmap.decode_notify, event)[1]
+            yield self._decode(cmap.decode_notify, event)[1]
