@@ -19,7 +19,7 @@ WIDTH, HEIGHT = 960, 540
 BOX_WIDTH, BOX_HEIGHT = 150, 46
 LABEL_HEIGHT = 15
 
-PLACES: dict[State, tuple[int, int]] = {
+POSITIONS: dict[State, tuple[int, int]] = {
     State.STARTING: (270, 50),
     State.GATHER: (270, 220),
     State.COMMIT: (720, 220),
@@ -50,19 +50,21 @@ ROUTES: dict[tuple[State, State], Route] = {
 
 def arrows() -> dict[tuple[State, State], list[Input]]:
     """Group the transition table's inputs by source and target state."""
-    found: dict[tuple[State, State], list[Input]] = defaultdict(list)
-    for (state, happening), (after, _) in TABLE.items():
-        found[state, after].append(happening)
-    return found
+    grouped: dict[tuple[State, State], list[Input]] = defaultdict(list)
+    for (state, trigger), (target, _) in TABLE.items():
+        grouped[state, target].append(trigger)
+    return grouped
 
 
-def text(x: int, y: int, content: str, anchor: str, kind: str) -> str:
-    return f'<text x="{x}" y="{y}" text-anchor="{anchor}" class="{kind}">{escape(content)}</text>'
+def text(x: int, y: int, content: str, anchor: str, css_class: str) -> str:
+    return (
+        f'<text x="{x}" y="{y}" text-anchor="{anchor}" class="{css_class}">{escape(content)}</text>'
+    )
 
 
 def boxes() -> Iterator[str]:
     for state in State:
-        x, y = PLACES[state]
+        x, y = POSITIONS[state]
         left, top = x - BOX_WIDTH // 2, y - BOX_HEIGHT // 2
         yield (
             f'<rect x="{left}" y="{top}" width="{BOX_WIDTH}" height="{BOX_HEIGHT}" rx="10" '
@@ -73,20 +75,20 @@ def boxes() -> Iterator[str]:
 
 def lines() -> Iterator[str]:
     leaving = []
-    for (state, after), inputs in arrows().items():
-        if after is State.LEFT:
+    for (state, target), inputs in arrows().items():
+        if target is State.LEFT:
             leaving.append(f"{state.name} ({', '.join(i.value for i in inputs)})")
             continue
-        points, (x, y, anchor) = ROUTES[state, after]
+        points, (x, y, anchor) = ROUTES[state, target]
         path = " ".join(f"{px},{py}" for px, py in points)
         yield f'<polyline points="{path}" class="arrow" marker-end="url(#head)"/>'
-        for number, happening in enumerate(inputs):
-            yield text(x, y + number * LABEL_HEIGHT, happening.value, anchor, "label")
-    x, y = PLACES[State.LEFT]
+        for number, trigger in enumerate(inputs):
+            yield text(x, y + number * LABEL_HEIGHT, trigger.value, anchor, "label")
+    x, y = POSITIONS[State.LEFT]
     yield text(x, y + 42, "from " + ", ".join(leaving[:2]) + ",", "middle", "label")
     for number in range(2, len(leaving), 2):
-        more = ", ".join(leaving[number : number + 2])
-        yield text(x, y + 42 + number // 2 * LABEL_HEIGHT, more, "middle", "label")
+        label = ", ".join(leaving[number : number + 2])
+        yield text(x, y + 42 + number // 2 * LABEL_HEIGHT, label, "middle", "label")
 
 
 def drawing() -> str:
@@ -113,8 +115,8 @@ text {{ font-family: sans-serif; fill: #1b2a38; }}
 
 def table() -> str:
     rows = [
-        f"| {state.name} | {happening.value} | {after.name} | `{action.__name__}` |"
-        for (state, happening), (after, action) in TABLE.items()
+        f"| {state.name} | {trigger.value} | {target.name} | `{action.__name__}` |"
+        for (state, trigger), (target, action) in TABLE.items()
     ]
     head = [
         "<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->",

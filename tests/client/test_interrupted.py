@@ -22,7 +22,7 @@ from unisono._base.wire import stream_protocol
 from unisono._base.wire.batch import decode_batch, encode_batch
 
 PACKAGE = str(Path(blocking.__file__).parents[1])
-PLACES_MAX = 1_000
+PEER_ADDRESSES_MAX = 1_000
 AFTER = ("call", "return", "c_return")
 """The interpreter looks for signals when a function begins, and when a call has returned."""
 
@@ -52,7 +52,7 @@ def alarm_at(place: int) -> Iterator[list[int]]:
 
 def at_every_place(act: Callable[[int], None], between: Callable[[], None] = int) -> int:
     """Do it again and again, interrupted a little later each time; how many times."""
-    for place in range(1, PLACES_MAX):
+    for place in range(1, PEER_ADDRESSES_MAX):
         between()
         with alarm_at(place) as passed, suppress(Alarm):
             act(place)
@@ -118,7 +118,7 @@ def test_next_when_interrupted_anywhere_while_it_waits_or_reads_then_nothing_is_
     frames = [
         stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d" % number]))
         + stream_protocol.encode_batch_frame(2, 9, encode_batch([b"%d again" % number] * 2))
-        for number in range(PLACES_MAX)
+        for number in range(PEER_ADDRESSES_MAX)
     ]
     found: list[bytes] = []
 

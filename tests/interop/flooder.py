@@ -88,7 +88,7 @@ def sorts(genuine: list[bytes], random: Random) -> dict[str, Supply]:
             yield models, random.randrange(1, min(map(len, models)) + 1)
 
     def pieces() -> Supply:
-        models = [packet for packet in of(PacketType.GROUP) if packet[3] & Flag.PIECE]
+        models = [packet for packet in of(PacketType.GROUP) if packet[3] & Flag.FRAGMENT]
         while True:
             model = random.choice(models)
             forged = []

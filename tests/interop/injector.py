@@ -17,15 +17,15 @@ from typing import Final, NamedTuple
 
 from tests.interop.attacker import Recorder, inside
 from unisono._base.errors import WireError
+from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType, decode_header
-from unisono._engine.net.ust.wire.pieces import PIECE_HEADER_BYTES, decode_piece
 
 SPOILED_PIECES: Final = 4
 _SOL_PACKET, _PACKET_QDISC_BYPASS = 263, 20
 _IP: Final = Struct(">BBHHHBBH4s4s")
 _UDP: Final = Struct(">HHHH")
 _ETHERNET: Final = Struct(">6s6sH")
-_LEAD_BYTES: Final = HEADER_BYTES + PIECE_HEADER_BYTES
+_LEAD_BYTES: Final = HEADER_BYTES + FRAGMENT_HEADER_BYTES
 _NUMBER_AT: Final = HEADER_BYTES + 8
 
 
@@ -60,19 +60,21 @@ def forge(packet: bytes) -> list[bytes]:
     """Other last pieces for the frame of this piece; none if it is no piece that can be forged."""
     try:
         header = decode_header(packet)
-        if header.type is not PacketType.GROUP or not header.flags & Flag.PIECE:
+        if header.type is not PacketType.GROUP or not header.flags & Flag.FRAGMENT:
             return []
-        piece = decode_piece(packet[HEADER_BYTES:])
+        fragment = decode_fragment(packet[HEADER_BYTES:])
     except WireError:
         return []
     lead = packet[:_NUMBER_AT]
     rest = packet[_NUMBER_AT + 2 : _LEAD_BYTES]
-    numbers = range(max(piece.number + 1, piece.pieces - SPOILED_PIECES), piece.pieces)
+    numbers = range(
+        max(fragment.number + 1, fragment.fragments - SPOILED_PIECES), fragment.fragments
+    )
     return [
         lead
         + number.to_bytes(2, "big")
         + rest
-        + os.urandom(min(piece.step, piece.total - number * piece.step))
+        + os.urandom(min(fragment.step, fragment.total - number * fragment.step))
         for number in numbers
     ]
 

@@ -6,16 +6,16 @@ from tests.mutants.mutant import Mutant
 from unisono._engine.totem.delivery import Delivery
 from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.totempg_assembly import Assembler
-from unisono._engine.totem.totempg_send import SendQueue, _Waiting
+from unisono._engine.totem.totempg_send import SendQueue, _QueuedMessage
 
 PACKING: Final = (
     Mutant(
         "fragment-one-byte-late",
         "A later fragment begins one byte late and ends one byte late.",
-        _Waiting,
-        "cut",
-        "[start - head : end - head]",
-        "[start - head + 1 : end - head + 1]",
+        _QueuedMessage,
+        "slice",
+        "[start - prefix_length : end - prefix_length]",
+        "[start - prefix_length + 1 : end - prefix_length + 1]",
     ),
     Mutant(
         "exact-fit-is-lost",
@@ -55,7 +55,7 @@ PACKING: Final = (
         "own-packet-opened-twice",
         "An own packet is handed out from memory, and then once more through reassembly.",
         Delivery,
-        "_open",
+        "_unpack",
         "        return\n    assembler",
         "    assembler",
     ),
@@ -63,7 +63,7 @@ PACKING: Final = (
         "own-packet-backwards",
         "The messages of an own packet are handed out in the wrong order.",
         Delivery,
-        "_open",
+        "_unpack",
         "in message.complete:",
         "in message.complete[::-1]:",
     ),
@@ -88,15 +88,15 @@ PACKING: Final = (
         "A continuation is added to whatever message is unfinished, whoever sent it.",
         Assembler,
         "accept",
-        "self.unfinished.pop(origin, None)",
-        "self.unfinished.popitem()[1] if self.unfinished else None",
+        "self.partial.pop(origin, None)",
+        "self.partial.popitem()[1] if self.partial else None",
     ),
     Mutant(
         "old-beginning-is-kept",
         "A message that begins anew is put behind the beginning that came before.",
         Assembler,
         "accept",
-        "        self.orphans += 1\n        unfinished = None\n    if fragmented:",
+        "        self.orphans += 1\n        partial = None\n    if fragmented:",
         "        self.orphans += 1\n    if fragmented:",
     ),
 )

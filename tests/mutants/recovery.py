@@ -38,8 +38,8 @@ RECOVERY: Final = (
         "The exchange begins behind what the best member has, not the worst.",
         Recovery,
         "_messages_to_exchange",
-        "low = old.high\n    for entry in kin:\n        if seq_less(entry.aru, low):",
-        "low = min(kin[0].aru, old.high)\n    for entry in kin:\n"
+        "low = old.high\n    for entry in same_ring:\n        if seq_less(entry.aru, low):",
+        "low = min(same_ring[0].aru, old.high)\n    for entry in same_ring:\n"
         "        if seq_less(low, entry.aru) and seq_less(entry.aru, old.high):",
     ),
     Mutant(
@@ -62,7 +62,7 @@ RECOVERY: Final = (
         "retrans-flag-stays",
         "Who raised the flag for retransmissions does not lower it when it has sent all.",
         Recovery,
-        "take_token",
+        "on_token",
         "token.retrans_flg = 0",
         "pass",
     ),
@@ -70,7 +70,7 @@ RECOVERY: Final = (
         "recovered-at-first-sight",
         "A node is through with recovery at the first token without the flag.",
         Recovery,
-        "take_token",
+        "on_token",
         "return self._rotation_counter == 2",
         "return not token.retrans_flg",
     ),
@@ -112,15 +112,15 @@ RECOVERY: Final = (
         Ring,
         "_enter_operational",
         "delivery.configuration(ConfigurationKind.TRANSITIONAL, ring, trans, left=left)\n"
-        "    delivery.deliver_rest(old, trans)",
-        "delivery.deliver_rest(old, trans)\n"
+        "    delivery.deliver_transitional(old, trans)",
+        "delivery.deliver_transitional(old, trans)\n"
         "    delivery.configuration(ConfigurationKind.TRANSITIONAL, ring, trans, left=left)",
     ),
     Mutant(
         "rest-of-old-ring-dropped",
         "Nothing of the old ring is delivered in the transitional configuration.",
         Delivery,
-        "deliver_rest",
+        "deliver_transitional",
         "while seq != store.high:",
         "while seq != store.delivered:",
     ),
@@ -128,15 +128,15 @@ RECOVERY: Final = (
         "nothing-beyond-a-gap",
         "Behind a gap even the messages of companions are dropped.",
         Delivery,
-        "deliver_rest",
-        "elif not gap or message.system_from in companions:",
+        "deliver_transitional",
+        "elif not gap or message.system_from in trans_members:",
         "elif not gap:",
     ),
     Mutant(
         "all-beyond-a-gap",
         "Behind a gap messages of the lost are delivered, too.",
         Delivery,
-        "deliver_rest",
+        "deliver_transitional",
         "gap = True",
         "pass",
     ),

@@ -20,7 +20,7 @@ SECURE: Final = (
         "Nonces of frames are their counters alone, which a rolled back machine counts again.",
         FrameSealer,
         "seal",
-        'salt = int.from_bytes(drawn[:_SALT_BYTES], "big")',
+        'salt = int.from_bytes(random_bytes[:_SALT_BYTES], "big")',
         "salt = 0",
     ),
     Mutant(
@@ -60,8 +60,8 @@ SECURE: Final = (
         "A frame that is larger than a packet is cut into pieces before it is sealed.",
         FrameSealer,
         "seal",
-        "return encode_pieces(number, sealed, max_payload, header)",
-        "return encode_pieces(number, bytes(frame) + sealed[-16:], max_payload, header)",
+        "return encode_fragments(number, sealed, max_payload, header)",
+        "return encode_fragments(number, bytes(frame) + sealed[-16:], max_payload, header)",
     ),
     Mutant(
         "window-not-asked",
@@ -132,24 +132,24 @@ SECURE: Final = (
         "Who answers a HELLO takes the new session up at once, though the HELLO may be a replay.",
         Peer,
         "on_hello",
-        "self.packets.append((Reach.BACK, answer))",
-        "self.packets.append((Reach.BACK, answer)); "
-        "self._adopt(next(reversed(self._handshakes._pending.values())).session, now)",
+        "self.packets.append((LinkScope.BACK, answer))",
+        "self.packets.append((LinkScope.BACK, answer)); "
+        "self._activate(next(reversed(self._handshakes._pending.values())).session, now)",
     ),
     Mutant(
         "key-told-once",
         "A sender key that got lost on its way is not told again.",
         KeyDistribution,
-        "tell",
-        "Nanos(now + KEY_RETRY_NS) if lacking else None",
+        "take_unacknowledged",
+        "Nanos(now + KEY_RETRY_NS) if unacknowledged else None",
         "None",
     ),
     Mutant(
         "greeted-once",
         "A HELLO that got lost is not repeated.",
         Peer,
-        "_greet",
-        "self._greet_at = Nanos(now + self._retry_ns + spread)",
-        "self._greet_at = Nanos(now + (1 << 60) + spread)",
+        "_send_hello",
+        "self._hello_at = Nanos(now + self._retry_ns + jitter)",
+        "self._hello_at = Nanos(now + (1 << 60) + jitter)",
     ),
 )

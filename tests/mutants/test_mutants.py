@@ -47,11 +47,11 @@ EXPIRED = Mutant(
 
 def test_mutant_applies_only_inside_its_block() -> None:
     timers = Timers()
-    timers.row[0] = 10
+    timers.deadlines[0] = 10
     assert timers.take_expired(9) is None
     with EXPIRED.applied():
         assert timers.take_expired(9) == 0
-    timers.row[0] = 10
+    timers.deadlines[0] = 10
     assert timers.take_expired(9) is None
 
 

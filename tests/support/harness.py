@@ -11,7 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from unisono._base.ids import MS, Nanos
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.core import carry_out
+from unisono._engine.core import run_effects
 
 HOP_NS = 50_000
 ROUNDS_MAX = 500_000
@@ -56,7 +56,7 @@ class Harness(Generic[M]):
 
     def carry_out(self, number: int) -> None:
         """Execute all pending effects of machine `number`."""
-        carry_out(partial(self.drain, self.machines[number]), partial(self.apply, number))
+        run_effects(partial(self.drain, self.machines[number]), partial(self.apply, number))
 
     def drain(self, machine: M) -> list[Any]:
         """Take the pending effects of a machine."""

@@ -48,7 +48,7 @@ def with_node(number: int, **what: object) -> Settings:
 
 FOLLOW = {
     "start_delay_ns", "forming_retransmit_ns", "links", "nodes", "transport", "secure", "knet",
-    "reason", "keys", "texts", "subsystem", "port", "welcomes_strangers",
+    "reason", "keys", "texts", "subsystem", "port", "accepts_unlisted",
 }  # fmt: skip
 """Fields that no directive sets: parts, what follows from others, and those of embedded members."""
 

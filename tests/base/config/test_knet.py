@@ -13,7 +13,7 @@ from unisono._base.config.settings import KnetSettings, LinkSettings
 from unisono._base.ids import MS
 from unisono._base.limits import KNET_FRAME_BYTES_MAX
 from unisono._base.wire.compression import MODELS, compress, decompress
-from unisono._engine.net.links.link_config import Compression, link_config_of
+from unisono._engine.net.links.link_config import Compression, make_link_config
 
 DATA = Path(__file__).with_name("data")
 WIDE = StaticHost(("x",), ("127.0.0.1/8", "192.0.2.1/24", "198.51.100.1/24", "2001:db8::1/64"))
@@ -190,7 +190,7 @@ def test_constants_when_given_then_they_are_in_the_settings() -> None:
     loaded = read(conf(totem, transport="knet"))
     knet = knet_of(loaded)
     assert (knet.link_mode, knet.mtu_bytes) == ("active", 1400)
-    assert link_config_of(loaded.settings).compression == Compression("zlib", 200, 3)
+    assert make_link_config(loaded.settings).compression == Compression("zlib", 200, 3)
 
 
 @pytest.mark.parametrize(

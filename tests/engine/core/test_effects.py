@@ -2,7 +2,7 @@
 
 import pytest
 
-from unisono._engine.core import carry_out
+from unisono._engine.core import run_effects
 
 
 class Counter:
@@ -24,16 +24,16 @@ class Counter:
 
 def test_effects_when_one_leads_to_another_then_it_follows_those_that_were_there() -> None:
     machine = Counter()
-    carry_out(machine.drain, machine.handle)
+    run_effects(machine.drain, machine.handle)
     assert machine.done == [1, 2, 3, 4]
 
 
 def test_effects_when_the_machine_ends_in_between_then_the_rest_is_not_carried_out() -> None:
     machine = Counter()
-    carry_out(machine.drain, machine.handle, lambda: machine.done != [1, 2])
+    run_effects(machine.drain, machine.handle, lambda: machine.done != [1, 2])
     assert machine.done == [1, 2]
 
 
 def test_effects_when_they_never_end_then_that_is_an_error_of_ours() -> None:
-    with pytest.raises(AssertionError, match="without end: 7"):
-        carry_out(lambda: [7], lambda _: None)
+    with pytest.raises(AssertionError, match="next is 7"):
+        run_effects(lambda: [7], lambda _: None)

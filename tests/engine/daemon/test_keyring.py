@@ -30,7 +30,7 @@ from unisono._engine.driver.keyring_driver import KeyFiles
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 
 NEW = bytes(range(5, 205))
-OLD_KEY, NEW_KEY, OTHER_KEY = (Authkey.of(raw, "") for raw in (KEY, NEW, b"other" * 40))
+OLD_KEY, NEW_KEY, OTHER_KEY = (Authkey.from_bytes(raw, "") for raw in (KEY, NEW, b"other" * 40))
 ROUND = 50
 
 
@@ -237,7 +237,7 @@ STEPS = [
     (before, after)
     for before in STATES
     for key in (OLD_KEY, NEW_KEY, OTHER_KEY)
-    for after in (before.holding(key), before.using(key), before.without([key.kid]))
+    for after in (before.with_next(key), before.with_active(key), before.with_retired([key.kid]))
     if after != before and key.kid not in before.retired
 ]
 
@@ -271,7 +271,7 @@ def test_crash_between_writes_leaves_the_old_or_new_key_active(
         left[0] = 100
         for file in tmp_path.iterdir():
             file.unlink()
-        assert KeyFiles(secure, Authkeys(Authkey.of(b"x" * 200, ""))).store(before) == ""
+        assert KeyFiles(secure, Authkeys(Authkey.from_bytes(b"x" * 200, ""))).store(before) == ""
         files = KeyFiles(secure, load_authkeys(secure, "", tmp_path, single_node=False))
         left[0] = survived
         try:
@@ -290,7 +290,7 @@ def test_crash_between_writes_leaves_the_old_or_new_key_active(
 
 def test_key_files_are_readable_only_by_their_owner(tmp_path):
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
-    start = Authkeys(Authkey.of(b"x" * 200, ""))
+    start = Authkeys(Authkey.from_bytes(b"x" * 200, ""))
     KeyFiles(secure, start).store(Authkeys(NEW_KEY, OTHER_KEY, OLD_KEY, (b"abcd",)))
     modes = {file.name: stat.S_IMODE(file.stat().st_mode) for file in tmp_path.iterdir()}
     names = ("authkey", "authkey.next", "authkey.previous", "authkey.retired")

@@ -58,7 +58,7 @@ from unisono._base.wire.ipc import cpg as ipc
 from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import check_reply, message_id
 from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._engine.core import NodeCore, carry_out
+from unisono._engine.core import NodeCore, run_effects
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.manager import Request
 from unisono._engine.services.service import Effect, Service
@@ -168,7 +168,7 @@ class Node:
         self.carry_out()
 
     def carry_out(self) -> None:
-        carry_out(partial(self.core.drain, self.now), self._apply)
+        run_effects(partial(self.core.drain, self.now), self._apply)
 
     def _apply(self, effect: Any) -> None:
         match effect:
@@ -240,8 +240,8 @@ class Node:
     def receive(self, datagram: Any, source: Any, now: Nanos) -> None:
         self._events.append(datagram)
 
-    def send_alone(self, group: bytes, payload: Any, now: Nanos) -> None: ...
-    def receive_alone(self, datagram: Any, source: Any, now: Nanos) -> None: ...
+    def try_fast_send(self, group: bytes, payload: Any, now: Nanos) -> None: ...
+    def try_fast_receive(self, datagram: Any, source: Any, now: Nanos) -> None: ...
     def expire(self, now: Nanos) -> None: ...
     def deadline(self) -> None: ...
 

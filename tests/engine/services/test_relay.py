@@ -20,12 +20,12 @@ def ready() -> tuple[Bus, Node, StreamClient, StreamClient]:
         client.join(b"g")
     bus.settle()
 
-    def send_alone(group: bytes, payload: Any, _now: Any) -> list[Any]:
+    def try_fast_send(group: bytes, payload: Any, _now: Any) -> list[Any]:
         assert node.ring is not None
         delivered = Delivered(node.id, group, memoryview(payload), node.ring, Seq(99))
         return [delivered, SendAll([bytes(payload)])]
 
-    node.send_alone = send_alone  # type: ignore[method-assign,assignment]  # the bus has none
+    node.try_fast_send = try_fast_send  # type: ignore[method-assign,assignment]  # the bus has none
     return bus, node, one, other
 
 

@@ -45,12 +45,12 @@ from unisono._engine.totem.ring import DELAYS_PER_TOKEN
 from unisono._engine.totem.token_visit import REQUEST_AFTER_NS
 from unisono._engine.totem.wire import srp
 from unisono._engine.totem.wire.srp import (
+    Ack,
     CommitEntry,
     CommitToken,
     HoldCancel,
     Join,
     Mcast,
-    Receipt,
     RingMessage,
     Token,
     decode,
@@ -459,7 +459,7 @@ def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_
         sent += 30
         assert ring.machines[3]._ordering.is_flushed()
         ring.run_until(lambda: ring.machines[2]._hold.token is not None)
-        effects = ring.machines[2].send_alone(b"g", b"", ring.now)
+        effects = ring.machines[2].try_fast_send(b"g", b"", ring.now)
         assert effects is not None
         for effect in effects:
             ring.apply(2, effect)
@@ -471,7 +471,7 @@ def test_order_when_message_numbers_wrap_then_as_before_and_one_alone_leaves_at_
 
 def test_safe_when_a_receipt_is_lost_then_the_token_finds_out() -> None:
     ring = resting_at_two(3)
-    ring.lose = lambda source, _t, message: source == 3 and isinstance(message, Receipt)
+    ring.lose = lambda source, _t, message: source == 3 and isinstance(message, Ack)
     start = ring.now
     ring.send(2, b"ledger", safe=True)
     ring.run_until(ring.all_have(2))
@@ -484,7 +484,7 @@ def test_safe_when_the_ring_is_large_then_nobody_sends_receipts() -> None:
     ring.lose = lambda _s, _t, message: seen.append(message) is not None
     ring.send(2, b"ledger", safe=True)
     ring.run_until(ring.all_have(2))
-    assert Receipt not in set(map(type, seen))
+    assert Ack not in set(map(type, seen))
 
 
 def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
@@ -494,10 +494,10 @@ def test_receipt_when_of_nobody_who_counts_then_confirms_nothing() -> None:
     ring.send(2, b"ledger", safe=True)
     seq = two._ordering.last_seq
     for sender, place in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
-        ring.hand(2, srp.encode_receipt(Receipt(two.ring, NodeId(sender), place)))
+        ring.hand(2, srp.encode_ack(Ack(two.ring, NodeId(sender), place)))
     ring.run(3)
     assert (2, b"ledger") not in ring.deliveries[2]
-    ring.hand(2, srp.encode_receipt(Receipt(two.ring, NodeId(3), seq)))
+    ring.hand(2, srp.encode_ack(Ack(two.ring, NodeId(3), seq)))
     assert (2, b"ledger") in ring.deliveries[2]
 
 

@@ -31,7 +31,7 @@ def packets_of(queue: SendQueue) -> list[bytes]:
     """Everything that waits, as mcast bodies."""
     bodies = []
     while (packet := queue.next_packet()) is not None:
-        bodies.append(b"".join(packet.pieces))
+        bodies.append(b"".join(packet.buffers))
     return bodies
 
 
@@ -102,7 +102,7 @@ def test_reassembly_when_message_starts_again_then_the_half_one_is_dropped() -> 
     assert first is not None
     queue.restart_partial()
     assembler = Assembler()
-    bodies = [b"".join(first.pieces), *packets_of(queue)]
+    bodies = [b"".join(first.buffers), *packets_of(queue)]
     assert texts(assembler, bodies) == [message]
     assert assembler.orphans == 1
 
@@ -123,7 +123,7 @@ def test_reassembly_when_a_message_never_ends_then_memory_is_bounded() -> None:
         continuation = 0 if number == 0 else (number - 1) % 255 + 1
         header = pg.encode_packet_header(number % 255 + 1, continuation, [len(piece)])
         assert assembler.accept(ME, memoryview(header + piece)) == []
-        held = sum(unfinished.bytes_held for unfinished in assembler.unfinished.values())
+        held = sum(partial.bytes_held for partial in assembler.partial.values())
         assert held <= MULTICAST_BYTES_MAX
     assert assembler.orphans > 0
 
@@ -138,7 +138,7 @@ def test_reassembly_when_origins_interleave_then_each_has_its_own_buffer() -> No
         for node, queue in queues.items():
             packet = queue.next_packet()
             assert packet is not None
-            for text in assembler.accept(node, memoryview(b"".join(packet.pieces))):
+            for text in assembler.accept(node, memoryview(b"".join(packet.buffers))):
                 found[node] = bytes(text[pg.decode_prefix(text)[1] :])
     assert found == {node: payload(node, 4000) for node in queues}
 
@@ -183,9 +183,9 @@ def test_decode_prefix_when_bytes_are_random_then_wire_error_only(message: bytes
 
 def test_decode_prefix_when_cut_then_wire_error() -> None:
     prefix = pg.encode_prefix(b"unisono")
-    for cut in range(len(prefix)):
+    for slice in range(len(prefix)):
         with pytest.raises(WireError):
-            pg.decode_prefix(prefix[:cut])
+            pg.decode_prefix(prefix[:slice])
     assert pg.decode_prefix(prefix + b"x") == ([b"unisono"], len(prefix))
 
 
@@ -202,10 +202,10 @@ def test_repeat_partial_when_a_message_was_begun_then_its_end_is_void_and_it_com
         packets.append(packet)
     told = [bytes(text) for packet in packets for _, text in packet.complete]
     assert told == [message, b"next"]
-    bodies = [b"".join(packet.pieces) for packet in packets]
+    bodies = [b"".join(packet.buffers) for packet in packets]
     assert texts(Assembler(), bodies) == [message, b"next"]
     waited = Assembler()
-    assert texts(waited, [b"".join(first.pieces), *bodies]) == [message, message, b"next"]
+    assert texts(waited, [b"".join(first.buffers), *bodies]) == [message, message, b"next"]
     assert queue.bytes_waiting == 0
 
 

@@ -42,7 +42,7 @@ class BothWays(Ring):
         if not safe:
             compare_sending(machine, Multicast(GROUP, text), self.now)
             if self.random.random() < 0.5:
-                effects = machine.send_alone(GROUP, text, self.now)
+                effects = machine.try_fast_send(GROUP, text, self.now)
                 if effects is not None:
                     self.taken["sent"] += 1
                     for effect in effects:
@@ -57,7 +57,7 @@ class BothWays(Ring):
         if srp.HEADER_LAYOUT.unpack_from(datagram)[2] == srp.TYPE_MCAST:
             compare_receiving(machine, datagram, None, self.now)
             if self.random.random() < 0.5:
-                delivered = machine.receive_alone(datagram, None, self.now)
+                delivered = machine.try_fast_receive(datagram, None, self.now)
                 if delivered is not None:
                     self.taken["received"] += 1
                     self.apply(number, delivered)
@@ -124,7 +124,7 @@ def resting() -> tuple[Ring, Totem]:
 def test_message_when_it_is_alone_then_both_ways_are_short() -> None:
     ring, two = resting()
     three = ring.machines[3]
-    effects = two.send_alone(GROUP, b"second", ring.now)
+    effects = two.try_fast_send(GROUP, b"second", ring.now)
     assert effects is not None
     assert two.drain(ring.now) == []
     delivered, sent, _ = effects
@@ -132,7 +132,7 @@ def test_message_when_it_is_alone_then_both_ways_are_short() -> None:
     assert isinstance(sent, SendAll)
     assert (delivered.origin, delivered.group, delivered.payload) == (2, GROUP, b"second")
     (datagram,) = sent.datagrams
-    assert three.receive_alone(datagram, NodeId(2), ring.now) == delivered
+    assert three.try_fast_receive(datagram, NodeId(2), ring.now) == delivered
     assert three.drain(ring.now) == []
 
 
@@ -145,13 +145,13 @@ def test_message_when_it_fits_a_packet_then_short_way_is_open(size: int) -> None
 def test_message_when_others_wait_before_it_then_short_way_is_closed() -> None:
     ring, two = resting()
     two.submit(Multicast(GROUP, b"second"), ring.now)
-    assert two.send_alone(GROUP, b"third", ring.now) is None
+    assert two.try_fast_send(GROUP, b"third", ring.now) is None
     assert [e.payload for e in two.drain(ring.now) if isinstance(e, Delivered)] == [b"second"]
 
 
 def test_datagram_when_bent_anywhere_then_both_ways_say_the_same() -> None:
     ring, two = resting()
-    effects = two.send_alone(GROUP, b"second", ring.now)
+    effects = two.try_fast_send(GROUP, b"second", ring.now)
     assert effects is not None
     (sent,) = [effect for effect in effects if isinstance(effect, SendAll)]
     (datagram,) = sent.datagrams
@@ -168,4 +168,4 @@ def test_safe_message_when_it_is_next_then_short_way_is_closed() -> None:
     two.submit(Multicast(GROUP, b"safe", Guarantee.SAFE), ring.now)
     (sent,) = [effect for effect in two.drain(ring.now) if isinstance(effect, SendAll)]
     three = deepcopy(ring.machines[3])
-    assert three.receive_alone(sent.datagrams[0], NodeId(2), ring.now) is None
+    assert three.try_fast_receive(sent.datagrams[0], NodeId(2), ring.now) is None

@@ -40,8 +40,8 @@ def encode(message: srp.RingMessage) -> bytes:
             return srp.encode_commit(message)
         case srp.HoldCancel():
             return srp.encode_hold_cancel(message)
-        case srp.Receipt():
-            return srp.encode_receipt(message)
+        case srp.Ack():
+            return srp.encode_ack(message)
 
 
 def encode_body(message: srp.Mcast) -> bytes:
@@ -108,7 +108,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
             }
         case srp.HoldCancel():
             return {"ring_id": ring(message.ring)}
-        case srp.Receipt():
+        case srp.Ack():
             raise AssertionError("Corosync sends none")
 
 
@@ -137,18 +137,18 @@ def test_decode_when_cut_anywhere_then_wire_error_only(name: str) -> None:
         if key in seen:
             continue
         seen.add(key)
-        for cut in range(len(datagram)):
+        for slice in range(len(datagram)):
             with pytest.raises(WireError):
-                decode_whole(datagram[:cut])
+                decode_whole(datagram[:slice])
 
 
-RECEIPT = srp.encode_receipt(srp.Receipt(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))
+ACK = srp.encode_ack(srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))
 
 
 def test_receipt_when_encoded_then_read_as_it_was_and_refused_when_cut() -> None:
-    assert srp.decode(RECEIPT) == srp.Receipt(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77)
+    assert srp.decode(ACK) == srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77)
     with pytest.raises(WireError):
-        srp.decode(RECEIPT[:-1])
+        srp.decode(ACK[:-1])
 
 
 def one_of_each_kind() -> list[bytes]:
@@ -158,7 +158,7 @@ def one_of_each_kind() -> list[bytes]:
         datagram = bytes.fromhex(record["hex"])
         if len(datagram) > len(found.get(record["decoded"]["msg"], b"")):
             found[record["decoded"]["msg"]] = datagram
-    return [*found.values(), RECEIPT]
+    return [*found.values(), ACK]
 
 
 @given(st.sampled_from(one_of_each_kind()), st.integers(0, 1 << 11), st.integers(0, (1 << 32) - 1))

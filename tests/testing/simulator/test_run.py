@@ -1,22 +1,23 @@
 """Tests for complete simulator runs and the `unisono-sim` command."""
 
-import os
-import re
-import subprocess
-import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
-
-import pytest
-
 from unisono._engine.net.ust.machine import SecureTransport
 from unisono.testing._simulator import run
 from unisono.testing._simulator.main import main
-from unisono.testing._simulator.plan import SECURE, draw_plan
+from unisono.testing._simulator.plan import SECURE
+from unisono.testing._simulator.plan import draw_plan
 from unisono.testing._simulator.report import explain
-from unisono.testing._simulator.run import Request, run_seed
+from unisono.testing._simulator.run import Request
+from unisono.testing._simulator.run import run_seed
+import os
+import pytest
+import re
+import subprocess
+import sys
 
 PATHS_MAX = 12
 """The limit on links times ordered node pairs, above which a seed is too slow for `make test`."""
@@ -71,8 +72,8 @@ def test_transport_fast_path_does_not_affect_trace(
 
         monkeypatch.setattr(SecureTransport, method, counted)
 
-    count("send_alone", "sent", SecureTransport.send_alone)
-    count("receive_alone", "received", SecureTransport.receive_alone)
+    count("try_fast_send", "sent", SecureTransport.try_fast_send)
+    count("try_fast_receive", "received", SecureTransport.try_fast_receive)
     # Skip seed 4: a node crashes as it sends, and the path decides whether it delivers first.
     seeds = 0, 1, 2, 3, 5, 6
     for way in (True, False):

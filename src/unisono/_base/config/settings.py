@@ -134,7 +134,7 @@ class SecureSettings(LinkedSettings):
 
     private_key_file: str = _set_by("totem.ust_private_key_file", "")
     """Private key of this node (level 2); empty with the cluster key alone."""
-    welcomes_strangers: bool = False
+    accepts_unlisted: bool = False
     """Whether nodes with the key may come that are not listed: of members within programs."""
 
 

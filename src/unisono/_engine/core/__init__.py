@@ -4,7 +4,7 @@ The daemon, the simulator and the tests all drive the same `NodeCore`. It corres
 exec/main.c without the sockets.
 """
 
-from unisono._engine.core.effects import carry_out
+from unisono._engine.core.effects import run_effects
 from unisono._engine.core.node_core import NodeCore
 
-__all__ = ["NodeCore", "carry_out"]
+__all__ = ["NodeCore", "run_effects"]

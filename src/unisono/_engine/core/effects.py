@@ -10,7 +10,7 @@ ROUNDS_MAX: Final = 100_000
 """The most `drain` calls per run; more indicates a livelock between machine and driver."""
 
 
-def carry_out(
+def run_effects(
     drain: Callable[[], list[Any]],
     handle: Callable[[Any], object],
     is_running: Callable[[], bool] = lambda: True,

@@ -10,15 +10,17 @@ def membership_text(event: ConfigurationChanged, left: Iterable[int]) -> str:
 
     `event` is a regular configuration, and `left` comes from the transitional one before it.
     """
-    joined, gone = _numbers(event.joined), _numbers(left)
+    joined, departed = _format_nodes(event.joined), _format_nodes(left)
     text = f"A new membership ({event.ring}) was formed. Members"
-    return text + (f" joined:{joined}" if joined else "") + (f" left:{gone}" if gone else "")
+    return (
+        text + (f" joined:{joined}" if joined else "") + (f" left:{departed}" if departed else "")
+    )
 
 
 def members_text(event: ConfigurationChanged) -> str:
     """Format a line such as `Members[3]: 1 2 3`."""
-    return f"Members[{len(event.members)}]:{_numbers(event.members)}"
+    return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"
 
 
-def _numbers(nodes: Iterable[int]) -> str:
+def _format_nodes(nodes: Iterable[int]) -> str:
     return "".join(f" {node}" for node in sorted(nodes))

@@ -48,14 +48,14 @@ from unisono._engine.services.readers import BOUNDS, Bounds, Queue, Readers
 
 QUEUE_CRITICAL: Final = 0.75
 """The send queue level at which clients are paused (totempg's critical q_level)."""
-QUEUE_RELIEVED: Final = 0.5
+QUEUE_RESUME: Final = 0.5
 """The send queue level below which clients are resumed."""
-READERS_NS: Final = 5 * MS
+SLOW_CLIENT_POLL_NS: Final = 5 * MS
 """How often client output queues are polled while a lagging client is still reading."""
-ASLEEP_NS: Final = 1_000 * MS
+STALLED_CLIENT_POLL_NS: Final = 1_000 * MS
 """How often client output queues are polled when the ring is not waiting for any client."""
-_ALL_MIB: Final = CLIENTS_OUTPUT_BYTES_MAX // MIB
-_FOR_SERVICES: Final = frozenset(
+_OUTPUT_LIMIT_MIB: Final = CLIENTS_OUTPUT_BYTES_MAX // MIB
+_SERVICE_REQUESTS: Final = frozenset(
     (
         ClientRequest,
         ClientConnected,
@@ -86,10 +86,10 @@ class Ring(Protocol):
     def submit(self, request: Any, now: Nanos) -> Submitted:
         """Process a request. Only a `Multicast` can be refused."""
 
-    def send_alone(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
+    def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
         """Send an agreed message immediately and return its effects, or None if it must be queued."""
 
-    def receive_alone(
+    def try_fast_receive(
         self, datagram: Buffer, source: NodeId | None, now: Nanos
     ) -> Delivered | None:
         """Deliver the next message directly, or return None if `receive` must be used."""
@@ -104,21 +104,23 @@ class Ring(Protocol):
         """Remove and return the pending effects, in order."""
 
 
-class ShortWay:
+class FastPath:
     """The policy for using the ring's fast paths; this default uses them whenever possible."""
 
     def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
         """Return the ring's effects, local delivery first, or None if `request` must be submitted."""
-        return None if request.guarantee else ring.send_alone(request.group, request.payload, now)
+        return (
+            None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
+        )
 
     def receive(
         self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
     ) -> Delivered | None:
         """Return the delivered message, or None if the datagram needs the general path."""
-        return ring.receive_alone(datagram, source, now)
+        return ring.try_fast_receive(datagram, source, now)
 
 
-SHORT_WAY: Final = ShortWay()
+FAST_PATH: Final = FastPath()
 
 
 class Services(Protocol):
@@ -142,7 +144,7 @@ class Services(Protocol):
         """Process a request from a client or from the daemon."""
 
     def relay(
-        self, client: ClientId, message: memoryview, send_alone: Any, now: Nanos
+        self, client: ClientId, message: memoryview, try_fast_send: Any, now: Nanos
     ) -> list[Any] | None:
         """Send a client's message on the fast path and return the effects, or return None."""
 
@@ -160,9 +162,9 @@ class NodeCore:
     """One node's ring and services. The driver feeds it input and executes the drained effects."""
 
     __slots__ = (
-        "_effects", "_has_ring_work", "_is_answering", "_is_asked", "_is_fed", "_is_unfinished",
-        "_left", "_look_at", "_looked_at", "_queues", "_refused", "_refused_in_sync", "_ring",
-        "_services", "_short_way", "_shown", "_view", "has_agreed", "paused", "readers",
+        "_effects", "_has_ring_work", "_is_answering", "_has_pending_request", "_has_service_work", "_is_unfinished",
+        "_left", "_poll_at", "_polled_at", "_queues", "_refused", "_refused_in_sync", "_ring",
+        "_services", "_fast_path", "_observed", "_view", "has_synced", "paused", "readers",
     )  # fmt: skip
 
     def __init__(
@@ -172,8 +174,8 @@ class NodeCore:
         *,
         queues: Callable[[], Collection[Queue]] = tuple,
         bounds: Bounds = BOUNDS,
-        shown: Collection[type] = (),
-        short_way: ShortWay = SHORT_WAY,
+        observed: Collection[type] = (),
+        fast_path: FastPath = FAST_PATH,
     ) -> None:
         """Connect `ring` and `services`.
 
@@ -189,26 +191,26 @@ class NodeCore:
         self._ring = ring
         self._services = services
         self._queues = queues
-        self._short_way = short_way
-        self._shown = frozenset(shown)
+        self._fast_path = fast_path
+        self._observed = frozenset(observed)
         self._effects: list[Any] = []
         self._refused: deque[Multicast] = deque()
         self._refused_in_sync: deque[Multicast] = deque()
         self._has_ring_work = False
         """Whether the ring may have pending effects."""
-        self._is_fed = False
+        self._has_service_work = False
         """Whether the services may have pending effects."""
-        self._is_asked = False
+        self._has_pending_request = False
         """Whether a request was submitted to the services since they were last drained."""
         self._is_unfinished = False
-        self._look_at: Nanos | None = None
+        self._poll_at: Nanos | None = None
         """When to poll the clients' output queues next."""
-        self._looked_at = -READERS_NS
+        self._polled_at = -SLOW_CLIENT_POLL_NS
         self._left: tuple[NodeId, ...] = ()
         self._view: ConfigurationChanged | None = None
         self.paused = True
         """Whether reading from clients is paused, as it is until the first sync completes."""
-        self.has_agreed = False
+        self.has_synced = False
         """Whether any sync has completed."""
         self._is_answering = False
         """Whether queries are still being answered while clients are paused."""
@@ -219,7 +221,7 @@ class NodeCore:
 
     def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
         """Process one datagram, which must not be modified afterwards."""
-        delivered = self._short_way.receive(self._ring, datagram, source, now)
+        delivered = self._fast_path.receive(self._ring, datagram, source, now)
         if delivered is None:
             self._ring.receive(datagram, source, now)
             self._has_ring_work = True
@@ -228,27 +230,33 @@ class NodeCore:
 
     def submit(self, request: Any, now: Nanos) -> bool:
         """Process a request, and return False if effects must be drained before the next one."""
-        kind = type(request)
-        if kind in _FOR_SERVICES:
-            if self._is_asked:  # flush the previous request; only the last is left for `drain`
-                self._take_services(now)
+        event_type = type(request)
+        if event_type in _SERVICE_REQUESTS:
+            if (
+                self._has_pending_request
+            ):  # flush the previous request; only the last is left for `drain`
+                self._drain_services(now)
             self._services.submit(request, now)
-            self._is_fed = self._is_asked = True
+            self._has_service_work = self._has_pending_request = True
             return (
                 self._ring.queue_level < QUEUE_CRITICAL
                 and self._services.accepting
                 and not self._refused
             )
-        if kind is Multicast:
-            self._order(request, now)
-        elif kind is ClientBehind and request.is_slow and not self.readers.knows(request.client):
-            self._look_at_readers(now)  # much more output may arrive before the next poll
-        elif kind is ClientBehind:
-            due = Nanos(max(now, self._looked_at + READERS_NS))
-            if self._look_at is None or due < self._look_at:
-                self._look_at = due
+        if event_type is Multicast:
+            self._submit_multicast(request, now)
+        elif (
+            event_type is ClientBehind
+            and request.is_slow
+            and not self.readers.knows(request.client)
+        ):
+            self._poll_readers(now)  # much more output may arrive before the next poll
+        elif event_type is ClientBehind:
+            due = Nanos(max(now, self._polled_at + SLOW_CLIENT_POLL_NS))
+            if self._poll_at is None or due < self._poll_at:
+                self._poll_at = due
         else:
-            self._tell_ring(request, now)
+            self._submit_to_ring(request, now)
         return True
 
     def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
@@ -259,19 +267,19 @@ class NodeCore:
         """
         if (
             self.paused
-            or self._is_fed
+            or self._has_service_work
             or self._has_ring_work
             or self._effects
             or self._refused
             or self._is_unfinished
         ):
             return False
-        effects = self._services.relay(client, message, self._ring.send_alone, now)
+        effects = self._services.relay(client, message, self._ring.try_fast_send, now)
         if effects is None:
             return False
-        if self._shown:
-            self._show(Multicast(effects[0].group, effects[0].payload))
-            self._show(effects[0])
+        if self._observed:
+            self._emit_if_observed(Multicast(effects[0].group, effects[0].payload))
+            self._emit_if_observed(effects[0])
         self._effects += effects[1:]
         return True
 
@@ -281,44 +289,44 @@ class NodeCore:
             due = machine.deadline()
             if due is not None and due <= now:
                 machine.expire(now)
-        self._is_fed = self._has_ring_work = True
-        if self._look_at is not None and self._look_at <= now:
-            self._look_at_readers(now)
+        self._has_service_work = self._has_ring_work = True
+        if self._poll_at is not None and self._poll_at <= now:
+            self._poll_readers(now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
         if self._is_unfinished:
             return Nanos(0)
         due = self._ring.deadline()
-        for other in (self._services.deadline(), self._look_at):
+        for other in (self._services.deadline(), self._poll_at):
             if other is not None and (due is None or other < due):
                 due = other
         return due
 
     def drain(self, now: Nanos) -> list[Any]:
         """Exchange events between the ring and the services, then return the pending effects."""
-        if self._is_fed:
-            self._take_services(now, is_last=True)
-        if self._has_ring_work or self._is_fed:
-            self._let_both_talk(now)
+        if self._has_service_work:
+            self._drain_services(now, is_last=True)
+        if self._has_ring_work or self._has_service_work:
+            self._exchange_effects(now)
         if self.paused or not self._services.accepting:
-            self._balance()
-        done, self._effects = self._effects, []
-        return done
+            self._update_backpressure()
+        pending, self._effects = self._effects, []
+        return pending
 
-    def _let_both_talk(self, now: Nanos) -> None:
+    def _exchange_effects(self, now: Nanos) -> None:
         ring = self._ring
         self._is_unfinished = True
         for _ in range(TURN_ROUNDS_MAX):
-            if self._is_fed:
-                self._take_services(now, is_last=True)
+            if self._has_service_work:
+                self._drain_services(now, is_last=True)
             effects = ring.drain(now)
             if effects:
-                self._take_ring(effects, now)
-            elif not self._is_fed and not self._offer_refused(now):
+                self._dispatch_ring_effects(effects, now)
+            elif not self._has_service_work and not self._retry_refused(now):
                 self._is_unfinished = self._has_ring_work = False
                 break
-        self._balance()
+        self._update_backpressure()
 
     # -- status ------------------------------------------------------------------------------------
 
@@ -330,42 +338,44 @@ class NodeCore:
     @property
     def refused_bytes(self) -> int:
         """The total payload size of the multicasts that are waiting for space in the send queue."""
-        return sum(len(each.payload) for each in (*self._refused, *self._refused_in_sync))
+        return sum(len(item.payload) for item in (*self._refused, *self._refused_in_sync))
 
     # -- from the ring -----------------------------------------------------------------------------
 
-    def _tell_ring(self, request: Any, now: Nanos) -> None:
+    def _submit_to_ring(self, request: Any, now: Nanos) -> None:
         """Submit a request that the ring cannot refuse."""
         self._ring.submit(request, now)
         self._has_ring_work = True
 
-    def _take_ring(self, effects: list[Any], now: Nanos) -> None:
-        done = self._effects
+    def _dispatch_ring_effects(self, effects: list[Any], now: Nanos) -> None:
+        pending = self._effects
         for effect in effects:
-            kind = type(effect)
-            if kind is Delivered:
+            event_type = type(effect)
+            if event_type is Delivered:
                 self._deliver(effect, now)
-            elif kind is SendAll:
-                if self._is_fed:  # deliver locally first, so that clients run while we send
-                    self._take_services(now)
-                done.append(effect)
-            elif kind is ConfigurationChanged:
+            elif event_type is SendAll:
+                if (
+                    self._has_service_work
+                ):  # deliver locally first, so that clients run while we send
+                    self._drain_services(now)
+                pending.append(effect)
+            elif event_type is ConfigurationChanged:
                 self._install(effect, now)
-            elif kind is RingLost:
-                self._show(effect)
+            elif event_type is RingLost:
+                self._emit_if_observed(effect)
                 self._services.submit(effect, now)
-                self._is_fed = True
+                self._has_service_work = True
             else:
-                done.append(effect)
+                pending.append(effect)
 
     def _deliver(self, message: Delivered, now: Nanos) -> None:
-        if self._shown:
-            self._show(message)
+        if self._observed:
+            self._emit_if_observed(message)
         self._services.receive(message, now)
-        self._is_fed = True
+        self._has_service_work = True
 
     def _install(self, change: ConfigurationChanged, now: Nanos) -> None:
-        self._show(change)
+        self._emit_if_observed(change)
         if change.kind is ConfigurationKind.TRANSITIONAL:
             self._left = change.left
         else:
@@ -373,47 +383,49 @@ class NodeCore:
             ring, text = change.ring, membership_text(change, self._left)
             self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
         self._services.receive(change, now)
-        self._is_fed = True
+        self._has_service_work = True
 
     # -- from the services -------------------------------------------------------------------------
 
-    def _take_services(self, now: Nanos, *, is_last: bool = False) -> None:
+    def _drain_services(self, now: Nanos, *, is_last: bool = False) -> None:
         """Dispatch the services' effects.
 
         `is_last` means that no further message will follow that could share a datagram.
         """
-        self._is_fed = self._is_asked = False
-        done = self._effects
+        self._has_service_work = self._has_pending_request = False
+        pending = self._effects
         effects = self._services.drain()
-        is_alone = is_last and len(effects) == 1 and not self._refused
+        is_single = is_last and len(effects) == 1 and not self._refused
         for effect in effects:
-            kind = type(effect)
-            if kind is Multicast:
-                alone = self._short_way.send(self._ring, effect, now) if is_alone else None
-                if alone is None:
-                    self._order(effect, now)
+            event_type = type(effect)
+            if event_type is Multicast:
+                fast_effects = self._fast_path.send(self._ring, effect, now) if is_single else None
+                if fast_effects is None:
+                    self._submit_multicast(effect, now)
                 else:
-                    self._show(effect)
-                    self._take_ring(alone, now)
-            elif kind is SyncFinished:
-                self.has_agreed = True
-                self._tell_ring(effect, now)
-                self._show(effect)
+                    self._emit_if_observed(effect)
+                    self._dispatch_ring_effects(fast_effects, now)
+            elif event_type is SyncFinished:
+                self.has_synced = True
+                self._submit_to_ring(effect, now)
+                self._emit_if_observed(effect)
                 if self._view is not None:
                     ring, text = effect.ring, members_text(self._view)
-                    done.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
-            elif kind is Leave or kind is FormAnew:  # the services have finished leaving
-                self._tell_ring(effect, now)
+                    pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
+            elif (
+                event_type is Leave or event_type is FormAnew
+            ):  # the services have finished leaving
+                self._submit_to_ring(effect, now)
             else:
-                done.append(effect)
+                pending.append(effect)
 
-    def _show(self, effect: Any) -> None:
-        if type(effect) in self._shown:
+    def _emit_if_observed(self, effect: Any) -> None:
+        if type(effect) in self._observed:
             self._effects.append(effect)
 
     # -- back-pressure -----------------------------------------------------------------------------
 
-    def _order(self, request: Multicast, now: Nanos) -> None:
+    def _submit_multicast(self, request: Multicast, now: Nanos) -> None:
         """Submit a multicast to the ring, or queue it until the ring accepts it.
 
         Messages refused before a configuration change wait until sync completes. Sync messages use
@@ -422,84 +434,86 @@ class NodeCore:
         self._has_ring_work = True
         queue = self._refused if self._services.agreed else self._refused_in_sync
         if not queue and self._ring.submit(request, now) is Submitted.ACCEPTED:
-            if self._shown:
-                self._show(request)
+            if self._observed:
+                self._emit_if_observed(request)
             return
         # Clients are paused as soon as one message is queued, so reaching this limit is a bug.
         assert len(queue) < REFUSED_MULTICASTS_MAX
         queue.append(request)
 
-    def _offer_refused(self, now: Nanos) -> bool:
+    def _retry_refused(self, now: Nanos) -> bool:
         """Resubmit refused multicasts, and return True if the ring accepted any."""
-        if self._refused_in_sync and self._offer(self._refused_in_sync, now):
+        if self._refused_in_sync and self._retry_queue(self._refused_in_sync, now):
             return True
-        return bool(self._refused) and self._services.agreed and self._offer(self._refused, now)
+        return (
+            bool(self._refused) and self._services.agreed and self._retry_queue(self._refused, now)
+        )
 
-    def _offer(self, queue: deque[Multicast], now: Nanos) -> bool:
+    def _retry_queue(self, queue: deque[Multicast], now: Nanos) -> bool:
         ring = self._ring
-        is_taken = False
+        any_accepted = False
         while queue and ring.has_room(len(queue[0].payload)):
             if ring.submit(queue[0], now) is not Submitted.ACCEPTED:
                 break
-            self._show(queue.popleft())
-            is_taken = True
-        return is_taken
+            self._emit_if_observed(queue.popleft())
+            any_accepted = True
+        return any_accepted
 
-    def _balance(self) -> None:
+    def _update_backpressure(self) -> None:
         """Pause or resume the clients according to the send queue level and the sync state."""
         level = self._ring.queue_level
         if not self._services.accepting or self._refused or level >= QUEUE_CRITICAL:
             if not self.paused:
                 self.paused = True
                 self._effects += (PauseClients(), Log(LogEvent.CLIENTS_PAUSED))
-        elif self.paused and level < QUEUE_RELIEVED:
+        elif self.paused and level < QUEUE_RESUME:
             self.paused = False
             self._effects += (ResumeClients(), Log(LogEvent.CLIENTS_RESUMED))
-        self._let_ask(level)
+        self._update_query_mode(level)
 
-    def _let_ask(self, level: float) -> None:
+    def _update_query_mode(self, level: float) -> None:
         """Keep answering queries during sync, unless messages are backed up."""
-        is_waiting = self._refused or self._refused_in_sync or level >= QUEUE_RELIEVED
-        is_answering = self.paused and self.has_agreed and not is_waiting
+        is_waiting = self._refused or self._refused_in_sync or level >= QUEUE_RESUME
+        is_answering = self.paused and self.has_synced and not is_waiting
         if is_answering != self._is_answering:
             self._is_answering = is_answering
             if self.paused:
                 self._effects.append(AnswerClients() if is_answering else PauseClients())
 
-    def _look_at_readers(self, now: Nanos) -> None:
+    def _poll_readers(self, now: Nanos) -> None:
         """Poll the client output queues, and hold groups or throttle the ring for lagging clients."""
-        self._looked_at = now
+        self._polled_at = now
         readers, queues = self.readers, self._queues()
         level, awake, asleep = readers.level, readers.awake, readers.asleep
         readers.look(queues, now)
         if readers.awake != awake:
             self.submit(ReadersBehind(readers.awake), now)
         if readers.level != level:
-            self._tell_ring(Throttle(readers.level), now)
+            self._submit_to_ring(Throttle(readers.level), now)
             if not level:
                 self._effects.append(Log(LogEvent.RING_SLOWED))
             elif not readers.level:
                 self._effects.append(Log(LogEvent.RING_UNSLOWED))
         if readers.asleep or asleep:
-            self._tell_asleep(asleep, {each.client for each in queues})
+            self._report_stalled_clients(asleep, {item.client for item in queues})
         if readers.awake:
-            self._look_at = Nanos(now + READERS_NS)
-        elif any(each.output_bytes for each in queues):
-            self._look_at = Nanos(now + ASLEEP_NS)
+            self._poll_at = Nanos(now + SLOW_CLIENT_POLL_NS)
+        elif any(item.output_bytes for item in queues):
+            self._poll_at = Nanos(now + STALLED_CLIENT_POLL_NS)
         else:
-            self._look_at = None
+            self._poll_at = None
 
-    def _tell_asleep(self, before: dict[ClientId, int], present: set[ClientId]) -> None:
+    def _report_stalled_clients(
+        self, previously_stalled: dict[ClientId, int], present: set[ClientId]
+    ) -> None:
         """Log clients that stopped or resumed reading, and disconnect one if memory is short."""
         asleep, describe = self.readers.asleep, self._services.describe
-        for client in asleep.keys() - before.keys():
+        for client in asleep.keys() - previously_stalled.keys():
             event = Log(LogEvent.CLIENT_ASLEEP, client, asleep[client], describe(client))
             self._effects.append(event)
-        for client in (before.keys() - asleep.keys()) & present:
+        for client in (previously_stalled.keys() - asleep.keys()) & present:
             self._effects.append(Log(LogEvent.CLIENT_AWAKE, client, 0, describe(client)))
         surplus = self.readers.surplus
         if surplus is not None:
-            reason = (
-                f"client is not reading and unread output of all clients exceeds {_ALL_MIB} MiB"
-            )
+            reason = f"client is not reading and unread output of all clients exceeds {_OUTPUT_LIMIT_MIB} MiB"
             self._effects.append(Disconnect(surplus, reason, LogEvent.CLIENT_TOO_SLOW))

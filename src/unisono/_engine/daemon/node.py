@@ -226,7 +226,7 @@ class Node:
     def _finish_leaving(self) -> None:
         """Notify the peers' transports and stop, after leaving the ring or timing out."""
         if not self.stopped.done():
-            self._network.farewell()
+            self._network.announce_shutdown()
         self._finish()
 
     def _finish(self) -> None:
@@ -299,7 +299,7 @@ class Node:
         """Return 0 to admit a client, EACCES if it is denied, or EAGAIN during a ring change."""
         if not is_allowed(credentials, service, Role.READ, self._services.access, os.geteuid()):
             return errno.EACCES
-        answers = service in ANSWERING and self._core.has_agreed
+        answers = service in ANSWERING and self._core.has_synced
         return 0 if answers or self._services.accepting else errno.EAGAIN
 
     # -- logging and status ------------------------------------------------------------------------

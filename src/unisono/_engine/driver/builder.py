@@ -72,7 +72,7 @@ def build_node(
     settings = get_settings()
     loop = asyncio.get_running_loop()
     secure = settings.transport.secure
-    is_dynamic = secure is not None and secure.welcomes_strangers
+    is_dynamic = secure is not None and secure.accepts_unlisted
     totem = Totem(
         settings.ring,
         settings.node_id,

@@ -60,7 +60,7 @@ def load_keyring(
     """
     keys = load_authkeys(secure, cluster, config_file, single_node=single_node)
     ring = Keyring(keys.active.keys)
-    keys.put_into(ring)
+    keys.install_into(ring)
     return ring
 
 
@@ -69,14 +69,14 @@ def load_authkeys(
 ) -> Authkeys:
     """Load the same keys as `load_keyring`, but keep the raw secrets that rotation needs."""
     if single_node and not secure.key and not Path(secure.key_file).exists():
-        return Authkeys(Authkey.of(os.urandom(AUTHKEY_BYTES_MIN), cluster))
-    active = Authkey.of(active_authkey(secure, config_file), cluster)
+        return Authkeys(Authkey.from_bytes(os.urandom(AUTHKEY_BYTES_MIN), cluster))
+    active = Authkey.from_bytes(active_authkey(secure, config_file), cluster)
     if secure.key:
         return Authkeys(active)
     path = Path(secure.key_file)
     raw_keys = [read_authkey(file) for file in (next_path(path), previous_path(path))]
-    following, previous = (Authkey.of(raw, cluster) if raw else None for raw in raw_keys)
-    return Authkeys(active, following, previous, read_retired(retired_path(path))).settled()
+    following, previous = (Authkey.from_bytes(raw, cluster) if raw else None for raw in raw_keys)
+    return Authkeys(active, following, previous, read_retired(retired_path(path))).normalized()
 
 
 def read_retired(path: Path) -> tuple[bytes, ...]:

@@ -17,10 +17,16 @@ from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
 from unisono._base.ring_interface import Buffer, Log, Multicast
 from unisono._base.wire import stream_protocol
-from unisono._engine.core import carry_out
+from unisono._engine.core import run_effects
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished, Tell
-from unisono._engine.net.ust.keyring_messages import Answered, Effect, Progress, Stored, StoreKeys
+from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
+from unisono._engine.net.ust.keyring_messages import (
+    CommandResult,
+    Effect,
+    Progress,
+    Stored,
+    StoreKeys,
+)
 from unisono._engine.net.ust.rotation import Rotation
 from unisono._linux.key_file import (
     next_path,
@@ -120,7 +126,7 @@ class KeyringDriver:
         self._clock = clock
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
-        self.submit_to_transport: Callable[[Tell | KeysChanged], None] = lambda _request: None
+        self.submit_to_transport: Callable[[SendRecord | KeysChanged], None] = lambda _request: None
 
     # -- inputs ------------------------------------------------------------------------------------
 
@@ -152,7 +158,7 @@ class KeyringDriver:
 
     def _drain(self, now: Nanos) -> None:
         """Execute all pending effects and rearm the timer."""
-        carry_out(self._rotation.drain, partial(self._execute, now))
+        run_effects(self._rotation.drain, partial(self._execute, now))
         due = self._rotation.deadline()
         self.close()
         self._timer = None
@@ -174,12 +180,12 @@ class KeyringDriver:
             case StoreKeys():
                 problem = self._files.store(effect.keys)
                 self._rotation.submit(Stored(effect.keys, problem), now)
-            case Tell() | KeysChanged():
+            case SendRecord() | KeysChanged():
                 self.submit_to_transport(effect)
             case Progress():
                 frame = stream_protocol.encode_progress(effect.request, _encode(effect.body))
                 self._reply(effect.client, frame)
-            case Answered():
+            case CommandResult():
                 body = _encode(effect.body)
                 self._reply(
                     effect.client, stream_protocol.encode_answer(effect.request, body, effect.error)

@@ -34,7 +34,7 @@ from unisono._engine.net.knet.statistics import (
     LINK_KEYS_U32,
     LINK_KEYS_U64,
 )
-from unisono._engine.net.links.link_config import link_config_of
+from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.services.cfg.service import LinkState
 from unisono._engine.services.cmap.computed import Keys
@@ -80,7 +80,7 @@ class KnetNetwork:
         self._settings = settings
         self._reloader = ConfigReloader(load, lambda: self._settings, self._on_read, loop=loop)
         context = KnetContext(settings.node_id, PacketCrypto(*knet.crypto), os.urandom)
-        self._machine = KnetTransport(link_config_of(settings), context, Nanos(clock()))
+        self._machine = KnetTransport(make_link_config(settings), context, Nanos(clock()))
         self.statistics = KnetStatistics(self._machine)
         self.transport = LinkedTransport(
             settings,
@@ -88,9 +88,9 @@ class KnetNetwork:
             on_log=on_log,
             loop=loop,
             machine=self._machine,
-            gone=lambda node: driver.submit(NodeDown(node)),
+            on_peer_gone=lambda node: driver.submit(NodeDown(node)),
             on_failure=on_failure,
-            detects_ends=False,  # libknet would mistake the probes for packets
+            detects_exits=False,  # libknet would mistake the probes for packets
             clock=clock,
         )
         self.transport.register_handler(self._on_crypto_mismatch, CryptoDiffers)

@@ -139,10 +139,10 @@ class Network:
         self.transport.reconfigure(settings)
         self._restart_resolver(settings, self.transport)
 
-    def farewell(self) -> None:
+    def announce_shutdown(self) -> None:
         """Tell the peers at transport level that this node is shutting down."""
         if self.transport is not None:
-            self.transport.farewell()
+            self.transport.announce_shutdown()
 
     def disown(self) -> None:
         """Close the inherited sockets in a forked child."""

@@ -69,7 +69,7 @@ class SecureNetwork:
             os.urandom,
             os.urandom(BOOT_BYTES),
             config_version=settings.config_version,
-            welcomes_strangers=secure.welcomes_strangers,
+            accepts_unlisted=secure.accepts_unlisted,
             wall_ms=lambda: wall_time() // MS,
             static_keys=load_static_keys(secure, settings.nodes, settings.node_id),
         )

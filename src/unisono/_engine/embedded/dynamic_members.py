@@ -34,7 +34,7 @@ def node_id_of(peer: Peer) -> NodeId:
 class DynamicMembers:
     """The members that this one knows about, in a cluster with dynamic membership."""
 
-    welcomes_strangers = True
+    accepts_unlisted = True
 
     def __init__(self, peers: tuple[Peer, ...], listen: Peer | None, size: int) -> None:
         self._peers = peers

@@ -230,7 +230,7 @@ class Member:
 
     def _finish_leaving(self) -> None:
         """Notify the peers' transports and close, after leaving the ring or timing out."""
-        self._network.farewell()
+        self._network.announce_shutdown()
         self._loop.call_soon(self.close, "closed by the application")  # more effects may follow
 
     def _ignore_effect(self, _effect: object) -> None:

@@ -22,8 +22,13 @@ from unisono._engine.embedded.member import Member
 from unisono._engine.embedded.names import NameResolver
 from unisono._engine.embedded.static_members import StaticMembers
 from unisono._engine.net.links.events import PeerGone
-from unisono._engine.net.ust.events import PeersReceived, SessionEstablished, StrangerGreeted, Tell
-from unisono._engine.net.ust.wire.records import PLACES_MAX, Peers
+from unisono._engine.net.ust.events import (
+    PeersReceived,
+    SendRecord,
+    SessionEstablished,
+    UnlistedHello,
+)
+from unisono._engine.net.ust.wire.records import PEER_ADDRESSES_MAX, Peers
 
 INCOMPLETE_REFRESH_SECONDS: Final = 1.0
 """Refresh interval while a member is missing, since it may have moved."""
@@ -51,7 +56,7 @@ class PeerTracker:
         self._tasks: list[asyncio.Task[None]] = []
         if isinstance(members, DynamicMembers):
             register = member.transport.register_handler
-            register(partial(self._on_unknown_peer, members), StrangerGreeted)
+            register(partial(self._on_unknown_peer, members), UnlistedHello)
             register(partial(self._on_peers, members), PeersReceived)
             register(partial(self._on_session, members), SessionEstablished)
             register(
@@ -117,7 +122,7 @@ class PeerTracker:
 
     # -- transport events (calls back into the transport are deferred) -----------------------------
 
-    def _on_unknown_peer(self, members: DynamicMembers, effect: StrangerGreeted) -> None:
+    def _on_unknown_peer(self, members: DynamicMembers, effect: UnlistedHello) -> None:
         host, _, port = effect.source.rpartition(":")
         source = Peer(host.strip("[]"), int(port))
         if members.add_unknown_peer(effect.node, source, self._loop.time()):
@@ -125,7 +130,8 @@ class PeerTracker:
 
     def _on_peers(self, members: DynamicMembers, effect: PeersReceived) -> None:
         places = [
-            Peer(str(ipaddress.ip_address(packed)), port) for packed, port in effect.record.places
+            Peer(str(ipaddress.ip_address(packed)), port)
+            for packed, port in effect.record.addresses
         ]
         if members.learn(places, self._loop.time()):
             self._loop.call_soon(self._apply)
@@ -138,6 +144,6 @@ class PeerTracker:
         """Send each member the addresses that `gossip` lists for it."""
         for node, places in gossip.items():
             packed = tuple((place.packed, place.port) for place in places)
-            for start in range(0, len(packed), PLACES_MAX):
-                record = Peers(packed[start : start + PLACES_MAX])
-                self._member.transport.submit(Tell(node, record))
+            for start in range(0, len(packed), PEER_ADDRESSES_MAX):
+                record = Peers(packed[start : start + PEER_ADDRESSES_MAX])
+                self._member.transport.submit(SendRecord(node, record))

@@ -66,7 +66,7 @@ class Members(Protocol):
         ...
 
     @property
-    def welcomes_strangers(self) -> bool:
+    def accepts_unlisted(self) -> bool:
         """Whether peers that are not in the node list may join."""
         ...
 
@@ -81,7 +81,7 @@ def make_settings(name: str, key_file: str, members: Members, addresses: Address
     defaults = load(_DEFAULTS, "embedded", (), host, host).settings
     secure = defaults.transport.secure
     assert secure is not None
-    secure = replace(secure, key_file=key_file, welcomes_strangers=members.welcomes_strangers)
+    secure = replace(secure, key_file=key_file, accepts_unlisted=members.accepts_unlisted)
     return replace(
         defaults,
         node_id=members.node_id,

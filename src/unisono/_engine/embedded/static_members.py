@@ -16,7 +16,7 @@ from unisono._linux.sockets import family_of
 class StaticMembers:
     """A static member list, in which node IDs are list positions starting from 1."""
 
-    welcomes_strangers = False
+    accepts_unlisted = False
 
     def __init__(self, peers: tuple[Peer, ...], listen: Peer | None) -> None:
         self._peers = peers

@@ -173,13 +173,13 @@ class ServiceManager:
         return Submitted.ACCEPTED
 
     def relay(
-        self, client: ClientId, message: memoryview, send_alone: SendAlone, now: Nanos
+        self, client: ClientId, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
         """`submit` and `drain` of a message that is alone, with what the ring says; or None."""
         connection = self._connections.get(client)
         if connection is None or self._context.effects:
             return None
-        return connection.service.relay(connection, message, send_alone, now)
+        return connection.service.relay(connection, message, try_fast_send, now)
 
     def expire(self, now: Nanos) -> None:
         """Wake the services whose time has come."""

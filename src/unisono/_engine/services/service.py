@@ -273,13 +273,13 @@ class Service:
         """It is no more."""
 
     def relay(
-        self, connection: Any, message: memoryview, send_alone: SendAlone, now: Nanos
+        self, connection: Any, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
-        """A request that is one message for a group: `send_alone`, and what follows from it.
+        """A request that is one message for a group: `try_fast_send`, and what follows from it.
 
         None: nothing has happened, since it is another request, or others have to come first.
         """
-        del connection, message, send_alone, now
+        del connection, message, try_fast_send, now
         return None
 
     def refuse(self, connection: Connection, ident: int) -> Buffer:

@@ -22,10 +22,10 @@ from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.timers import NEVER, Timer
 from unisono._engine.totem.wire.srp import (
+    Ack,
     Mcast,
-    Receipt,
     Token,
-    encode_receipt,
+    encode_ack,
 )
 
 ACK_TIMEOUT_NS: Final = 5 * MS
@@ -82,11 +82,11 @@ class Acknowledgements:
     def acknowledge(self, message: Mcast, store: SortQueue) -> None:
         """Acknowledge all messages up to `message`, which also counts as its sender's ack."""
         self._record(message.system_from, message.seq)
-        ack = Receipt(store.ring, self._context.me, message.seq)
-        self._context.effects.append(SendAll([encode_receipt(ack)]))
+        ack = Ack(store.ring, self._context.me, message.seq)
+        self._context.effects.append(SendAll([encode_ack(ack)]))
         self._advance_safe_point(store)
 
-    def receive(self, ack: Receipt, store: SortQueue) -> bool:
+    def receive(self, ack: Ack, store: SortQueue) -> bool:
         """Record another member's acknowledgement, and return True if more messages are safe."""
         ordering, sender = self._ordering, ack.sender
         if (
@@ -102,9 +102,11 @@ class Acknowledgements:
     def _record(self, node: NodeId, seq: int) -> None:
         self._acked[node] = seq
         self.is_token_held = True
-        deadlines = self._context.timers.row
-        if deadlines[Timer.ASK] != NEVER:
-            deadlines[Timer.ASK] = 0  # a held token will not come by itself, so request it now
+        deadlines = self._context.timers.deadlines
+        if deadlines[Timer.TOKEN_REQUEST] != NEVER:
+            deadlines[Timer.TOKEN_REQUEST] = (
+                0  # a held token will not come by itself, so request it now
+            )
 
     def _advance_safe_point(self, store: SortQueue) -> bool:
         """Deliver the messages that every member has acknowledged; return True on progress."""

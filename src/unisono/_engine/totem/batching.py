@@ -44,7 +44,7 @@ class Batching:
     __slots__ = ("_deadlines", "_ordering", "_queued_bytes", "is_active", "token")
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._ordering = ordering
         self._queued_bytes = 0
         """The size of the send queue when the delay began or was last extended."""
@@ -58,7 +58,7 @@ class Batching:
         if due <= now or (self.token is not None and queued == self._queued_bytes):
             return False
         self.token, self._queued_bytes = token, queued
-        self._deadlines[Timer.GATHER] = due
+        self._deadlines[Timer.BATCH] = due
         self._deadlines[Timer.RETRANSMIT] = NEVER
         return True
 

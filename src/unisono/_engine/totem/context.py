@@ -26,9 +26,9 @@ COUNTERS: Final = (
     *(f"{state.value}_entered" for state in State),
     *(f"{state.value}_token_lost" for state in State),
     *(
-        f"{message}_{way}"
+        f"{message}_{direction}"
         for message in ("joins", "commit_tokens", "merge_detects", "hold_cancels")
-        for way in ("sent", "received")
+        for direction in ("sent", "received")
     ),
 )
 """The names of the node's counters. Few are updated per message, to keep that path cheap."""

@@ -22,15 +22,15 @@ from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES, Mcast
 class Delivery:
     """Converts ordered packets and configuration changes into effects."""
 
-    __slots__ = ("_effects", "_leavers", "_normal", "_sync", "_untold", "assembler",
-                 "is_told", "ring", "syncing", "waiting")  # fmt: skip
+    __slots__ = ("_effects", "_departed", "_normal", "_sync", "_undrained_changes", "assembler",
+                 "caller_syncing", "ring", "syncing", "waiting")  # fmt: skip
 
     def __init__(self, effects: list[object]) -> None:
         self._effects = effects
         self._normal = Assembler()
         self._sync = Assembler()
-        self._leavers: tuple[NodeId, ...] = ()
-        self._untold = 0
+        self._departed: tuple[NodeId, ...] = ()
+        self._undrained_changes = 0
         """The number of configuration changes in the effect list that have not been drained."""
         self.assembler = self._normal
         self.waiting: deque[Mcast | ConfigurationChanged] = deque()
@@ -39,7 +39,7 @@ class Delivery:
         """True from a transitional configuration until sync completes on the regular one."""
         self.ring: RingId | None = None
         """The ID of the most recently installed regular configuration."""
-        self.is_told = False
+        self.caller_syncing = False
         """The value of `syncing` as seen by the caller, which only knows the drained effects."""
 
     # -- input from the ring -----------------------------------------------------------------------
@@ -50,18 +50,18 @@ class Delivery:
         Agreed messages wait behind a safe one, because both share one total order. Corosync members
         do not wait for safe messages.
         """
-        messages, packet = store.messages, self._packet
+        messages, packet = store.messages, self._deliver_packet
         seq = store.delivered
-        following = (seq + 1) & SEQ_MASK
-        while (message := messages.get(following)) is not None:
-            if message.guarantee and seq_less(store.safe_point, following):
+        next_seq = (seq + 1) & SEQ_MASK
+        while (message := messages.get(next_seq)) is not None:
+            if message.guarantee and seq_less(store.safe_point, next_seq):
                 break
             packet(message)
-            seq = following
-            following = (seq + 1) & SEQ_MASK
+            seq = next_seq
+            next_seq = (seq + 1) & SEQ_MASK
         store.delivered = seq
 
-    def deliver_rest(self, store: SortQueue, companions: Collection[NodeId]) -> None:
+    def deliver_transitional(self, store: SortQueue, trans_members: Collection[NodeId]) -> None:
         """Deliver the remaining messages of the old ring in the transitional configuration.
 
         Everything up to the first gap is delivered, including unconfirmed safe messages. After a
@@ -75,8 +75,8 @@ class Delivery:
             message = store.messages.get(seq)
             if message is None:
                 gap = True
-            elif not gap or message.system_from in companions:
-                self._packet(message)
+            elif not gap or message.system_from in trans_members:
+                self._deliver_packet(message)
             else:
                 self._effects.append(Log(LogEvent.MESSAGE_SKIPPED, message.system_from, seq))
         store.delivered = store.high
@@ -97,32 +97,32 @@ class Delivery:
         else:
             self._install(change)
 
-    def _packet(self, message: Mcast) -> None:
+    def _deliver_packet(self, message: Mcast) -> None:
         """Deliver one packet, or queue it if a sync is in progress."""
         if self.syncing or self.waiting:
             self.waiting.append(message)
         else:
-            self._open(message)
+            self._unpack(message)
 
     # -- interface to the caller -------------------------------------------------------------------
 
     def sync_finished(self, ring: RingId) -> None:
         """End the sync for `ring`, unless a later configuration has already been installed."""
         if ring == self.ring:
-            self.syncing = self.is_told = False
+            self.syncing = self.caller_syncing = False
             self.assembler = self._normal
 
     def take_effects(self) -> list[object]:
         """Remove and return the next batch of effects, which is empty only if none remain."""
         effects = self._effects
         if not effects and self.waiting:
-            self._proceed()
-        count = self._split() if self._untold else len(effects)
-        taken = effects[:count]
+            self._deliver_waiting()
+        count = self._batch_size() if self._undrained_changes else len(effects)
+        batch = effects[:count]
         del effects[:count]
-        return taken
+        return batch
 
-    def _proceed(self) -> None:
+    def _deliver_waiting(self) -> None:
         """Deliver queued items, stopping after the first one that has effects during sync."""
         waiting = self.waiting
         while waiting:
@@ -130,22 +130,24 @@ class Delivery:
             if isinstance(item, ConfigurationChanged):
                 self._install(item)
             else:
-                self._open(item)
+                self._unpack(item)
             if self.syncing and self._effects:
                 return
 
-    def _split(self) -> int:
+    def _batch_size(self) -> int:
         """Return the size of the next batch, in which a configuration change is always alone.
 
         Otherwise the caller's response to an earlier message could be mistaken for part of the
         sync.
         """
         effects = self._effects
-        place = next(n for n, each in enumerate(effects) if isinstance(each, ConfigurationChanged))
-        if place:
-            return place
-        self._untold -= 1
-        self.is_told = True
+        index = next(
+            n for n, effect in enumerate(effects) if isinstance(effect, ConfigurationChanged)
+        )
+        if index:
+            return index
+        self._undrained_changes -= 1
+        self.caller_syncing = True
         return 1
 
     # -- packets and configurations ---------------------------------------------------------------
@@ -153,18 +155,18 @@ class Delivery:
     def _install(self, change: ConfigurationChanged) -> None:
         if change.kind is ConfigurationKind.TRANSITIONAL:
             self.syncing = True
-            self._leavers = change.left
+            self._departed = change.left
         else:
             # Wait until now, because the transitional configuration still used the old buffers.
-            for node in self._leavers:
-                self._normal.forget(node)
+            for node in self._departed:
+                self._normal.discard(node)
             self._sync.clear()
             self.assembler = self._sync
             self.ring = change.ring
         self._effects.append(change)
-        self._untold += 1
+        self._undrained_changes += 1
 
-    def _open(self, message: Mcast) -> None:
+    def _unpack(self, message: Mcast) -> None:
         if message.encapsulated:
             return  # its payload was delivered with the old ring's messages
         effects = self._effects
@@ -177,17 +179,17 @@ class Delivery:
         assembler = self.assembler
         orphans = assembler.orphans
         try:
-            whole = assembler.accept(origin, memoryview(message.datagram)[MCAST_HEADER_BYTES:])
+            messages = assembler.accept(origin, memoryview(message.datagram)[MCAST_HEADER_BYTES:])
         except WireError as error:
             effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
             return
         if assembler.orphans != orphans:
             effects.append(Log(LogEvent.FRAGMENT_ORPHANED, origin, seq))
-        for text in whole:
+        for data in messages:
             try:
-                groups, start = decode_prefix(text)
+                groups, start = decode_prefix(data)
             except WireError as error:
                 effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
                 continue
             for group in groups:
-                effects.append(Delivered(origin, group, text[start:], ring, Seq(seq)))
+                effects.append(Delivered(origin, group, data[start:], ring, Seq(seq)))

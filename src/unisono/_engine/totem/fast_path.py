@@ -51,13 +51,13 @@ class TotemFastPath:
     ) -> None:
         self._context = context
         self._effects = context.effects
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._ordering = ordering
         self._delivery = delivery
         self._hold = hold
         self._sender = sender
 
-    def send_alone(self, group: bytes, payload: Buffer, now: Nanos) -> list[object] | None:
+    def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[object] | None:
         """Send one agreed message immediately if the token is held here and nothing is queued.
 
         Returns:
@@ -113,12 +113,12 @@ class TotemFastPath:
         hold.sent = sent
         ordering.sent_bytes += len(datagram)
         end = hold.held_since + context.settings.token_retransmit_ns // 2
-        self._deadlines[Timer.REST] = min(now + HOLD_INITIAL_NS, end)
+        self._deadlines[Timer.HOLD] = min(now + HOLD_INITIAL_NS, end)
         context.counters["messages_sent"] += 1
         delivered = Delivered(me, group, memoryview(payload), ring, Seq(seq))
         return [delivered, SendAll([datagram]), Log(LogEvent.TOKEN_USED, seq, 1)]
 
-    def receive_alone(
+    def try_fast_receive(
         self, datagram: Buffer, _source: NodeId | None, _now: Nanos
     ) -> Delivered | None:
         """Deliver a datagram immediately if it holds the next message, unfragmented and agreed.
@@ -158,7 +158,7 @@ class TotemFastPath:
             or name_end > size
             or not (seq - 1) & SEQ_MASK == store.aru == store.high == store.delivered
             or (seq - store.released) & SEQ_MASK > STORED_MESSAGES_MAX
-            or origin in delivery.assembler.unfinished
+            or origin in delivery.assembler.partial
         ):
             return None
         store.messages[seq] = Mcast(

@@ -47,29 +47,29 @@ class FlowControl:
     def allowance(self, token: Token, backlog: int) -> int:
         """Return how many messages this visit may send, given `backlog` queued packets."""
         allowed = min(self._visit_max, max(0, self.window - token.fcc))
-        waiting = token.backlog + backlog - self.my_pbl
-        if waiting > 0:
-            share = self.window * self.my_pbl // waiting
+        total_backlog = token.backlog + backlog - self.my_pbl
+        if total_backlog > 0:
+            share = self.window * self.my_pbl // total_backlog
             if 0 < share < allowed:
                 allowed = share
         return allowed
 
-    def fitting(self, token: Token, store: SortQueue, allowed: int) -> int:
+    def limit_to_store(self, token: Token, store: SortQueue, allowed: int) -> int:
         """Return `allowed`, or 0 if that many messages could overflow a member's store."""
         margin = max(0, allowed) + self.window
         if seq_distance(store.released, token.seq) > STORED_MESSAGES_MAX - margin:
             return 0
         return max(0, allowed)
 
-    def left_while_resting(self, token: Token, sent: int) -> int:
+    def remaining_during_hold(self, token: Token, sent: int) -> int:
         """Return the window left during a hold, after other members' messages and reservations."""
         return self.window - sent - max(0, token.fcc - self.my_trc)
 
-    def count(self, token: Token, sent: int, backlog: int, pace: int) -> None:
+    def count(self, token: Token, sent: int, backlog: int, throttle: int) -> None:
         """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
         share = sent
-        if pace and (claim := self._claim(token, sent, pace)):
-            share += claim
+        if throttle and (reserved := self._reservation(token, sent, throttle)):
+            share += reserved
             token.fcc = max(token.fcc, self.my_trc)  # another member may have reset the count
         token.fcc = min(U32, max(0, token.fcc + share - self.my_trc))
         token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
@@ -78,13 +78,13 @@ class FlowControl:
         self.my_trc = share
         self.my_pbl = backlog
 
-    def _claim(self, token: Token, sent: int, pace: int) -> int:
+    def _reservation(self, token: Token, sent: int, throttle: int) -> int:
         """Return how much of the window to reserve in order to slow down other senders.
 
         One message per rotation always remains available, because members reset the counts on a
         ring that looks idle. Reservations and messages together never exceed the window, since
         Corosync computes the remainder with unsigned arithmetic.
         """
-        most = self.window - 1
+        limit = self.window - 1
         others = max(0, token.fcc - self.my_trc)
-        return max(0, min(most * pace // PACE_LEVELS, most - others - sent))
+        return max(0, min(limit * throttle // PACE_LEVELS, limit - others - sent))

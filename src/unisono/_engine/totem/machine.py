@@ -38,12 +38,12 @@ from unisono._engine.totem.timers import Timer
 from unisono._engine.totem.token_visit import TokenVisit
 from unisono._engine.totem.totempg_send import SendQueue
 from unisono._engine.totem.wire.srp import (
+    Ack,
     CommitToken,
     HoldCancel,
     Join,
     Mcast,
     MergeDetect,
-    Receipt,
     RingMessage,
     Token,
     decode,
@@ -86,8 +86,8 @@ class Totem:
         "_ordering",
         "_ring",
         "_visit",
-        "receive_alone",
-        "send_alone",
+        "try_fast_receive",
+        "try_fast_send",
     )
 
     def __init__(
@@ -111,8 +111,8 @@ class Totem:
         fast_path = TotemFastPath(
             context, self._ordering, self._delivery, self._hold, self._visit.sender
         )
-        self.send_alone = fast_path.send_alone
-        self.receive_alone = fast_path.receive_alone
+        self.try_fast_send = fast_path.try_fast_send
+        self.try_fast_receive = fast_path.try_fast_receive
 
     # -- driver interface --------------------------------------------------------------------------
 
@@ -147,7 +147,7 @@ class Totem:
             case Start():
                 self._ring.pause.tick(now)
                 start = now + self._context.settings.start_delay_ns
-                self._context.timers.row[Timer.START] = start
+                self._context.timers.deadlines[Timer.START] = start
             case Leave():
                 self._ring.leave(now)
             case Throttle():
@@ -156,7 +156,7 @@ class Totem:
                 self._context.effects.append(Log(LogEvent.GATHER_ORDERED))
                 self._ring.step(Input.GATHER_ORDERED, now)
             case NodeDown():
-                self._ring.member_silent(request.node, now)
+                self._ring.on_member_down(request.node, now)
             case Reconfigure():
                 self._context.settings = request.settings
                 self._ring.known = None if request.known is None else frozenset(request.known)
@@ -171,7 +171,7 @@ class Totem:
         if pause.has_missed_token(now):
             pause.flush_stale_input(now)
             # Handle the token loss first, so that a token held during the pause is not used.
-            self._context.timers.row[Timer.TOKEN] = 0
+            self._context.timers.deadlines[Timer.TOKEN] = 0
         for _ in range(2 * len(Timer)):
             timer = self._context.timers.take_expired(now)
             if timer is None:
@@ -257,9 +257,9 @@ class Totem:
         return self._ordering.queue.bytes_waiting / SEND_QUEUE_BYTES_MAX
 
     @property
-    def listens_to_all_at(self) -> Nanos:
+    def join_backoff_until(self) -> Nanos:
         """The time at which the last join back-off ends."""
-        return self._ring.doubts.until
+        return self._ring.backoff.until
 
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a `Multicast` of this size would be accepted now."""
@@ -281,7 +281,7 @@ class Totem:
 
     def _queue_for_new(self) -> SendQueue:
         """Return the queue for new messages, according to the sync state that the caller has seen."""
-        return self._ordering.sync_queue if self._delivery.is_told else self._ordering.queue
+        return self._ordering.sync_queue if self._delivery.caller_syncing else self._ordering.queue
 
     def _is_closed(self) -> bool:
         """Return True if this node is leaving; sync messages are exempt, as others wait for them."""
@@ -303,11 +303,11 @@ class Totem:
                 if message.ring is ring.id or message.ring == ring.id:
                     self._visit.on_mcast(message, now)
                 else:
-                    ring.hear_foreign(message.system_from, message.ring.seq, now)
+                    ring.on_foreign_message(message.system_from, message.ring.seq, now)
             case Token():
                 if ring.pause.has_missed_token(now):
                     self.expire(now)
-                ring.take_token(message, now)
+                ring.on_token(message, now)
                 if (
                     self._ordering.is_leaving
                     and ring.state is State.OPERATIONAL
@@ -316,20 +316,20 @@ class Totem:
                     ring.step(Input.LEAVE_DUE, now)
             case Join():
                 self._context.counters["joins_received"] += 1
-                ring.take_join(message, now)
+                ring.on_join(message, now)
             case CommitToken():
                 self._context.counters["commit_tokens_received"] += 1
-                ring.take_commit_token(message, now)
+                ring.on_commit_token(message, now)
             case MergeDetect():
                 self._context.counters["merge_detects_received"] += 1
                 if message.ring != ring.id:
                     self._context.effects.append(Log(LogEvent.MERGE_DETECTED, message.system_from))
-                    ring.hear_foreign(message.system_from, message.ring.seq, now)
+                    ring.on_foreign_message(message.system_from, message.ring.seq, now)
             case HoldCancel():
                 self._context.counters["hold_cancels_received"] += 1
                 if message.ring == ring.id:
                     self._visit.on_hold_cancel(message.sender, now)
-            case Receipt():
+            case Ack():
                 if message.ring == ring.id:
                     self._visit.on_ack(message, now)
 
@@ -355,14 +355,14 @@ class Totem:
                 ring.step(Input.TOKEN_LOST, now)
             case Timer.RETRANSMIT:
                 self._visit.sender.on_retransmit_timer(now)
-            case Timer.REST:
+            case Timer.HOLD:
                 self._hold.release(now)
-            case Timer.GATHER:
+            case Timer.BATCH:
                 if self._visit.batching.token is not None:
-                    ring.take_token(self._visit.batching.token, now)
+                    ring.on_token(self._visit.batching.token, now)
             case Timer.MERGE:
                 ring.send_merge_detect()
-            case Timer.ASK:
+            case Timer.TOKEN_REQUEST:
                 if self._ordering.needs_token:
                     self._visit.request_token(now)
             case Timer.PAUSE_TICK:

@@ -34,7 +34,7 @@ from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.states import Input
 from unisono._engine.totem.totempg_send import SendQueue, packet_capacity
 from unisono._engine.totem.wire.srp import (
-    ASKS_RECEIPTS,
+    SAFE_WITH_ACKS,
     Mcast,
     Token,
     encode_mcast_header,
@@ -123,7 +123,7 @@ class Ordering:
         """Switch back to the application queue once the services are in sync."""
         self.syncing = False
         # Ordinary messages submitted during sync go after those that were queued before it.
-        self.queue.take_over(self.sync_queue)
+        self.queue.append_from(self.sync_queue)
         self._set_all_unisono(all_unisono=all_unisono)
         if all_unisono:
             # New members missed the first fragments, so resend the whole message. Corosync members
@@ -200,7 +200,7 @@ class Ordering:
         self.sent_bytes = 0
         self._track_idle(token)
         if seq_less(token.seq, store.high):
-            store.forget_above(token.seq)  # free the sequence numbers that we are about to assign
+            store.discard_above(token.seq)  # free the sequence numbers that we are about to assign
         # A member that the token has yet to reach may still lower the aru. The minimum over two
         # consecutive visits has reached every member: it is safe and will not be requested again.
         last, self.last_aru = self.last_aru, token.aru
@@ -214,7 +214,7 @@ class Ordering:
         is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
         resent = self._retransmission.answer(token, store, allowed, is_silent=is_silent)
         self._retransmission.request(token, store, now)
-        allowed = flow.fitting(token, store, allowed - resent)
+        allowed = flow.limit_to_store(token, store, allowed - resent)
         if recovery is None:
             datagrams = self.originate(token, store, allowed, request_acks)
         else:
@@ -235,7 +235,7 @@ class Ordering:
             return Input.RECEIVE_FAILED if failed else None, resent
         if recovery.is_stuck(token, now):
             return Input.RECOVERY_STUCK, resent
-        return Input.RECOVERED if recovery.take_token(token) else None, resent
+        return Input.RECOVERED if recovery.on_token(token) else None, resent
 
     def _track_idle(self, token: Token) -> None:
         flow = self.flow
@@ -272,9 +272,9 @@ class Ordering:
             self.this_seqno = number = seq_add(self.this_seqno, 1)
             guarantee = 1 if packet.safe else 0
             if guarantee and not queue and request_acks(token, store):
-                guarantee = ASKS_RECEIPTS
+                guarantee = SAFE_WITH_ACKS
             message = Mcast(me, me, seq, number, ring, guarantee, False, b"", packet.complete)
-            message.datagram = datagram = b"".join((encode_mcast_header(message), *packet.pieces))
+            message.datagram = datagram = b"".join((encode_mcast_header(message), *packet.buffers))
             if store.add(message):
                 datagrams.append(datagram)
             self.own_high = seq

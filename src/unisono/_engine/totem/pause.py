@@ -28,8 +28,8 @@ class PauseDetector:
     def tick(self, now: Nanos) -> None:
         """Record that the process is running and schedule the next tick."""
         self._ticked_at = now
-        pause = self._context.settings.token_timeout_ns // TICKS_PER_TOKEN_TIMEOUT
-        self._context.timers.row[Timer.PAUSE_TICK] = now + pause
+        interval = self._context.settings.token_timeout_ns // TICKS_PER_TOKEN_TIMEOUT
+        self._context.timers.deadlines[Timer.PAUSE_TICK] = now + interval
 
     def was_paused(self, now: Nanos) -> bool:
         """Return True if the last tick was more than half a token timeout ago."""
@@ -37,7 +37,7 @@ class PauseDetector:
 
     def has_missed_token(self, now: Nanos) -> bool:
         """Return True if the token timeout expired while the process was paused."""
-        return self._context.timers.row[Timer.TOKEN] <= now and self.was_paused(now)
+        return self._context.timers.deadlines[Timer.TOKEN] <= now and self.was_paused(now)
 
     def flush_stale_input(self, now: Nanos) -> None:
         """Log the pause and ask the driver to discard all unread datagrams."""

@@ -73,16 +73,16 @@ class Recovery:
         self._fail_count = 0
         self._fail_since = now
 
-    def _messages_to_exchange(self, kin: list[CommitEntry]) -> deque[bytes]:
+    def _messages_to_exchange(self, same_ring: list[CommitEntry]) -> deque[bytes]:
         """Return every old message that some member of the transitional configuration may lack.
 
         Every member that has such a message sends it, because any other holder may fail first.
         """
         old = self._old
-        if all(entry.received_flg for entry in kin):
+        if all(entry.received_flg for entry in same_ring):
             return deque()
         low = old.high
-        for entry in kin:
+        for entry in same_ring:
             if seq_less(entry.aru, low):
                 low = entry.aru
         if not old.fits(low):
@@ -108,7 +108,7 @@ class Recovery:
         me, flag = self._context.me, int(self._set_retrans_flg)
         return Token(me, self.store.ring, 0, 0, SEQ_BEFORE_FIRST, me, 0, 0, flag, [])
 
-    def take_token(self, token: Token) -> bool:
+    def on_token(self, token: Token) -> bool:
         """Update the recovery state on a token visit, and return True once recovery is complete.
 
         The retransmission flag is set while any member has old messages to send. Three visits

@@ -17,31 +17,31 @@ from unisono._engine.totem.wire.srp import Rtr, Token
 
 GAPS_SCANNED_MAX: Final = 256
 """The most gaps examined per visit; the earliest ones have to be repaired first anyway."""
-AGAIN_NS_MIN: Final = 5 * MS
+REQUEST_BACKOFF_NS_MIN: Final = 5 * MS
 """Initial delay before a request is repeated, doubled each time.
 
 The token can rotate a thousand times while a single retransmission is in flight.
 """
-AGAIN_NS_MAX: Final = 80 * MS
+REQUEST_BACKOFF_NS_MAX: Final = 80 * MS
 
 
 class Retransmission:
     """Tracks the messages that this node is missing, and serves other members' requests."""
 
-    __slots__ = ("_again", "_context", "_fail_count", "_fail_since", "_miss")
+    __slots__ = ("_last_requests", "_context", "_fail_count", "_fail_since", "_miss_counts")
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._miss: dict[int, int] = {}
-        self._again: dict[int, tuple[int, int]] = {}
+        self._miss_counts: dict[int, int] = {}
+        self._last_requests: dict[int, tuple[int, int]] = {}
         """The time of the last request for each missing message, and the delay until the next."""
         self._fail_count = 0
         self._fail_since = 0
 
     def begin(self, now: Nanos) -> None:
         """Reset the state for a new ring."""
-        self._miss = {}
-        self._again = {}
+        self._miss_counts = {}
+        self._last_requests = {}
         self._fail_count = 0
         self._fail_since = now
 
@@ -54,7 +54,7 @@ class Retransmission:
         if not token.rtr:
             return 0
         datagrams: list[bytes] = []
-        kept: list[Rtr] = []
+        unanswered: list[Rtr] = []
         for request in token.rtr:
             if request.ring != store.ring or seq_less(token.seq, request.seq):
                 continue  # no member will ever have it
@@ -62,10 +62,10 @@ class Retransmission:
                 continue  # all members have it
             message = store.messages.get(request.seq)
             if message is None or len(datagrams) >= allowed:
-                kept.append(request)
+                unanswered.append(request)
             else:
                 datagrams.append(bytes(message.datagram))
-        token.rtr = kept
+        token.rtr = unanswered
         if datagrams:
             self._context.counters["retransmitted"] += len(datagrams)
             effects = self._context.effects
@@ -79,10 +79,10 @@ class Retransmission:
         Requests are repeated with exponential back-off rather than on every rotation, which would
         flood a slow link with duplicates.
         """
-        miss, again = self._miss, self._again
+        miss, last_requests = self._miss_counts, self._last_requests
         if store.aru == token.seq:
             miss.clear()
-            again.clear()
+            last_requests.clear()
             return
         context = self._context
         listed = {request.seq for request in token.rtr if request.ring == store.ring}
@@ -91,16 +91,19 @@ class Retransmission:
             count = seen[seq] = miss.get(seq, 0) + 1
             due = count >= context.settings.miss_count_const
             if due and seq not in listed and len(token.rtr) < RTR_ENTRIES_MAX:
-                last, pause = again.get(seq, (0, 0))
-                if now < last + pause:
+                last, delay = last_requests.get(seq, (0, 0))
+                if now < last + delay:
                     continue
-                again[seq] = now, min(2 * pause, AGAIN_NS_MAX) or AGAIN_NS_MIN
+                last_requests[seq] = (
+                    now,
+                    min(2 * delay, REQUEST_BACKOFF_NS_MAX) or REQUEST_BACKOFF_NS_MIN,
+                )
                 token.rtr.append(Rtr(store.ring, seq))
                 context.counters["requested"] += 1
                 context.effects.append(Log(LogEvent.RETRANSMIT_REQUESTED, seq))
-        self._miss = seen
-        if len(again) > 2 * GAPS_SCANNED_MAX:
-            self._again = {seq: due for seq, due in again.items() if seq in seen}
+        self._miss_counts = seen
+        if len(last_requests) > 2 * GAPS_SCANNED_MAX:
+            self._last_requests = {seq: due for seq, due in last_requests.items() if seq in seen}
 
     def has_failed(self, token: Token, last_aru: int, now: Nanos, *, is_alone: bool) -> bool:
         """Return True if this node has held the aru down for too long ("failed to receive").

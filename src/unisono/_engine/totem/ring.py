@@ -23,7 +23,7 @@ from unisono._base.ring_interface import (
 from unisono._engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.doubts import Doubts
+from unisono._engine.totem.join_backoff import JoinBackoff
 from unisono._engine.totem.pause import PauseDetector
 from unisono._engine.totem.recovery import Recovery
 from unisono._engine.totem.sort_queue import SortQueue
@@ -43,7 +43,7 @@ from unisono._engine.totem.wire.srp import (
 
 LEAVE_COPIES: Final = 2
 """How often the unacknowledged leave message is sent; losing it costs a token timeout."""
-LEAVE_WITHIN_NS: Final = 500 * MS
+LEAVE_TIMEOUT_NS: Final = 500 * MS
 """How long a graceful leave waits for all members to receive this node's last messages."""
 DELAYS_PER_TOKEN: Final = 20
 """The ratio of the token timeout to the longest network delay that we design for."""
@@ -53,9 +53,9 @@ class Ring:
     """The membership state of the ring that this node is on or is forming."""
 
     __slots__ = (
-        "_alone_ns", "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_differing",
+        "_ringless_ns", "_consensus", "_context", "_counters", "_deadlines", "_delivery", "_logged_mismatches",
         "_effects", "_failed", "_failed_to_recv", "_jitter", "_me", "_new_members", "_ordering",
-        "_proc", "_regular", "_token_ring_seq", "_visit", "doubts", "id", "known", "members",
+        "_proc", "_regular", "_token_ring_seq", "_visit", "backoff", "id", "known", "members",
         "pause", "state",
     )  # fmt: skip
 
@@ -72,7 +72,7 @@ class Ring:
         self._context = context
         self._counters = context.counters
         self._effects = context.effects
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._me = context.me
         self._visit = visit
         self._ordering = visit.ordering
@@ -93,38 +93,41 @@ class Ring:
         self._failed: list[NodeId] = []
         self._consensus: set[NodeId] = set()
         self._failed_to_recv = False
-        self.doubts = Doubts()
-        self._differing: set[NodeId] = set()
+        self.backoff = JoinBackoff()
+        self._logged_mismatches: set[NodeId] = set()
         """Nodes already logged as being in another node's nodelist but not in ours."""
-        self._alone_ns = 0
+        self._ringless_ns = 0
         """The remaining time without a ring before `RingLost` is reported; 0 once it has been."""
         # commit and recovery state
         self._new_members: tuple[NodeId, ...] = ()
 
-    def step(self, what: Input, now: Nanos, subject: object = None) -> None:
+    def step(self, trigger: Input, now: Nanos, subject: object = None) -> None:
         """Perform the transition for `trigger` in the current state, if `TABLE` has one."""
-        entry = TABLE.get((self.state, what))
+        entry = TABLE.get((self.state, trigger))
         if entry is None:
             return
         state, action = entry
-        if what is Input.TOKEN_LOST:
+        if trigger is Input.TOKEN_LOST:
             self._counters[f"{self.state.value}_token_lost"] += 1
         if state is not self.state:
             self._counters[f"{state.value}_entered"] += 1
             self._log(
-                LogEvent.STATE_ENTERED, list(State).index(state), 0, f"{state.value}: {what.value}"
+                LogEvent.STATE_ENTERED,
+                list(State).index(state),
+                0,
+                f"{state.value}: {trigger.value}",
             )
             if self.state is State.OPERATIONAL:
-                self._deadlines[Timer.NO_RING] = now + self._alone_ns
+                self._deadlines[Timer.NO_RING] = now + self._ringless_ns
             elif state is State.OPERATIONAL:
-                self._count_time_without_ring(now)
+                self._suspend_ring_loss_timer(now)
         self.state = state
         action(self, now, subject)
 
-    def _count_time_without_ring(self, now: Nanos) -> None:
+    def _suspend_ring_loss_timer(self, now: Nanos) -> None:
         """Suspend the ring loss timer; it is reset only once sync completes on the new ring."""
         due = self._deadlines[Timer.NO_RING]
-        self._alone_ns = max(0, due - now) if due != NEVER else self._alone_ns
+        self._ringless_ns = max(0, due - now) if due != NEVER else self._ringless_ns
         self._deadlines[Timer.NO_RING] = NEVER
 
     def sync_finished(self) -> None:
@@ -133,11 +136,11 @@ class Ring:
         settings = self._context.settings
         allowed = settings.token_timeout_ns + settings.consensus_ns
         # The others may have formed their new ring up to one network delay before ours ended.
-        self._alone_ns = allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
+        self._ringless_ns = allowed - settings.token_timeout_ns // DELAYS_PER_TOKEN
 
     def report_ring_lost(self) -> None:
         """Report that no ring has formed within the time that forming one should take."""
-        self._alone_ns = 0
+        self._ringless_ns = 0
         self._effects.append(RingLost())
 
     def _log(self, event: LogEvent, a: int = 0, b: int = 0, text: str = "") -> None:
@@ -145,7 +148,7 @@ class Ring:
 
     # -- tokens and foreign messages ---------------------------------------------------------------
 
-    def take_token(self, token: Token, now: Nanos) -> None:
+    def on_token(self, token: Token, now: Nanos) -> None:
         """Handle a regular token, dropping it unless it belongs to the current ring."""
         if self.state is not State.OPERATIONAL and self.state is not State.RECOVERY:
             self._log(LogEvent.TOKEN_DISCARDED, token.sender, token.token_seq)
@@ -154,43 +157,43 @@ class Ring:
         elif not self._ordering.is_next(token):
             self._visit.on_duplicate_token(token, now)
         elif not self._visit.try_delay(token, now):
-            self._plan_merge(token, now)
+            self._schedule_merge_detect(token, now)
             outcome = self._visit.on_token(token, now)
             if outcome is not None:
                 self.step(outcome, now)
 
-    def _plan_merge(self, token: Token, now: Nanos) -> None:
+    def _schedule_merge_detect(self, token: Token, now: Nanos) -> None:
         """Schedule a merge detect if the ring is idle, since idle rings cannot notice each other."""
         if token.seq != self._ordering.last_seq:
             self._deadlines[Timer.MERGE] = NEVER
         elif self.id.rep == self._me and self._deadlines[Timer.MERGE] == NEVER:
             settings = self._context.settings
             # Corosync members abandon their ring on every merge detect.
-            silence = self.doubts.silence_ns(settings.consensus_ns)
+            silence = self.backoff.merge_delay_ns(settings.consensus_ns)
             self._deadlines[Timer.MERGE] = now + max(settings.merge_ns, silence)
 
     def send_merge_detect(self) -> None:
         """Announce this ring, so that other rings in reach propose a merge."""
         if self.state is State.OPERATIONAL and self.id.rep == self._me:
-            call = MergeDetect(self._me, self.id, self._me)
+            merge_detect = MergeDetect(self._me, self.id, self._me)
             self._counters["merge_detects_sent"] += 1
-            self._effects.append(SendAll([encode_merge_detect(call)]))
+            self._effects.append(SendAll([encode_merge_detect(merge_detect)]))
 
-    def hear_foreign(self, node: NodeId, ring_seq: int, now: Nanos) -> None:
+    def on_foreign_message(self, node: NodeId, ring_seq: int, now: Nanos) -> None:
         """Handle a message from another ring: a new node, another partition or a stale datagram."""
         if node == self._me or not self._may_join(node):
             self._log(LogEvent.NODE_UNKNOWN, node)
-        elif self._is_doubted(node, (), now):
+        elif self._is_backed_off(node, (), now):
             self._log(LogEvent.JOIN_IGNORED, node, ring_seq)
         elif self.state is State.OPERATIONAL:
             if node in self.members and ring_seq < self.id.seq:
                 # A member cannot be on an older ring, so this predates the current one.
                 self._log(LogEvent.FOREIGN_MESSAGE, node, ring_seq)
                 return
-            self._join_proc(node)
+            self._add_to_proc(node)
             self.step(Input.FOREIGN_MESSAGE, now)
         elif self.state is State.GATHER and node not in self._proc:
-            self._join_proc(node)
+            self._add_to_proc(node)
             self.step(Input.FOREIGN_MESSAGE, now)
 
     def _may_join(self, node: NodeId) -> bool:
@@ -208,13 +211,13 @@ class Ring:
         failed = self._failed
         return sorted(node for node in self._proc if node not in failed)
 
-    def _join_proc(self, node: NodeId) -> None:
+    def _add_to_proc(self, node: NodeId) -> None:
         if node not in self._proc:
             self._proc.append(node)
 
     # -- joins ------------------------------------------------------------------------------------
 
-    def take_join(self, join: Join, now: Nanos) -> None:
+    def on_join(self, join: Join, now: Nanos) -> None:
         """Handle another node's membership proposal."""
         if self.pause.was_paused(now):
             self.pause.flush_stale_input(now)
@@ -223,14 +226,14 @@ class Ring:
             return
         self._raise_ring_seq(join)
         if join.system_from not in self.members:
-            self.doubts.note(join.system_from, join.proc)
-        if self._is_doubted(join.system_from, join.proc, now):
+            self.backoff.on_proposal(join.system_from, join.proc)
+        if self._is_backed_off(join.system_from, join.proc, now):
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
-        elif self._is_current(join):
+        elif self._is_fresh(join):
             self._log(LogEvent.JOIN_HEARD, join.system_from, join.ring_seq)
-            self.doubts.heard.add(join.system_from)
+            self.backoff.proposers.add(join.system_from)
             if join.system_from in self.members:
-                self.doubts.vouch(join.proc, now)
+                self.backoff.end_delay(join.proc, now)
             self.step(Input.JOIN_HEARD, now, join)
         else:
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
@@ -246,35 +249,35 @@ class Ring:
         for node in join.proc:
             # A failed node will not be a member, so it need not be in our nodelist.
             if not self._may_join(node) and node not in join.failed:
-                self.doubts.refuse(sender)
-                self._say_lists_differ(node, sender)
+                self.backoff.on_rejected_proposal(sender)
+                self._log_nodelist_mismatch(node, sender)
                 return False
         return True
 
-    def _say_lists_differ(self, node: NodeId, sender: NodeId) -> None:
+    def _log_nodelist_mismatch(self, node: NodeId, sender: NodeId) -> None:
         """Log a nodelist mismatch once per node, since joins are repeated every 50 ms."""
-        if node not in self._differing and len(self._differing) < NODES_MAX:
-            self._differing.add(node)
+        if node not in self._logged_mismatches and len(self._logged_mismatches) < NODES_MAX:
+            self._logged_mismatches.add(node)
             self._log(LogEvent.NODELIST_DIFFERS, node, sender)
 
-    def _is_doubted(self, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
+    def _is_backed_off(self, node: NodeId, proposed: Collection[NodeId], now: Nanos) -> bool:
         """Return True if `node` is in join back-off and must not disturb the ring.
 
         Such a node is probed from time to time with a unicast join. If it now agrees, it replies
         with a join that includes all members.
         """
-        doubts, members = self.doubts, self.members
+        backoff, members = self.backoff, self.members
         agrees = set(members) <= set(proposed)
-        if node in members or not doubts.holds(node, agrees=agrees, now=now):
+        if node in members or not backoff.should_ignore(node, agrees=agrees, now=now):
             return False
         if agrees or self.state is not State.OPERATIONAL:
             return True
-        if proposed and doubts.has_refused(node, 2 * self._context.settings.join_ns, now):
-            missing = set(members).difference(doubts.named.get(node, ()))
+        if proposed and backoff.should_log_refusal(node, 2 * self._context.settings.join_ns, now):
+            missing = set(members).difference(backoff.proposals.get(node, ()))
             self._log(
                 LogEvent.NODE_REFUSES, node, min(missing or set(members).difference(proposed))
             )
-        if doubts.may_ask(node, self._context.settings.consensus_ns, now):
+        if backoff.try_probe(node, self._context.settings.consensus_ns, now):
             proc = sorted({*members, *filter(self._may_join, proposed), node})
             join = Join(self._me, proc, [], RingSeq(self._token_ring_seq))
             self._counters["joins_sent"] += 1
@@ -295,7 +298,7 @@ class Ring:
     def _ring_seq_limit(self) -> int:
         return max(RING_SEQ_TRUSTED_MAX, self._token_ring_seq + RING_SEQ_STEP_MAX)
 
-    def _is_current(self, join: Join) -> bool:
+    def _is_fresh(self, join: Join) -> bool:
         """Return False for a stale join, which must not break a ring that formed after it was sent."""
         sender = join.system_from
         match self.state:
@@ -315,29 +318,29 @@ class Ring:
         """Abandon the current ring and start gathering in response to a valid join."""
         assert isinstance(join, Join)
         self._consensus = set()
-        if not self._propose_with(join, now):
+        if not self._merge_proposal(join, now):
             self._enter_gather(now, None)
 
     def _merge_join(self, now: Nanos, join: object) -> None:
         assert isinstance(join, Join)
-        self._propose_with(join, now)
+        self._merge_proposal(join, now)
 
-    def _propose_with(self, join: Join, now: Nanos) -> bool:
+    def _merge_proposal(self, join: Join, now: Nanos) -> bool:
         """Merge a proposal into ours, and return True if that caused a state transition."""
         sender = join.system_from
         proc, failed = set(join.proc), set(join.failed)
-        mine, gone = set(self._proc), set(self._failed)
-        if proc == mine and failed == gone:
+        our_proc, our_failed = set(self._proc), set(self._failed)
+        if proc == our_proc and failed == our_failed:
             # Only identical sets count as agreement, because they determine the membership.
             if join.leave:
                 return False
             self._consensus.add(sender)
-            return self._conclude(now)
-        if (proc <= mine and failed <= gone) or sender in gone:
+            return self._try_commit(now)
+        if (proc <= our_proc and failed <= our_failed) or sender in our_failed:
             return False  # the join adds nothing; its sender will catch up from ours
         known = len(self._proc) + len(self._failed)
         for node in join.proc:
-            self._join_proc(node)
+            self._add_to_proc(node)
             if not self._may_join(node):
                 self._add_failed([node])
         if self._me in failed:
@@ -360,12 +363,12 @@ class Ring:
             if node not in self._failed:
                 self._failed.append(node)
 
-    def _is_agreed(self) -> bool:
+    def _has_consensus(self) -> bool:
         return all(node in self._consensus for node in self._candidates())
 
-    def _conclude(self, now: Nanos) -> bool:
+    def _try_commit(self, now: Nanos) -> bool:
         """Create the commit token if all candidates agree and this node has the lowest ID."""
-        if not self._is_agreed():
+        if not self._has_consensus():
             return False
         if self._failed_to_recv:
             # This node would stall any ring that it joined, so it forms a ring of its own.
@@ -377,7 +380,7 @@ class Ring:
         self.step(Input.CONSENSUS_REACHED, now, self._new_commit_token())
         return True
 
-    def member_silent(self, node: NodeId, now: Nanos) -> None:
+    def on_member_down(self, node: NodeId, now: Nanos) -> None:
         """Handle the transport's report that `node` is down, without waiting for a timeout."""
         if node != self._me and node in self._current_members() and node not in self._failed:
             self._log(LogEvent.MEMBER_SILENT, node)
@@ -405,7 +408,7 @@ class Ring:
         self._visit.end()
         self._deadlines[Timer.MERGE] = NEVER
         self._deadlines[Timer.SYNC] = NEVER
-        self._join_proc(self._me)
+        self._add_to_proc(self._me)
         self._consensus = {self._me}
         self._deadlines[Timer.CONSENSUS] = now + self._context.settings.consensus_ns
         if self._context.settings.send_join_ns:
@@ -420,14 +423,14 @@ class Ring:
         self._counters["joins_sent"] += 1
         self._effects.append(SendAll([encode_join(self._own_join())]))
         self._deadlines[Timer.JOIN] = now + self._context.settings.join_ns
-        self._conclude(now)
+        self._try_commit(now)
 
     def _own_join(self) -> Join:
         return Join(self._me, list(self._proc), list(self._failed), RingSeq(self._token_ring_seq))
 
-    def _judge_consensus(self, now: Nanos, _subject: object) -> None:
+    def _on_consensus_timeout(self, now: Nanos, _subject: object) -> None:
         """Fail the candidates that have not agreed, or await the commit token if all have."""
-        if self._is_agreed():
+        if self._has_consensus():
             self._consensus = {self._me}
             self._deadlines[Timer.TOKEN] = now + self._context.settings.token_timeout_ns
             return
@@ -446,9 +449,9 @@ class Ring:
 
     # -- COMMIT -----------------------------------------------------------------------------------
 
-    def take_commit_token(self, commit: CommitToken, now: Nanos) -> None:
+    def on_commit_token(self, commit: CommitToken, now: Nanos) -> None:
         """Handle a commit token, which is filled in on its first rotation and read on its second."""
-        if self.state is State.GATHER and self._is_offer(commit):
+        if self.state is State.GATHER and self._is_valid_proposal(commit):
             self.step(Input.COMMIT_OFFERED, now, commit)
         elif self.state is State.COMMIT and self._is_complete(commit):
             self.step(Input.COMMIT_COMPLETE, now, commit)
@@ -466,7 +469,7 @@ class Ring:
                 seq = min(commit.ring.seq, self._ring_seq_limit())
                 self._token_ring_seq = max(self._token_ring_seq, seq)
 
-    def _is_offer(self, commit: CommitToken) -> bool:
+    def _is_valid_proposal(self, commit: CommitToken) -> bool:
         # Accept only our own proposal, on our turn, with a newer ring ID. A delayed commit token
         # then cannot revive a ring that some members have left.
         index = commit.memb_index
@@ -489,8 +492,8 @@ class Ring:
         """Create the commit token for a ring that this node represents."""
         members = self._candidates()
         ring = RingId(self._me, RingSeq(self._token_ring_seq + 4))
-        blank = [CommitEntry(NO_RING, 0, 0, 0) for _ in members]
-        return CommitToken(self._me, 0, ring, 0, 0, members, blank)
+        entries = [CommitEntry(NO_RING, 0, 0, 0) for _ in members]
+        return CommitToken(self._me, 0, ring, 0, 0, members, entries)
 
     def _enter_commit(self, now: Nanos, commit: object) -> None:
         """Commit to the new ring and stop accepting messages of the old one."""
@@ -514,12 +517,12 @@ class Ring:
         commit.entries[index] = CommitEntry(
             old.ring, old.aru, old.delivered, 1 if old.aru == old.high else 0
         )
-        kin = [entry for entry in commit.entries[: index + 1] if entry.ring == old.ring]
-        best = kin[0].aru
-        for entry in kin:
+        same_ring = [entry for entry in commit.entries[: index + 1] if entry.ring == old.ring]
+        best = same_ring[0].aru
+        for entry in same_ring:
             if seq_less(best, entry.aru):
                 best = entry.aru
-        for entry in kin:
+        for entry in same_ring:
             if seq_less(entry.aru, best):
                 entry.received_flg = 0
         commit.memb_index = index + 1
@@ -574,15 +577,15 @@ class Ring:
         ring, trans = recovery.store.ring, recovery.trans
         recovery.unwrap()
         delivery.deliver(old)
-        before, members = self.members, self._new_members
-        left = tuple(node for node in before if node not in trans)
+        previous, members = self.members, self._new_members
+        left = tuple(node for node in previous if node not in trans)
         joined = tuple(node for node in members if node not in trans)
         delivery.configuration(ConfigurationKind.TRANSITIONAL, ring, trans, left=left)
-        delivery.deliver_rest(old, trans)
+        delivery.deliver_transitional(old, trans)
         delivery.configuration(ConfigurationKind.REGULAR, ring, members, joined=joined)
         settings = self._context.settings
-        patience = settings.token_timeout_ns + settings.consensus_ns
-        self.doubts.settle(before, members, patience, now)
+        formation_ns = settings.token_timeout_ns + settings.consensus_ns
+        self.backoff.on_ring_formed(previous, members, formation_ns, now)
         self.members = members
         self._proc = list(members)
         self._failed = []
@@ -590,11 +593,11 @@ class Ring:
         self._counters["consensus_timeouts_in_a_row"] = 0
         self._regular = recovery.store
         # Bound the sync, in case one of its messages never arrives.
-        self._deadlines[Timer.SYNC] = now + 2 * patience + settings.device_sync_timeout_ns
+        self._deadlines[Timer.SYNC] = now + 2 * formation_ns + settings.device_sync_timeout_ns
         self._ordering.begin_sync()
         delivery.deliver(self._regular)
 
-    def _gather_deaf(self, now: Nanos, _subject: object) -> None:
+    def _gather_on_receive_failure(self, now: Nanos, _subject: object) -> None:
         """Declare this node failed because it cannot receive, so that the others exclude it."""
         self._failed_to_recv = True
         self._failed.append(self._me)
@@ -606,11 +609,11 @@ class Ring:
         """Leave the ring after flushing queued messages, waiting at most `LEAVE_TIMEOUT_NS`."""
         ordering, hold = self._ordering, self._visit.hold
         ordering.is_leaving = True
-        waits = ordering.keeps_token_when_leaving and hold.token is None
-        if self.state is not State.OPERATIONAL or (ordering.is_flushed() and not waits):
+        needs_token = ordering.keeps_token_when_leaving and hold.token is None
+        if self.state is not State.OPERATIONAL or (ordering.is_flushed() and not needs_token):
             self.step(Input.LEAVE_DUE, now)
             return
-        self._deadlines[Timer.LEAVE] = now + LEAVE_WITHIN_NS
+        self._deadlines[Timer.LEAVE] = now + LEAVE_TIMEOUT_NS
         if hold.token is not None:
             hold.send_queued(now)
             hold.release(now)
@@ -643,7 +646,7 @@ TABLE: Final[dict[tuple[State, Input], tuple[State, Action]]] = {
     (State.OPERATIONAL, Input.FOREIGN_MESSAGE): (State.GATHER, Ring._enter_gather),
     (State.OPERATIONAL, Input.GATHER_ORDERED): (State.GATHER, Ring._enter_gather),
     (State.OPERATIONAL, Input.JOIN_HEARD): (State.GATHER, Ring._gather_on_join),
-    (State.OPERATIONAL, Input.RECEIVE_FAILED): (State.GATHER, Ring._gather_deaf),
+    (State.OPERATIONAL, Input.RECEIVE_FAILED): (State.GATHER, Ring._gather_on_receive_failure),
     (State.OPERATIONAL, Input.MEMBER_SILENT): (State.GATHER, Ring._gather_without),
     (State.OPERATIONAL, Input.LEAVE_DUE): (State.LEFT, Ring._enter_left),
     (State.GATHER, Input.TOKEN_LOST): (State.GATHER, Ring._retry_consensus),
@@ -651,7 +654,7 @@ TABLE: Final[dict[tuple[State, Input], tuple[State, Action]]] = {
     (State.GATHER, Input.JOIN_HEARD): (State.GATHER, Ring._merge_join),
     (State.GATHER, Input.MEMBERSHIP_DIFFERS): (State.GATHER, Ring._enter_gather),
     (State.GATHER, Input.CONSENSUS_REACHED): (State.COMMIT, Ring._enter_commit),
-    (State.GATHER, Input.CONSENSUS_TIMEOUT): (State.GATHER, Ring._judge_consensus),
+    (State.GATHER, Input.CONSENSUS_TIMEOUT): (State.GATHER, Ring._on_consensus_timeout),
     (State.GATHER, Input.JOIN_TIMER): (State.GATHER, Ring._repeat_join),
     (State.GATHER, Input.COMMIT_OFFERED): (State.COMMIT, Ring._enter_commit),
     (State.GATHER, Input.MEMBER_SILENT): (State.GATHER, Ring._gather_without),

@@ -55,10 +55,10 @@ class SortQueue:
         if message.guarantee and not message.encapsulated and seq_less(self.safe_high, seq):
             self.safe_high = seq
         aru = self.aru
-        following = (aru + 1) & SEQ_MASK
-        while following in messages:
-            aru = following
-            following = (aru + 1) & SEQ_MASK
+        next_seq = (aru + 1) & SEQ_MASK
+        while next_seq in messages:
+            aru = next_seq
+            next_seq = (aru + 1) & SEQ_MASK
         self.aru = aru
         return True
 
@@ -75,11 +75,11 @@ class SortQueue:
         if seq_less(self.safe_high, upto):
             self.safe_high = upto  # a stale value would appear to be ahead after wrap-around
 
-    def forget_above(self, seq: int) -> None:
+    def discard_above(self, seq: int) -> None:
         """Discard messages above `seq`, which the token has not assigned and so must be forged."""
         if seq_less(seq, self.released):
             return
-        for number in [each for each in self.messages if seq_less(seq, each)]:
+        for number in [stored for stored in self.messages if seq_less(seq, stored)]:
             del self.messages[number]
         self.high = seq
         self.aru = seq_min(self.aru, seq)

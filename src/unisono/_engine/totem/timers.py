@@ -15,35 +15,35 @@ class Timer(IntEnum):
     CONSENSUS = 2
     TOKEN = 3
     RETRANSMIT = 4
-    REST = 5
+    HOLD = 5
     MERGE = 6
-    ASK = 7
+    TOKEN_REQUEST = 7
     PAUSE_TICK = 8
     LEAVE = 9
     SEND_JOIN = 10
     SYNC = 11
     NO_RING = 12
-    GATHER = 13
+    BATCH = 13
 
 
 class Timers:
     """The deadlines of all timers, in nanoseconds on the caller's clock."""
 
-    __slots__ = ("row",)
+    __slots__ = ("deadlines",)
 
     def __init__(self) -> None:
-        self.row: list[int] = [NEVER] * len(Timer)
+        self.deadlines: list[int] = [NEVER] * len(Timer)
 
     def deadline(self) -> int | None:
         """Return the earliest deadline, or None if no timer is set."""
-        earliest = min(self.row)
+        earliest = min(self.deadlines)
         return None if earliest == NEVER else earliest
 
     def take_expired(self, now: int) -> Timer | None:
         """Clear and return the earliest timer that is due at `now`, or return None."""
-        earliest = min(self.row)
+        earliest = min(self.deadlines)
         if earliest > now:
             return None
-        place = self.row.index(earliest)
-        self.row[place] = NEVER
-        return Timer(place)
+        index = self.deadlines.index(earliest)
+        self.deadlines[index] = NEVER
+        return Timer(index)

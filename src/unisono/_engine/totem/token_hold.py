@@ -62,7 +62,7 @@ class TokenHold:
         batching: Batching,
     ) -> None:
         self._context = context
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._ordering = ordering
         self._delivery = delivery
         self._sender = sender
@@ -85,11 +85,11 @@ class TokenHold:
             self.token = token
             self.held_since = now
             self.sent = 0
-            self._deadlines[Timer.REST] = now + duration
+            self._deadlines[Timer.HOLD] = now + duration
             self._deadlines[Timer.RETRANSMIT] = NEVER
         else:
             self.token = None
-            self._deadlines[Timer.REST] = NEVER
+            self._deadlines[Timer.HOLD] = NEVER
             self._sender.forward(token, now)
 
     def release(self, now: Nanos) -> None:
@@ -97,13 +97,13 @@ class TokenHold:
         token = self.token
         if token is not None:
             self.token = None
-            self._deadlines[Timer.REST] = NEVER
+            self._deadlines[Timer.HOLD] = NEVER
             self._sender.forward(token, now)
 
     def extend(self, store: SortQueue, now: Nanos) -> None:
         """Keep holding the token for further messages or for acknowledgements."""
         timeout = ACK_TIMEOUT_NS if seq_less(store.safe_point, store.safe_high) else HOLD_INITIAL_NS
-        self._deadlines[Timer.REST] = min(now + timeout, self.held_since + self._max_ns())
+        self._deadlines[Timer.HOLD] = min(now + timeout, self.held_since + self._max_ns())
 
     def set_throttle(self, level: int, now: Nanos) -> None:
         """Set the throttle level, and release the token if the level has dropped."""
@@ -124,7 +124,7 @@ class TokenHold:
             return
         flow, effects = ordering.flow, self._context.effects
         was_unsafe = store.has_unsafe(token.seq)
-        allowed = flow.fitting(token, store, flow.left_while_resting(token, self.sent))
+        allowed = flow.limit_to_store(token, store, flow.remaining_during_hold(token, self.sent))
         datagrams = ordering.originate(token, store, allowed, self._acks.try_request)
         if not datagrams:
             self.release(now)

@@ -48,7 +48,7 @@ class TokenSender:
 
     def __init__(self, context: Context, ordering: Ordering) -> None:
         self._context = context
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._ordering = ordering
         self._last_sent: tuple[NodeId, bytes] | None = None
         self._must_return = False
@@ -80,7 +80,7 @@ class TokenSender:
         self._timeout_ns = max(RETRANSMIT_MIN_NS, min(timeout, 2 * rotation_ns))
         self._retransmits = 0
         self.is_requested = False
-        self._deadlines[Timer.ASK] = NEVER
+        self._deadlines[Timer.TOKEN_REQUEST] = NEVER
 
     def forward(self, token: Token, now: Nanos) -> None:
         """Send the regular token to the next member."""

@@ -29,10 +29,10 @@ from unisono._engine.totem.timers import NEVER, Timer
 from unisono._engine.totem.token_hold import TokenHold
 from unisono._engine.totem.token_sender import RETRANSMIT_MIN_NS, TokenSender
 from unisono._engine.totem.wire.srp import (
-    ASKS_RECEIPTS,
+    SAFE_WITH_ACKS,
+    Ack,
     HoldCancel,
     Mcast,
-    Receipt,
     Token,
     encode_hold_cancel,
 )
@@ -51,7 +51,7 @@ class TokenVisit:
 
     def __init__(self, context: Context, delivery: Delivery, store: SortQueue) -> None:
         self._context = context
-        self._deadlines = context.timers.row
+        self._deadlines = context.timers.deadlines
         self._delivery = delivery
         self.ordering = ordering = Ordering(context, delivery, store)
         self.sender = TokenSender(context, ordering)
@@ -86,7 +86,7 @@ class TokenVisit:
         self.ordering.end()
         self.sender.end()
         self.hold.token = self.batching.token = None
-        for timer in (Timer.TOKEN, Timer.RETRANSMIT, Timer.REST, Timer.ASK, Timer.GATHER):
+        for timer in (Timer.TOKEN, Timer.RETRANSMIT, Timer.HOLD, Timer.TOKEN_REQUEST, Timer.BATCH):
             self._deadlines[timer] = NEVER
 
     def reconfigure(self, now: Nanos) -> None:
@@ -156,7 +156,7 @@ class TokenVisit:
             delay = 2 * BATCH_INTERVAL_NS if self.batching.is_active else REQUEST_AFTER_NS
             due = self._last_visit_at + delay
             if now < due and not self._acks.is_token_held:
-                self._deadlines[Timer.ASK] = due
+                self._deadlines[Timer.TOKEN_REQUEST] = due
                 return
         elif (
             store.ring.rep == context.me
@@ -199,12 +199,14 @@ class TokenVisit:
             sender.wanted_by.discard(message.system_from)
             sender.needed_by.discard(message.system_from)
         if ordering.is_operational:
-            if message.guarantee == ASKS_RECEIPTS and not seq_less(store.aru, message.seq):
+            if message.guarantee == SAFE_WITH_ACKS and not seq_less(store.aru, message.seq):
                 self._acks.acknowledge(message, store)
             self._delivery.deliver(store)
             if store.aru != store.high and ordering.is_optimized and not sender.is_requested:
                 # An earlier message is lost or late, and only the token can request it.
-                self._deadlines[Timer.ASK] = min(self._deadlines[Timer.ASK], now + REQUEST_AFTER_NS)
+                self._deadlines[Timer.TOKEN_REQUEST] = min(
+                    self._deadlines[Timer.TOKEN_REQUEST], now + REQUEST_AFTER_NS
+                )
 
     def on_hold_cancel(self, node: NodeId, now: Nanos) -> None:
         """Handle another member's request for the token."""
@@ -218,9 +220,9 @@ class TokenVisit:
             if not ordering.throttle_level():
                 self.hold.release(now)
         elif self.batching.token is not None:
-            self._deadlines[Timer.GATHER] = now
+            self._deadlines[Timer.BATCH] = now
 
-    def on_ack(self, ack: Receipt, now: Nanos) -> None:
+    def on_ack(self, ack: Ack, now: Nanos) -> None:
         """Handle another member's acknowledgement, extending the hold if it made messages safe."""
         store = self.ordering.store
         if (

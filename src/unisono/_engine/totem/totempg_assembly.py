@@ -9,22 +9,22 @@ from unisono._engine.limits import MULTICAST_BYTES_MAX
 from unisono._engine.totem.wire.pg import decode_packet
 
 
-class _Unfinished:
-    __slots__ = ("bytes_held", "fragment", "pieces")
+class _PartialMessage:
+    __slots__ = ("bytes_held", "fragment", "fragments")
 
     def __init__(self) -> None:
         self.fragment = 0
-        self.pieces: list[memoryview] = []
+        self.fragments: list[memoryview] = []
         self.bytes_held = 0
 
 
 class Assembler:
     """Reassembly buffers for all origins. Sync and regular traffic use separate instances."""
 
-    __slots__ = ("orphans", "unfinished")
+    __slots__ = ("orphans", "partial")
 
     def __init__(self) -> None:
-        self.unfinished: dict[NodeId, _Unfinished] = {}
+        self.partial: dict[NodeId, _PartialMessage] = {}
         self.orphans = 0
         """The number of fragments dropped because the rest of their message was not received."""
 
@@ -38,41 +38,41 @@ class Assembler:
             WireError: If the packet is malformed.
         """
         fragmented, continuation, parts = decode_packet(body)
-        unfinished = self.unfinished.pop(origin, None)
+        partial = self.partial.pop(origin, None)
         if continuation:
-            if unfinished is None or unfinished.fragment != continuation:
+            if partial is None or partial.fragment != continuation:
                 self.orphans += 1
-                unfinished = None
+                partial = None
                 if len(parts) == 1:
                     # Keep nothing, so that any further fragment is treated as an orphan too.
                     return []
                 del parts[0]
             elif len(parts) > 1 or not fragmented:
-                pieces = [*unfinished.pieces, parts[0]]
-                parts[0] = memoryview(b"".join(pieces))
-                unfinished = None
-        elif unfinished is not None:
+                fragments = [*partial.fragments, parts[0]]
+                parts[0] = memoryview(b"".join(fragments))
+                partial = None
+        elif partial is not None:
             self.orphans += 1
-            unfinished = None
+            partial = None
         if fragmented:
-            self._keep(origin, unfinished or _Unfinished(), fragmented, parts.pop())
+            self._store_fragment(origin, partial or _PartialMessage(), fragmented, parts.pop())
         return parts
 
-    def _keep(
-        self, origin: NodeId, unfinished: _Unfinished, fragment: int, piece: memoryview
+    def _store_fragment(
+        self, origin: NodeId, partial: _PartialMessage, fragment: int, data: memoryview
     ) -> None:
-        unfinished.bytes_held += len(piece)
-        if unfinished.bytes_held > MULTICAST_BYTES_MAX:
+        partial.bytes_held += len(data)
+        if partial.bytes_held > MULTICAST_BYTES_MAX:
             self.orphans += 1
             return
-        unfinished.fragment = fragment
-        unfinished.pieces.append(piece)
-        self.unfinished[origin] = unfinished
+        partial.fragment = fragment
+        partial.fragments.append(data)
+        self.partial[origin] = partial
 
-    def forget(self, origin: NodeId) -> None:
+    def discard(self, origin: NodeId) -> None:
         """Discard the incomplete message from `origin`, if any."""
-        self.unfinished.pop(origin, None)
+        self.partial.pop(origin, None)
 
     def clear(self) -> None:
         """Discard all incomplete messages."""
-        self.unfinished.clear()
+        self.partial.clear()

@@ -38,17 +38,17 @@ def packet_capacity(net_mtu_bytes: int) -> int:
 class Packet:
     """A packet to send, as buffers to concatenate, with the messages that it completes."""
 
-    __slots__ = ("complete", "pieces", "safe")
+    __slots__ = ("complete", "buffers", "safe")
 
     def __init__(
-        self, pieces: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
+        self, buffers: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
     ) -> None:
-        self.pieces = pieces
+        self.buffers = buffers
         self.safe = safe
         self.complete = complete
 
 
-class _Waiting:
+class _QueuedMessage:
     __slots__ = ("group", "length", "payload", "prefix", "safe")
 
     def __init__(self, group: bytes, prefix: bytes, payload: Buffer, *, safe: bool) -> None:
@@ -58,24 +58,24 @@ class _Waiting:
         self.length = len(prefix) + len(payload)
         self.safe = safe
 
-    def cut(self, start: int, end: int) -> list[Buffer]:
+    def slice(self, start: int, end: int) -> list[Buffer]:
         """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
-        head = len(self.prefix)
+        prefix_length = len(self.prefix)
         payload = self.payload
-        if start >= head:
-            if start == head and end == self.length:
+        if start >= prefix_length:
+            if start == prefix_length and end == self.length:
                 return [payload]
-            return [memoryview(payload)[start - head : end - head]]
+            return [memoryview(payload)[start - prefix_length : end - prefix_length]]
         if end == self.length and start == 0:
             return [self.prefix, payload]
-        return [self.prefix[start:end], memoryview(payload)[: max(0, end - head)]]
+        return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
 
 
 class SendQueue:
     """A FIFO queue of messages that are waiting for the token, bounded in bytes."""
 
     __slots__ = (
-        "_capacity", "_fragment", "_is_void", "_offset", "_prefixes", "_waiting", "bytes_waiting",
+        "_capacity", "_fragment", "_must_resend", "_offset", "_prefixes", "_messages", "bytes_waiting",
         "is_dense", "part_bytes_max",
     )  # fmt: skip
 
@@ -83,17 +83,17 @@ class SendQueue:
         self._capacity = capacity
         self.part_bytes_max = min(capacity - LENGTH_BYTES, PART_BYTES_MAX)
         """The size of the largest message, including its group prefix, that fits in one packet."""
-        self._waiting: deque[_Waiting] = deque()
+        self._messages: deque[_QueuedMessage] = deque()
         self._offset = 0
         self._fragment = 0
-        self._is_void = False
+        self._must_resend = False
         self._prefixes: dict[bytes, bytes] = {}
         self.bytes_waiting = 0
         self.is_dense = False
         """Whether to fill packets completely; only Unisono members read past an orphan fragment."""
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._messages)
 
     @property
     def packets(self) -> int:
@@ -103,21 +103,21 @@ class SendQueue:
     def has_room(self, payload_bytes: int) -> bool:
         """Return True if a message of this size fits. An empty queue accepts any size."""
         charge = payload_bytes + MESSAGE_OVERHEAD_BYTES
-        return not self._waiting or self.bytes_waiting + charge <= SEND_QUEUE_BYTES_MAX
+        return not self._messages or self.bytes_waiting + charge <= SEND_QUEUE_BYTES_MAX
 
     def push(self, group: bytes, payload: Buffer, *, safe: bool) -> None:
         """Queue a message. The payload must not be modified afterwards."""
         prefix = self._prefixes.get(group)
         if prefix is None:
             prefix = self._prefixes[group] = encode_prefix(group)
-        self._waiting.append(_Waiting(group, prefix, payload, safe=safe))
+        self._messages.append(_QueuedMessage(group, prefix, payload, safe=safe))
         self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
 
     def restart_partial(self) -> None:
         """Restart the partially sent message from its first byte."""
         self._offset = 0
         self._fragment = 0
-        self._is_void = False
+        self._must_resend = False
 
     def repeat_partial(self) -> None:
         """Finish the partially sent message, which receivers will drop, and then resend it in full.
@@ -125,13 +125,13 @@ class SendQueue:
         Members discard the first fragments along with the old ring, but Corosync members still wait
         for the last one and accept nothing else until it arrives.
         """
-        self._is_void = self._offset > 0
+        self._must_resend = self._offset > 0
 
-    def take_over(self, other: "SendQueue") -> None:
+    def append_from(self, other: "SendQueue") -> None:
         """Move all messages from `other` to the end of this queue, restarting a partial one."""
-        self._waiting += other._waiting
+        self._messages += other._messages
         self.bytes_waiting += other.bytes_waiting
-        other._waiting.clear()
+        other._messages.clear()
         other.bytes_waiting = 0
         other.restart_partial()
 
@@ -142,7 +142,7 @@ class SendQueue:
         fragmented, and a last fragment is sent alone, because a new member that missed the first
         fragment drops the whole packet.
         """
-        waiting = self._waiting
+        waiting = self._messages
         if not waiting:
             return None
         capacity = self._capacity
@@ -151,20 +151,20 @@ class SendQueue:
         fragmented = 0
         safe = False
         lengths: list[int] = []
-        pieces: list[Buffer] = []
+        buffers: list[Buffer] = []
         complete: list[tuple[bytes, Buffer]] = []
         while waiting:
             message = waiting[0]
             offset = self._offset
-            rest = message.length - offset
-            if rest + LENGTH_BYTES <= space and rest <= PART_BYTES_MAX:
+            remaining = message.length - offset
+            if remaining + LENGTH_BYTES <= space and remaining <= PART_BYTES_MAX:
                 end = message.length
-                if not self._is_void:
+                if not self._must_resend:
                     waiting.popleft()
                     self.bytes_waiting -= len(message.payload) + MESSAGE_OVERHEAD_BYTES
                     complete.append((message.group, message.payload))
                 self.restart_partial()
-            elif lengths and self._is_full(rest, space):
+            elif lengths and self._is_full(remaining, space):
                 break
             else:
                 end = offset + min(space - LENGTH_BYTES, PART_BYTES_MAX)
@@ -172,15 +172,15 @@ class SendQueue:
                 self._offset = end
             safe = safe or message.safe
             lengths.append(end - offset)
-            pieces += message.cut(offset, end)
+            buffers += message.slice(offset, end)
             space -= end - offset + LENGTH_BYTES
             if fragmented or (continuation and not self.is_dense):
                 break
         header = encode_packet_header(fragmented, continuation, lengths)
-        return Packet([header, *pieces], safe=safe, complete=complete)
+        return Packet([header, *buffers], safe=safe, complete=complete)
 
-    def _is_full(self, rest: int, space: int) -> bool:
+    def _is_full(self, remaining: int, space: int) -> bool:
         """Return True if a message that exceeds the remaining `space` should start a new packet."""
         if self.is_dense:
             return space <= FRAGMENT_BYTES_MIN
-        return rest + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES
+        return remaining + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES

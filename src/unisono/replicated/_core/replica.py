@@ -70,7 +70,7 @@ from unisono.replicated._core.round_messages import (
     encode_status,
     unpack,
 )
-from unisono.replicated._core.snapshot import cut_records, join_pieces
+from unisono.replicated._core.snapshot import cut_records, join_fragments
 from unisono.replicated._core.state import (
     LiveState,
     Member,
@@ -700,10 +700,10 @@ class ReplicaCore:
             for each, had in self._statuses.items()
             if each not in learners and not had.equals(status)
         ]
-        if self._pieces[newest] or others:  # `join_pieces` leaves none
+        if self._pieces[newest] or others:  # `join_fragments` leaves none
             self._replace_log()
         if self._pieces[newest]:
-            self._state.restore(join_pieces(self._pieces[newest]))
+            self._state.restore(join_fragments(self._pieces[newest]))
         self._epoch = self._next_epoch(status)
         self._nodes = frozenset(node for node, _ in self._members.difference(learners))
         self._has_missed = False
@@ -711,7 +711,7 @@ class ReplicaCore:
         self._recorded = self.count
         for source in others:
             assert self._merge is not None
-            self._merge(join_pieces(self._pieces[source]))
+            self._merge(join_fragments(self._pieces[source]))
             history.chain = sha256(history.chain + self._statuses[source].chain).digest()
             for name, number in self._statuses[source].last.items():
                 history.last[name] = max(number, history.last.get(name, 0))

@@ -42,7 +42,7 @@ def read_records(decoder: FrameDecoder, chunk: bytes, *, is_last: bool) -> Itera
         raise WireError("truncated snapshot: the last record is incomplete")
 
 
-def join_pieces(pieces: deque[bytes]) -> Iterator[bytes]:
+def join_fragments(pieces: deque[bytes]) -> Iterator[bytes]:
     """The records again. Pieces are released on the way: state and snapshot share the memory."""
     decoder = record_decoder()
     while pieces:

@@ -58,7 +58,7 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
         "addr_entries": (37, "<I"),
     },
     srp.TYPE_HOLD_CANCEL: {"rep": (13, "<I"), "ring_seq": (17, "<Q")},
-    srp.TYPE_RECEIPT: {"rep": (13, "<I"), "ring_seq": (17, "<Q"), "seq": (25, "<I")},
+    srp.TYPE_ACK: {"rep": (13, "<I"), "ring_seq": (17, "<Q"), "seq": (25, "<I")},
 }
 
 

@@ -4,21 +4,26 @@ The choices come from dedicated seeded generators, so they do not disturb any ot
 comparison runs on two copies of the ring's state machine and leaves the original untouched.
 """
 
-import copyreg
 from collections import deque
 from collections.abc import Callable
 from copy import deepcopy
 from enum import Enum
 from random import Random
 from types import MethodType
-from typing import Any, Final
-
-from unisono._base.ids import Nanos, NodeId
-from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Log, Multicast
-from unisono._engine.core.node_core import ShortWay
+from typing import Any
+from typing import Final
+from unisono._base.ids import Nanos
+from unisono._base.ids import NodeId
+from unisono._base.ring_interface import Buffer
+from unisono._base.ring_interface import Delivered
+from unisono._base.ring_interface import Guarantee
+from unisono._base.ring_interface import Log
+from unisono._base.ring_interface import Multicast
+from unisono._engine.core.node_core import FastPath
 from unisono._engine.totem import Totem
 from unisono._engine.totem.wire.single import MCAST_START
 from unisono.testing._simulator.checkers import Violation
+import copyreg
 
 COMPARED_SEEDS: Final = 4
 """Only every n-th seed runs comparisons, because copying the state machine is slow."""
@@ -49,7 +54,7 @@ def choose_core_fast_path(seed: int) -> Callable[[], bool]:
     return lambda: random.random() < 0.5
 
 
-class RandomFastPath(ShortWay):
+class RandomFastPath(FastPath):
     """A ring fast path that is taken at random and occasionally verified."""
 
     def __init__(self, seed: int) -> None:
@@ -84,7 +89,7 @@ class RandomFastPath(ShortWay):
 def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
     """Return True if the fast path can send the message. Raises Violation if the paths differ."""
     fast, general = deepcopy(totem), deepcopy(totem)
-    effects = fast.send_alone(request.group, request.payload, now)
+    effects = fast.try_fast_send(request.group, request.payload, now)
     if effects is not None:
         general.submit(request, now)
     _compare(fast, general, effects, now)
@@ -94,7 +99,7 @@ def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
 def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now: Nanos) -> bool:
     """Return True if the fast path accepts the datagram. Raises Violation if the paths differ."""
     fast, general = deepcopy(totem), deepcopy(totem)
-    delivered = fast.receive_alone(datagram, source, now)
+    delivered = fast.try_fast_receive(datagram, source, now)
     if delivered is not None:
         general.receive(datagram, source, now)
     _compare(fast, general, None if delivered is None else [delivered], now)

@@ -10,7 +10,7 @@ from typing import Final
 
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono._engine.core.node_core import ASLEEP_NS
+from unisono._engine.core.node_core import STALLED_CLIENT_POLL_NS
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.cluster import Cluster
 from unisono.testing._simulator.node import SimulatedNode
@@ -56,7 +56,7 @@ def check_idle(cluster: Cluster) -> None:
     cluster.run_until(max(cluster.now, cluster.network.last_arrival) + warm_up_ns)
     if any(node.core.readers.asleep for node in cluster.nodes.values() if node.core):
         # Stalled clients have resumed by now, which the daemon logs at its next check.
-        cluster.run_until(cluster.now + ASLEEP_NS)
+        cluster.run_until(cluster.now + STALLED_CLIENT_POLL_NS)
     since, datagrams, log_events = cluster.now, cluster.datagrams_sent, _log_events(cluster)
     cluster.run_until(since + window)
     cluster.trace.emit(

@@ -5,39 +5,41 @@ read in batches per link and sender, as from a socket, and effects are executed 
 order. The node never decides to inject a fault itself.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Final
-
+from typing import Any
+from typing import Final
 from unisono._base.config.settings import RingSettings
-from unisono._base.ids import MS, NodeId
-from unisono._base.ring_interface import Left, NodeDown, SendAll, SendTo
-from unisono._engine.core import carry_out
+from unisono._base.ids import MS
+from unisono._base.ids import NodeId
+from unisono._base.ring_interface import Left
+from unisono._base.ring_interface import NodeDown
+from unisono._base.ring_interface import SendAll
+from unisono._base.ring_interface import SendTo
+from unisono._engine.core import run_effects
 from unisono._engine.core.node_core import Services
-from unisono._engine.net.links.events import (
-    EVERYBODY,
-    Begin,
-    Farewell,
-    FramesReceived,
-    Path,
-    PathLimit,
-    Paused,
-    PeerGone,
-    Transmit,
-    Unreachable,
-)
+from unisono._engine.net.links.events import ALL_NODES
+from unisono._engine.net.links.events import Begin
+from unisono._engine.net.links.events import FramesReceived
+from unisono._engine.net.links.events import Path
+from unisono._engine.net.links.events import PathLimit
+from unisono._engine.net.links.events import Paused
+from unisono._engine.net.links.events import PeerGone
+from unisono._engine.net.links.events import Shutdown
+from unisono._engine.net.links.events import Transmit
+from unisono._engine.net.links.events import Unreachable
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono.testing._simulator import trace
 from unisono.testing._simulator.fabric import Fabric
-from unisono.testing._simulator.link_options import Addresses, LinkOptions
+from unisono.testing._simulator.link_options import Addresses
+from unisono.testing._simulator.link_options import LinkOptions
 from unisono.testing._simulator.network import Inlet
-from unisono.testing._simulator.node import (
-    INBOX_BYTES_MAX,
-    READ_PER_WAKE_MAX,
-    SimulatedNode,
-    World,
-)
+from unisono.testing._simulator.node import INBOX_BYTES_MAX
+from unisono.testing._simulator.node import READ_PER_WAKE_MAX
+from unisono.testing._simulator.node import SimulatedNode
+from unisono.testing._simulator.node import World
 
 READ_NS: Final = 20_000
 """The delay between a packet's arrival and the event loop reading it."""
@@ -231,7 +233,7 @@ class LinkedNode(SimulatedNode):
         self._ring_has_input = False
         now, frame = self._clock.now, None
         if source.node is not None and len(batch) == 1 and self.world.uses_transport_fast_path():
-            frame = transport.receive_alone(datagram, source.node, source.link, now)
+            frame = transport.try_fast_receive(datagram, source.node, source.link, now)
         if frame is not None:
             self._accept(frame, source.node)
         else:
@@ -259,7 +261,7 @@ class LinkedNode(SimulatedNode):
         """Execute the transport's effects in order. The ring's resulting effects run later."""
         transport = self.transport
         if transport is not None:
-            carry_out(transport.drain, self._execute, lambda: self.transport is transport)
+            run_effects(transport.drain, self._execute, lambda: self.transport is transport)
 
     def _due(self) -> int | None:
         due = super()._due()
@@ -287,9 +289,9 @@ class LinkedNode(SimulatedNode):
     def _send_all(self, effect: SendAll) -> None:
         self._observer.sent(effect.datagrams)
         self.frames_sent += len(effect.datagrams) * (len(self.world.members) - 1)
-        self._report_submitted(EVERYBODY, effect.datagrams)
+        self._report_submitted(ALL_NODES, effect.datagrams)
         self._is_sending_all = True
-        self._send_frames(effect, effect.datagrams, EVERYBODY)
+        self._send_frames(effect, effect.datagrams, ALL_NODES)
         self._is_sending_all = False
 
     def _send_frames(
@@ -299,7 +301,7 @@ class LinkedNode(SimulatedNode):
         if transport is None:
             return
         if len(datagrams) == 1 and self.world.uses_transport_fast_path():
-            fast_effect = transport.send_alone(datagrams[0], self._clock.now, target)
+            fast_effect = transport.try_fast_send(datagrams[0], self._clock.now, target)
             if fast_effect is not None:
                 self._execute(fast_effect)
                 return
@@ -312,7 +314,7 @@ class LinkedNode(SimulatedNode):
                 listener(trace.FrameSubmitted(self._now, self.process, target, frame))
 
     def _transmit(self, effect: Transmit) -> None:
-        copies = [(path, packet) for path in effect.ways for packet in effect.packets]
+        copies = [(path, packet) for path in effect.paths for packet in effect.packets]
         if self._is_sending_all and self.crash_in_send is not None:
             skips, choice = self.crash_in_send
             if not skips:
@@ -362,7 +364,7 @@ class LinkedNode(SimulatedNode):
 
     def _leave_done(self, effect: Left) -> None:
         if self.transport is not None:
-            self.transport.submit(Farewell(), self._clock.now)
+            self.transport.submit(Shutdown(), self._clock.now)
             self._drive_transport()
         super()._leave_done(effect)
 

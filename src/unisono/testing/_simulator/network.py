@@ -43,7 +43,7 @@ class DatagramKind(IntEnum):
     JOIN = srp.TYPE_JOIN
     COMMIT = srp.TYPE_COMMIT
     CANCEL = srp.TYPE_HOLD_CANCEL
-    RECEIPT = srp.TYPE_RECEIPT
+    RECEIPT = srp.TYPE_ACK
     LEAVE = 100
 
 

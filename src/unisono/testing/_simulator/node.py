@@ -53,7 +53,7 @@ from unisono._base.ring_interface import (
     Throttle,
 )
 from unisono._engine.core import NodeCore
-from unisono._engine.core.node_core import SHORT_WAY, Services, ShortWay
+from unisono._engine.core.node_core import FAST_PATH, FastPath, Services
 from unisono._engine.limits import SEND_QUEUE_BYTES_MAX
 from unisono._engine.services import ServiceManager
 from unisono._engine.services.readers import BOUNDS, Bounds, Queue
@@ -117,7 +117,7 @@ class World:
     """The transport settings with which each daemon started (knet only)."""
     expected_votes: dict[NodeId, int] = field(default_factory=dict)
     """The highest expected votes that each node has stored on disk."""
-    short_way: ShortWay | None = None
+    short_way: FastPath | None = None
     """The ring's fast path, or None to use the core's default."""
     uses_transport_fast_path: Callable[[], bool] = bool
     """Decides whether the next datagram may use the transport's fast path."""
@@ -255,7 +255,7 @@ class SimulatedNode:
     @property
     def backoff_remaining_ns(self) -> int:
         """The time until the ring's last join back-off expires."""
-        return 0 if self.totem is None else max(0, self.totem.listens_to_all_at - self._clock.now)
+        return 0 if self.totem is None else max(0, self.totem.join_backoff_until - self._clock.now)
 
     @property
     def ring_rep(self) -> NodeId:
@@ -323,8 +323,8 @@ class SimulatedNode:
             self.services,
             queues=tuple if ipc is None else ipc.queues,
             bounds=BOUNDS if ipc is None else ipc.bounds,
-            shown=SHOWN,
-            short_way=self.world.short_way or SHORT_WAY,
+            observed=SHOWN,
+            fast_path=self.world.short_way or FAST_PATH,
         )
         self.submit(Start())
 

@@ -15,7 +15,7 @@ LINK, SIZE, BYTE = st.integers(0, 2), st.integers(0, 65_535), st.integers(0, 255
 PIECES = st.integers(2, 254).flatmap(lambda count: st.tuples(st.just(count), st.integers(1, count)))
 PACKETS = st.one_of(
     st.builds(
-        lambda host, seq, how, pieces, data: Data(host, seq, how, True, *pieces, data),
+        lambda host, seq, how, fragments, data: Data(host, seq, how, True, *fragments, data),
         HOST,
         SEQ,
         st.sampled_from([0, 0, 0, 1, 2, 7]),
@@ -49,8 +49,8 @@ def test_pieces_when_their_messages_are_never_whole_then_a_bounded_number_is_kep
     wires = Wires(2, crypto=CLEAR)
     wires.form()
     for seq in range(1, 8_000):
-        piece = Data(NodeId(1), seq, 0, True, 254, 1, bytes(1_400))
-        wires.hand(2, [encode_packet(piece)], 1)
+        fragment = Data(NodeId(1), seq, 0, True, 254, 1, bytes(1_400))
+        wires.hand(2, [encode_packet(fragment)], 1)
     held = wires.machines[2]._hosts[NodeId(1)]._assembly
     assert len(held) <= 64 and held._bytes <= SECURE_PARTIAL_BYTES_MAX
     wires.run(2_000)

@@ -96,17 +96,17 @@ def test_packet_when_it_comes_alone_and_is_no_plain_message_then_none() -> None:
     wires.form()
     machine = wires.machines[2]
     for packet in (b"", b"short", encode_packet(Data(NodeId(3), 9, 0, True, 1, 0, b"x"))):
-        assert machine.receive_alone(packet, ONE, 0, wires.now) is None
-    assert machine.receive_alone(b"x", NodeId(9), 0, wires.now) is None
+        assert machine.try_fast_receive(packet, ONE, 0, wires.now) is None
+    assert machine.try_fast_receive(b"x", NodeId(9), 0, wires.now) is None
     sealed = Wires(2).machines[2]
-    assert sealed.receive_alone(bytes(80), ONE, 0, wires.now) is None
+    assert sealed.try_fast_receive(bytes(80), ONE, 0, wires.now) is None
 
 
 def test_message_when_its_pieces_are_too_many_bytes_then_dropped() -> None:
     wires = Wires(2, crypto=CLEAR)
     wires.form()
-    pieces = [Data(ONE, 9, 0, True, 50, piece, bytes(1_400)) for piece in range(1, 51)]
-    wires.hand(2, [encode_packet(piece) for piece in pieces], 1)
+    fragments = [Data(ONE, 9, 0, True, 50, fragment, bytes(1_400)) for fragment in range(1, 51)]
+    wires.hand(2, [encode_packet(fragment) for fragment in fragments], 1)
     assert wires.frames[2] == [] and wires.dropped(2) == {"malformed": 1}
 
 
@@ -134,7 +134,7 @@ def test_token_when_it_is_for_another_node_then_dropped_however_it_comes() -> No
         ring = RingId(ONE, RingSeq(4))
         token = encode_token(Token(ONE, ring, 1, number, 1, ONE, 0, 0, 0, [], target))
         packet = encode_packet(Data(ONE, 2 * number, 0, False, 1, 0, token))
-        found = wires.machines[2].receive_alone(packet, ONE, 0, wires.now)
+        found = wires.machines[2].try_fast_receive(packet, ONE, 0, wires.now)
         assert found == (None if target == 3 else token)
         hand(wires, Data(ONE, 2 * number + 1, 0, False, 1, 0, token))
     assert len(wires.frames[2]) == 2

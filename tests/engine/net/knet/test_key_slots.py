@@ -33,7 +33,7 @@ def read_by(one: KeySlots) -> set[PacketCrypto]:
             assert one.open(sealed(crypto)) == PACKET
         except WireError:
             run = DatagramBatch(2 * sealed(crypto), len(sealed(crypto)))
-            assert one.open_run(run) is None or crypto is CLEAR
+            assert one.open_batch(run) is None or crypto is CLEAR
         else:
             found.add(crypto)
     return found
@@ -83,11 +83,11 @@ def test_slots_when_others_use_what_was_prepared_then_told_once_it_is_heard() ->
     one = slots()
     one.prepare(B)
     one.open(sealed(A))
-    assert not one.are_others_ahead
+    assert not one.peer_has_switched
     one.open(sealed(B))
-    assert one.are_others_ahead
+    assert one.peer_has_switched
     one.switch()
-    assert not one.are_others_ahead
+    assert not one.peer_has_switched
 
 
 @pytest.mark.parametrize("after", [PacketCrypto("none", "sha256", KEY), CLEAR])
@@ -101,7 +101,7 @@ def test_slots_when_another_cipher_has_the_same_key_and_hash_then_told_apart(
         for crypto in (before, after):
             assert one.open(sealed(crypto)) == PACKET
             run = DatagramBatch(2 * sealed(crypto), len(sealed(crypto)))
-            assert one.open_run(run) == (None if crypto is CLEAR else [PACKET, PACKET])
+            assert one.open_batch(run) == (None if crypto is CLEAR else [PACKET, PACKET])
 
 
 def test_slots_when_a_run_goes_over_a_change_to_clear_then_each_packet_is_read_alone() -> None:
@@ -109,10 +109,10 @@ def test_slots_when_a_run_goes_over_a_change_to_clear_then_each_packet_is_read_a
     one = slots(hashed)
     one.prepare(CLEAR)
     both = [sealed(hashed), sealed(CLEAR)]
-    assert one.are_several
-    assert one.open_run(DatagramBatch(b"".join(both), len(both[0]))) is None
+    assert one.has_multiple
+    assert one.open_batch(DatagramBatch(b"".join(both), len(both[0]))) is None
     assert [one.open(each) for each in both] == [PACKET, PACKET]
     one.switch()
-    assert one.open_run(DatagramBatch(b"".join(both), len(both[0]))) is None
+    assert one.open_batch(DatagramBatch(b"".join(both), len(both[0]))) is None
     one.finish()
-    assert not one.are_several
+    assert not one.has_multiple

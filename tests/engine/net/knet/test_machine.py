@@ -11,7 +11,7 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import SendAll, SendTo
 from unisono._engine.net.knet.context import KnetContext
 from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
-from unisono._engine.net.knet.machine import FORGET_NS, KnetTransport
+from unisono._engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
 from unisono._engine.net.knet.message_window import AHEAD_MAX
 from unisono._engine.net.knet.packet_seal import PacketCrypto, make_seal
 from unisono._engine.net.knet.statistics import (
@@ -22,12 +22,12 @@ from unisono._engine.net.knet.statistics import (
 )
 from unisono._engine.net.knet.wire.packets import Data, Ping, decode_packet, encode_packet
 from unisono._engine.net.links.events import (
-    Farewell,
     FramesReceived,
     PathLimit,
     Paused,
     PeerGone,
     Reconfigure,
+    Shutdown,
     Transmit,
     Unreachable,
 )
@@ -100,7 +100,7 @@ def test_reads_when_nobody_drains_between_them_then_one_effect_has_all_messages(
     machine = wires.machines[2]
     for packet in held:
         machine.receive([packet], "10.0.0.1:5405", NodeId(1), 0, wires.now)
-    assert machine.receive_alone(held[0], NodeId(1), 0, wires.now) is None
+    assert machine.try_fast_receive(held[0], NodeId(1), 0, wires.now) is None
     (effect,) = machine.drain()
     assert isinstance(effect, FramesReceived) and effect.frames == [b"0", b"1", b"2"]
 
@@ -259,7 +259,7 @@ def test_counter_when_it_has_advanced_far_then_all_hosts_are_told_before_the_mes
     wires.run(5)
     wires.machines[1]._sealer.seq = AHEAD_MAX - 1
     sent = len(wires.recorded)
-    assert wires.machines[1].send_alone(b"not this way", wires.now) is None
+    assert wires.machines[1].try_fast_send(b"not this way", wires.now) is None
     wires.send(1, b"token", to=2)
     *pings, token = [decode_packet(packet) for _, _, _, packet in wires.recorded[sent:]]
     assert isinstance(token, Data) and token.seq == AHEAD_MAX
@@ -402,7 +402,7 @@ def test_crypto_when_nobody_orders_to_forget_then_clear_text_is_refused_in_time(
         for step in (PrepareCrypto(SEALED), SwitchCrypto(), FinishCrypto()):
             wires.submit(number, step)
     wires.submit(3, PrepareCrypto(SEALED))  # it was not there when the change was ordered
-    wires.run(FORGET_NS // MS + 2_000)
+    wires.run(OLD_CRYPTO_TIMEOUT_NS // MS + 2_000)
     assert wires.machines[3].status(wires.now)["crypto"] == "aes256/sha256"
     wires.hand(3, [encode_packet(Data(NodeId(1), 1, 0, True, 1, 0, b"made"))], 1)
     assert wires.frames[3] == []
@@ -486,7 +486,7 @@ def test_messages_when_the_counter_went_round_without_a_link_then_none_is_old() 
     wires.frames[2].clear()
     machine = wires.machines[1]
     for _ in range(65_535 - 100):
-        if machine.send_alone(b"x", wires.now, NodeId(3)) is None:
+        if machine.try_fast_send(b"x", wires.now, NodeId(3)) is None:
             wires.send(1, b"x", to=3)
     wires.lose = lambda *_: False
     wires.form()
@@ -562,30 +562,30 @@ def test_datagram_when_it_goes_the_short_way_then_as_if_it_went_the_long_one(mod
     wires = Wires(3, mode=mode, crypto=CLEAR)
     wires.form()
     one, two, now = wires.machines[1], wires.machines[2], wires.now
-    assert one.send_alone(b"nobody was found yet", now) is None
+    assert one.try_fast_send(b"nobody was found yet", now) is None
     for target, request in ((0, SendAll([b"text"])), (2, SendTo(NodeId(2), b"text"))):
         one.submit(request, now)
         (long_way,) = one.drain()
-        short_way = one.send_alone(b"text", now, NodeId(target))
+        short_way = one.try_fast_send(b"text", now, NodeId(target))
         if mode == "rr":
             assert short_way is None
             continue
         assert isinstance(long_way, Transmit) and short_way is not None
-        assert short_way.ways == long_way.ways
+        assert short_way.paths == long_way.paths
         packets = [*long_way.packets, *short_way.packets]
         first, second = map(decode_packet, packets)
         assert isinstance(first, Data) and second == first._replace(seq=first.seq + 1)
-        assert [two.receive_alone(packet, NodeId(1), 0, now) for packet in packets] == [
+        assert [two.try_fast_receive(packet, NodeId(1), 0, now) for packet in packets] == [
             b"text", b"text",
         ]  # fmt: skip
-        assert two.receive_alone(packets[0], NodeId(1), 0, now) is None
-    assert one.send_alone(bytes(2_000), now) is None
+        assert two.try_fast_receive(packets[0], NodeId(1), 0, now) is None
+    assert one.try_fast_send(bytes(2_000), now) is None
 
 
 def test_farewell_when_said_then_silence() -> None:
     wires = Wires(2)
     wires.form()
-    wires.submit(1, Farewell())
+    wires.submit(1, Shutdown())
     wires.run(10)
     before = len(wires.recorded)
     wires.send(1, b"nobody hears")

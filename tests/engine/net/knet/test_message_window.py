@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._engine.net.knet.message_window import (
     AHEAD_MAX,
-    ASTRAY_NS,
-    LATE_NS,
+    PING_DELAY_NS_MAX,
+    REORDER_NS,
+    RESYNC_NS,
     WINDOW,
-    YOUNG_NS,
     MessageWindow,
 )
 
@@ -61,7 +61,7 @@ def test_window_when_a_message_is_far_ahead_then_only_after_a_ping_that_says_so(
 
 
 def test_window_when_a_ping_has_the_number_0_then_begins_anew() -> None:
-    later = Nanos(NOW + YOUNG_NS)
+    later = Nanos(NOW + REORDER_NS)
     window = after(1, 2, 3)
     ping(window, 0, later)
     assert accept(window, 1) and accept(window, 2) and not accept(window, 2)
@@ -78,7 +78,7 @@ def test_window_when_a_ping_with_the_number_0_is_late_then_nothing_happens() -> 
     ping(window, 0)
     assert not accept(window, 1)
     ping(window, 3, Nanos(NOW + SECOND))
-    ping(window, 0, Nanos(NOW + LATE_NS), NOW + HOUR_NS)
+    ping(window, 0, Nanos(NOW + PING_DELAY_NS_MAX), NOW + HOUR_NS)
     assert not accept(window, 1)
 
 
@@ -94,7 +94,7 @@ def test_window_when_an_old_ping_has_led_it_astray_then_found_again_in_two_secon
     ping(window, 30_000, NOW)
     assert not accept(window, 101)
     for step in range(4):
-        ping(window, 101, Nanos(NOW + step * ASTRAY_NS // 2))
+        ping(window, 101, Nanos(NOW + step * RESYNC_NS // 2))
     assert accept(window, 102)
 
 

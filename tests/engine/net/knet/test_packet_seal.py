@@ -60,8 +60,8 @@ def test_run_when_sealed_then_each_packet_is_one_and_all_open_at_once(
 ) -> None:
     seal = made(crypto)
     packets = [bytes((number,)) * 1_000 for number in range(5)] + [b"~" * last]
-    run = seal.seal_run(packets)
-    assert seal.open_run(run) == packets
+    run = seal.seal_batch(packets)
+    assert seal.open_batch(run) == packets
     assert [seal.open(packet) for packet in run] == packets
     assert len(set(run.cut())) == 6
 
@@ -87,13 +87,13 @@ def test_run_when_one_packet_is_damaged_or_of_another_size_then_none_and_the_res
 ) -> None:
     seal = made(crypto)
     packets = [bytes((number,)) * 100 for number in range(3)]
-    run = seal.seal_run(packets)
+    run = seal.seal_batch(packets)
     damaged = bytearray(run.data)
     damaged[run.step + 3] ^= 1
-    assert seal.open_run(DatagramBatch(bytes(damaged), run.step)) is None
-    assert seal.open_run(DatagramBatch(run.data[:-1], run.step)) is None
-    assert seal.open_run(DatagramBatch(run.data, run.step - 1)) is None
-    assert seal.open_run(run) == packets
+    assert seal.open_batch(DatagramBatch(bytes(damaged), run.step)) is None
+    assert seal.open_batch(DatagramBatch(run.data[:-1], run.step)) is None
+    assert seal.open_batch(DatagramBatch(run.data, run.step - 1)) is None
+    assert seal.open_batch(run) == packets
 
 
 def test_open_when_the_padding_is_none_then_wire_error() -> None:
@@ -104,7 +104,7 @@ def test_open_when_the_padding_is_none_then_wire_error() -> None:
     forged = seal_as_others(PacketCrypto("none", "sha1", KEY), body, b"")
     with pytest.raises(WireError, match="padding"):
         seal.open(forged)
-    assert seal.open_run(DatagramBatch(forged + good, len(forged))) is None
+    assert seal.open_batch(DatagramBatch(forged + good, len(forged))) is None
     assert seal.open(good) == bytes(31)
 
 
@@ -118,11 +118,11 @@ def test_open_when_anything_at_all_then_wire_error(packet: bytes) -> None:
 @pytest.mark.parametrize(
     ("cipher", "name", "key", "says"),
     [
-        ("aes256", "none", KEY, "needs a hash"),
-        ("aes512", "sha1", KEY, "cipher aes512"),
-        ("aes256", "crc", KEY, "hash crc"),
-        ("aes256", "sha256", KEY[:127], "128 to 4096 bytes, not 127"),
-        ("none", "sha256", KEY * 17, "not 4352"),
+        ("aes256", "none", KEY, "requires a hash"),
+        ("aes512", "sha1", KEY, "cipher 'aes512'"),
+        ("aes256", "crc", KEY, "hash 'crc'"),
+        ("aes256", "sha256", KEY[:127], "size 127: expected 128 to 4096 bytes"),
+        ("none", "sha256", KEY * 17, "size 4352"),
     ],
 )
 def test_crypto_when_libknet_would_refuse_it_then_usage_error(

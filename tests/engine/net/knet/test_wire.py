@@ -15,6 +15,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
 from unisono._base.wire.compression import MODELS, compress, decompress, missing_package
 from unisono._engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
+from unisono._engine.net.knet.wire.fragments import count_consecutive, encode_message
 from unisono._engine.net.knet.wire.packets import (
     Data,
     MtuProbe,
@@ -26,7 +27,6 @@ from unisono._engine.net.knet.wire.packets import (
     encode_clock,
     encode_packet,
 )
-from unisono._engine.net.knet.wire.pieces import count_run, encode_message
 
 ONE = NodeId(1)
 CLOCK = encode_clock(3_000_000_007)
@@ -34,7 +34,7 @@ EXAMPLES: list[Packet] = [
     Data(ONE, 7, 1, True, 1, 0, b"text"),
     Data(ONE, 65_535, 0, False, 254, 254, b"text", 1),
     Ping(ONE, 7, CLOCK, 0),
-    Ping(NodeId(65_535), 0, CLOCK, 9, is_timed=False, is_answer=True, newest=1),
+    Ping(NodeId(65_535), 0, CLOCK, 9, is_timed=False, is_answer=True, max_version=1),
     MtuProbe(ONE, 1, 1_500, 3),
     MtuReply(ONE, 1, 1_500),
 ]
@@ -42,12 +42,12 @@ EXAMPLES: list[Packet] = [
 
 def fields_of(packet: Packet) -> dict[str, Any]:
     """The decoded packet in the vectors' own names."""
-    head = {"ver": 1, "node": packet.host, "max_ver": packet.newest, "pad": 0}
+    head = {"ver": 1, "node": packet.host, "max_ver": packet.max_version, "pad": 0}
     match packet:
         case Data():
             return head | {
                 "type": "data", "seq": packet.seq, "compress": packet.compression, "pad1": 0,
-                "bcast": packet.is_broadcast, "frag_num": packet.pieces, "frag_seq": packet.piece,
+                "bcast": packet.is_broadcast, "frag_num": packet.fragments, "frag_seq": packet.fragment,
                 "channel": 0, "data_len": len(packet.data),
             }  # fmt: skip
         case Ping():
@@ -134,7 +134,7 @@ def test_packet_when_anything_at_all_then_wire_error_or_a_packet(packet: bytes) 
     ],
 )
 def test_encode_when_out_of_range_then_usage_error(packet: Packet) -> None:
-    with pytest.raises(UsageError, match="no packet of knet"):
+    with pytest.raises(UsageError, match="field out of range"):
         encode_packet(packet)
 
 
@@ -152,27 +152,27 @@ def test_message_when_cut_then_pieces_of_one_size_in_a_row(size: int) -> None:
     message = bytes(number % 251 for number in range(size))
     packets = encode_message(ONE, 5, 0, True, message, 1_397)
     found = [decode_first(packets, at) for at in range(len(packets))]
-    assert b"".join(bytes(piece.data) for piece in found) == message
-    assert {len(piece.data) for piece in found[:-1]} <= {1_397}
+    assert b"".join(bytes(fragment.data) for fragment in found) == message
+    assert {len(fragment.data) for fragment in found[:-1]} <= {1_397}
     if len(packets) == 1:
-        assert found[0].piece == 0
+        assert found[0].fragment == 0
     else:
-        assert [piece.piece for piece in found] == list(range(1, len(packets) + 1))
+        assert [fragment.fragment for fragment in found] == list(range(1, len(packets) + 1))
         for at in range(len(packets)):
-            assert count_run([*packets, *packets], at, found[at]) == len(packets) - at
+            assert count_consecutive([*packets, *packets], at, found[at]) == len(packets) - at
 
 
 def test_run_when_another_message_follows_or_a_piece_is_missing_then_ends_there() -> None:
     first = encode_message(ONE, 5, 0, True, bytes(100), 10)
     second = encode_message(ONE, 6, 0, True, bytes(100), 10)
-    assert count_run(first[:4] + second, 0, decode_first(first)) == 4
-    assert count_run(first[:4] + first[5:], 1, decode_first(first, 1)) == 3
-    assert count_run(first[9:], 0, decode_first(first, 9)) == 1
+    assert count_consecutive(first[:4] + second, 0, decode_first(first)) == 4
+    assert count_consecutive(first[:4] + first[5:], 1, decode_first(first, 1)) == 3
+    assert count_consecutive(first[9:], 0, decode_first(first, 9)) == 1
 
 
 @pytest.mark.parametrize(("size", "data_max"), [(65_537, 1_397), (2_550, 10), (5, 0)])
 def test_message_when_too_large_for_its_pieces_then_usage_error(size: int, data_max: int) -> None:
-    with pytest.raises(UsageError, match="in pieces"):
+    with pytest.raises(UsageError, match="cannot split"):
         encode_message(ONE, 5, 0, True, bytes(size), data_max)
 
 

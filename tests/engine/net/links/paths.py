@@ -61,13 +61,13 @@ class World:
         self.paths = paths or {one.number: Path() for one in plans}
         self.alive = True
         self.is_idle = is_idle
-        self.has_news = False
+        self.has_changed_report = False
         """Whether the owner of the links puts anything beside the pings."""
         self.changes: list[tuple[float, int, bool]] = []
         self.sizes: list[tuple[float, int, int]] = []
         self.sizes_seen: set[tuple[int, ...]] = set()
         self.expired = 0
-        self._born = self.now
+        self._created_at = self.now
         self._way: list[tuple[Nanos, int, int, int]] = []
         """Answers under way: when they arrive, their number, link and time."""
         for number, path in self.paths.items():
@@ -76,26 +76,26 @@ class World:
     @property
     def seconds(self) -> float:
         """Since the beginning."""
-        return (self.now - self._born) / SECOND
+        return (self.now - self._created_at) / SECOND
 
     def adopt(self, link: int = 0) -> "World":
         """A session is there."""
-        self.links.adopted(link, self.now)
+        self.links.on_session(link, self.now)
         self.settle()
         return self
 
     def settle(self) -> None:
         """Carry out what the links want after a call."""
         for probe in self.links.take_probes():
-            if self.has_news:
+            if self.has_changed_report:
                 self.links.stay_awake(probe.link)
-            self._carry(probe)
+            self._handlers(probe)
         for link, is_up in self.links.take_changes():
             self.changes.append((self.seconds, link, is_up))
             assert self.links.is_up(link) is is_up
         self.sizes_seen.add(self.payloads())
 
-    def _carry(self, probe: Probe) -> None:
+    def _handlers(self, probe: Probe) -> None:
         path = self.paths[probe.link]
         size = probe.size or SMALL
         self.sizes.append((self.seconds, probe.link, size))

@@ -19,7 +19,12 @@ from unisono._engine.limits import (
     PROBES_WAITING_MAX,
     SECURE_PAYLOAD_BYTES_MIN,
 )
-from unisono._engine.net.links.links import SUSPECT_AGAIN_NS, SUSPECT_PINGS, SUSPECT_STEP_NS, Links
+from unisono._engine.net.links.links import (
+    SUSPECT_INTERVAL_NS,
+    SUSPECT_PINGS,
+    SUSPECT_STEP_NS,
+    Links,
+)
 
 
 def two(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> World:
@@ -47,7 +52,7 @@ def test_links_when_adopted_then_that_one_is_up_and_the_other_after_two_pongs() 
 
 def test_links_when_adopted_over_a_link_that_is_not_ours_then_the_others_are_asked() -> None:
     one = two()
-    one.links.adopted(7, one.now)
+    one.links.on_session(7, one.now)
     one.settle()
     one.run(1)
     assert one.links.is_up(0) and one.links.is_up(1)
@@ -107,7 +112,7 @@ def test_link_when_every_second_ping_is_lost_then_it_does_not_come_up_and_stays_
     one.adopt(0)
     one.run(10)
     assert not one.links.is_up(1)
-    one.links.adopted(1, one.now)
+    one.links.on_session(1, one.now)
     one.run(10)
     assert one.links.is_up(1)
 
@@ -255,7 +260,7 @@ def test_payload_when_several_links_then_what_all_carry() -> None:
 
 def test_links_when_there_are_none_then_nothing_is_chosen() -> None:
     links = Links([], "passive", mtu_bytes=0, mtu_interval_ns=30 * SECOND, now=Nanos(0))
-    links.adopted(0, Nanos(1))
+    links.on_session(0, Nanos(1))
     links.suspect(Nanos(1))
     assert links.chosen() == () and links.max_payload(links.chosen()) == SECURE_PAYLOAD_BYTES_MIN
 
@@ -296,17 +301,17 @@ def test_pong_when_not_asked_for_or_again_or_over_another_link_then_only_counted
     one.links.on_pong(1, probes[0], one.now)
     one.links.on_pong(0, 12_345, one.now)
     one.links.on_pong(200, probes[0], one.now)
-    assert one.links.strays == 4
+    assert one.links.unsolicited_pongs == 4
     one.links.on_pong(0, probes[0], one.now)
     one.links.on_pong(0, probes[0], one.now)
-    assert one.links.strays == 5
+    assert one.links.unsolicited_pongs == 5
     one.links.heard(200, one.now)
     one.links.limit(200, 9_000, one.now)
 
 
 def test_pings_when_time_stands_still_then_no_two_are_alike() -> None:
     one = World([plan(number) for number in range(8)])
-    one.links.adopted(0, one.now)
+    one.links.on_session(0, one.now)
     one.links.suspect(one.now)
     times = [probe.time_ns for probe in one.links.take_probes()]
     assert len(times) == 17 and times == sorted(set(times))
@@ -323,9 +328,9 @@ def test_pings_when_never_answered_then_a_bounded_number_is_remembered_and_lost(
 def test_probes_and_changes_when_nobody_takes_them_then_bounded() -> None:
     one = two()
     for turn in range(500):
-        one.links.adopted(turn % 2, one.now)
-        one.links.lost(one.now)
-        one.links.adopted(turn % 2, one.now)
+        one.links.on_session(turn % 2, one.now)
+        one.links.stop(one.now)
+        one.links.on_session(turn % 2, one.now)
         for _ in range(50):
             one.now = Nanos(one.now + 100 * MS)
             one.links.expire(one.now)
@@ -376,8 +381,8 @@ def test_idle_link_when_a_way_dies_then_down_soon_after_the_next_heartbeat(
 
 def test_idle_link_when_a_heartbeat_is_lost_then_the_next_ones_follow_quickly() -> None:
     one = idle()
-    lost = one.paths[0].pings + 1
-    one.paths[0].lose = lambda count, _size: count in (lost, lost + 1)
+    stop = one.paths[0].pings + 1
+    one.paths[0].lose = lambda count, _size: count in (stop, stop + 1)
     one.run(1.5)
     times = [time for time, _, _ in one.sizes]
     pauses = [round(1000 * (after - before)) for before, after in pairwise(times)]
@@ -387,7 +392,7 @@ def test_idle_link_when_a_heartbeat_is_lost_then_the_next_ones_follow_quickly() 
 
 def test_idle_link_when_heartbeats_have_news_then_they_stay_as_frequent() -> None:
     one = idle()
-    one.has_news = True
+    one.has_changed_report = True
     one.run(0.4)
     one.sizes.clear()
     one.run(1)
@@ -398,11 +403,11 @@ def test_idle_link_when_the_peer_asks_then_it_asks_back_once_and_never_begins() 
     one = idle(yields=True)
     one.run(0.2)
     for _ in range(10):
-        ping = one.links.ask_back(0, one.now)
+        ping = one.links.piggyback_ping(0, one.now)
         assert ping is not None
-        assert one.links.ask_back(0, one.now) is None  # not yet answered
+        assert one.links.piggyback_ping(0, one.now) is None  # not yet answered
         one.links.on_pong(0, ping.time_ns, one.now)
-        assert one.links.ask_back(0, one.now) is None  # the next one has time
+        assert one.links.piggyback_ping(0, one.now) is None  # the next one has time
         one.run(0.4)
     assert one.sizes == []
     one.run(0.1)
@@ -411,10 +416,10 @@ def test_idle_link_when_the_peer_asks_then_it_asks_back_once_and_never_begins() 
 
 def test_links_when_busy_or_down_or_unknown_then_they_do_not_ask_back() -> None:
     one = two()
-    assert one.links.ask_back(0, one.now) is one.links.ask_back(7, one.now) is None
+    assert one.links.piggyback_ping(0, one.now) is one.links.piggyback_ping(7, one.now) is None
     one.adopt()
     one.run(2.05)
-    assert one.links.ask_back(0, one.now) is None
+    assert one.links.piggyback_ping(0, one.now) is None
 
 
 def test_links_when_expired_at_every_deadline_then_no_more_often_than_there_are_pings() -> None:
@@ -533,7 +538,7 @@ def test_suspect_when_asked_again_then_at_most_every_hundred_milliseconds() -> N
     for _ in range(1_000):
         suspect(one)
         one.run(0.001)
-    bursts = 1_000 * MS // SUSPECT_AGAIN_NS
+    bursts = 1_000 * MS // SUSPECT_INTERVAL_NS
     assert len(one.sizes) <= 2 * (bursts + 15 + 1)
 
 
@@ -560,7 +565,7 @@ def test_lost_when_links_are_up_then_all_down_silent_and_again_up_with_a_session
     one.alive = False
     suspect(one)
     one.run(0.05)
-    one.links.lost(one.now)
+    one.links.stop(one.now)
     one.settle()
     assert one.links.deadline is None and not one.links.any_up and not one.links.gone
     assert [(link, up) for _, link, up in one.changes[2:]] == [(0, False), (1, False)]
@@ -575,10 +580,10 @@ def test_lost_when_links_are_up_then_all_down_silent_and_again_up_with_a_session
 
 def test_lost_when_pongs_come_afterwards_then_they_change_nothing() -> None:
     one = two()
-    one.links.adopted(0, one.now)
+    one.links.on_session(0, one.now)
     probes = one.links.take_probes()
     one.links.suspect(one.now)
-    one.links.lost(one.now)
+    one.links.stop(one.now)
     assert one.links.take_probes() == []
     for probe in probes:
         one.links.on_pong(probe.link, probe.time_ns, one.now)
@@ -594,8 +599,8 @@ def test_link_when_the_peer_is_heard_while_it_is_down_then_asked_again_soon() ->
     one.settle()
     one.run(0.01)
     for _ in range(50):
-        one.links.hurry(0, one.now)
-        one.links.hurry(7, one.now)
+        one.links.ping_soon(0, one.now)
+        one.links.ping_soon(7, one.now)
         one.run(0.01)
     assert one.changes == [(0.1002, 0, True)]
     assert [seconds for seconds, _, _ in one.sizes if seconds < 0.1001] == [0, 0.05, 0.1]
@@ -612,7 +617,7 @@ def test_pings_when_their_link_is_taken_away_then_not_sent() -> None:
     one = two().adopt()
     one.run(1)
     one.links.ping_all(one.now)
-    one.links.replan([plan(1)], "passive")
+    one.links.reconfigure([plan(1)], "passive")
     assert [probe.link for probe in one.links.take_probes()] == [1]
 
 
@@ -620,7 +625,7 @@ def test_measure_again_when_asked_then_small_until_the_path_has_answered() -> No
     one = two().adopt()
     one.run(0.5)
     assert one.payloads() == (1_472, 1_472)
-    one.links.measure_again(one.now)
+    one.links.restart_mtu_discovery(one.now)
     assert one.payloads() == (SECURE_PAYLOAD_BYTES_MIN, SECURE_PAYLOAD_BYTES_MIN)
     one.settle()
     one.run(0.01)
@@ -638,8 +643,8 @@ def test_links_when_ways_come_and_go_then_a_link_that_works_for_seconds_is_up_an
     for link, works, milliseconds in steps:
         one.paths[link].there = works
         one.run(milliseconds / 1_000)
-    settled = 0.1 * PONGS_NEEDED_MAX + 1
-    one.run(settled)
+    normalized = 0.1 * PONGS_NEEDED_MAX + 1
+    one.run(normalized)
     for link, path in one.paths.items():
         assert one.links.is_up(link) is path.there
     assert all(earlier[0] <= later[0] for earlier, later in pairwise(one.changes))
@@ -665,7 +670,7 @@ class LinksLife(RuleBasedStateMachine):
 
     @rule()
     def lose(self) -> None:
-        self.world.links.lost(self.world.now)
+        self.world.links.stop(self.world.now)
         self.world.settle()
         self.has_session = False
 
@@ -698,9 +703,9 @@ class LinksLife(RuleBasedStateMachine):
     @rule(link=st.integers(0, 3), time_ns=st.integers(0, 2**64 - 1))
     def forge(self, link: int, time_ns: int) -> None:
         # An authentic peer that answers what nobody asked.
-        before = self.world.links.strays
+        before = self.world.links.unsolicited_pongs
         self.world.links.on_pong(link, time_ns, self.world.now)
-        assert self.world.links.strays == before + 1
+        assert self.world.links.unsolicited_pongs == before + 1
 
     @rule(seconds=st.floats(0.001, 20))
     def time(self, seconds: float) -> None:

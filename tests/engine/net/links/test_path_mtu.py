@@ -195,9 +195,9 @@ def test_payload_when_a_small_ping_overtakes_the_last_try_then_the_size_is_not_c
     max_payload.start(Nanos(0))
     for step in range(3):
         max_payload.probe(Nanos(step * 100 * MS))
-    max_payload.small_answered(Nanos(201 * MS), Nanos(202 * MS))
+    max_payload.on_heartbeat_answered(Nanos(201 * MS), Nanos(202 * MS))
     assert max_payload.probe(Nanos(202 * MS)) == 0
-    max_payload.small_answered(Nanos(251 * MS), Nanos(252 * MS))
+    max_payload.on_heartbeat_answered(Nanos(251 * MS), Nanos(252 * MS))
     assert SECURE_PAYLOAD_BYTES_MIN < max_payload.probe(Nanos(252 * MS)) < 8_972
 
 

@@ -11,8 +11,8 @@ from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
 from unisono._engine.limits import COMPLAINT_LINES_MAX, COMPLAINTS_MAX
 from unisono._engine.net.knet.foreign_packets import classify_for_knet
 from unisono._engine.net.links.rejected_packets import (
-    REPEAT_NS,
-    SHOWN_NS,
+    LOG_INTERVAL_NS,
+    STATUS_RETENTION_NS,
     Reason,
     RejectedPackets,
     classify,
@@ -44,15 +44,15 @@ def test_line_when_keys_differ_then_exactly_this() -> None:
     first = book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(0), **prints)
     assert first == (
         "Invalid digest from 10.0.0.3:5405 link=0 claims-node=3 reason=key-differs "
-        "theirs=9a8b7c6d ours=1f2e3d4c packets=1 in=0s: the authkey files are not the same; "
-        "copy the one that most nodes have to the others (scp -p), then restart unisonod there"
+        "theirs=9a8b7c6d ours=1f2e3d4c packets=1 in=0s: the authkey files differ; "
+        "copy the one that most nodes use to the others (scp -p), then restart unisonod there"
     )
     for count in range(127):
         assert book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(count * 0.2), **prints) is None
     assert book.note(A, 0, NodeId(3), Reason.KEY_DIFFERS, at(30), **prints) == (
         "Invalid digest from 10.0.0.3:5405 link=0 claims-node=3 reason=key-differs "
-        "theirs=9a8b7c6d ours=1f2e3d4c packets=128 in=30s: the authkey files are not the same; "
-        "copy the one that most nodes have to the others (scp -p), then restart unisonod there"
+        "theirs=9a8b7c6d ours=1f2e3d4c packets=128 in=30s: the authkey files differ; "
+        "copy the one that most nodes use to the others (scp -p), then restart unisonod there"
     )
 
 
@@ -139,7 +139,7 @@ def test_note_when_the_table_is_full_then_newcomers_share_one_entry_and_one_line
         note(book, f"10.1.0.{n}:5405", 29.6)
     late = [note(book, f"10.2.0.{n}:5405", 30 + n * 0.01) for n in range(200)]
     told = [line for line in late if line]
-    assert len(told) == 1 and "packets=2701 in=0s: this and others, of more than 256" in told[0]
+    assert len(told) == 1 and "packets=2701 in=0s: and from other sources (more than 256" in told[0]
     assert {row["source"] for row in book.status(at(33))} >= {"others"}
 
 
@@ -193,7 +193,7 @@ def test_note_when_anything_comes_then_bounded_per_window_and_source(
             told.append((now, (source, reason)))
         assert len(book.status(now)) <= COMPLAINTS_MAX
     for index, (when, key) in enumerate(told):
-        window = [one for one in told[index:] if one[0] < when + REPEAT_NS]
+        window = [one for one in told[index:] if one[0] < when + LOG_INTERVAL_NS]
         assert len(window) <= 2 * COMPLAINT_LINES_MAX
         assert [one[1] for one in window].count(key) == 1
 
@@ -206,8 +206,8 @@ def test_status_when_a_minute_has_passed_then_not_shown_any_more() -> None:
     book.note(A, 1, NodeId(3), Reason.KEY_DIFFERS, at(0), theirs="aa", ours="bb")
     note(book, "10.0.0.4:5405", 30)
     status = book.status(at(31))
-    assert "copy the one that most nodes have" in str(status[0].pop("help"))
-    assert "damaged on the way" in str(status[1].pop("help"))
+    assert "copy the one that most nodes use" in str(status[0].pop("help"))
+    assert "corrupted or forged" in str(status[1].pop("help"))
     assert status == [
         {
             "source": A, "link": 1, "node": 3, "reason": "key-differs", "packets": 1,
@@ -218,7 +218,7 @@ def test_status_when_a_minute_has_passed_then_not_shown_any_more() -> None:
             "packets": 1, "theirs": "", "ours": "", "seconds_ago": 1,
         },
     ]  # fmt: skip
-    assert len(book.status(Nanos(START + SHOWN_NS))) == 1
+    assert len(book.status(Nanos(START + STATUS_RETENTION_NS))) == 1
     assert book.status(at(90)) == []
 
 

@@ -104,8 +104,8 @@ class LinkedWires(Harness[M]):
 
     def apply(self, number: int, effect: Any) -> None:
         match effect:
-            case Transmit(ways, packets):
-                for node, link in ways:
+            case Transmit(paths, packets):
+                for node, link in paths:
                     passed = []
                     for packet in packets:
                         assert len(packet) <= UDP_PAYLOAD_BYTES_MAX

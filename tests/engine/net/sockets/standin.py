@@ -35,8 +35,8 @@ class StandIn:
                 self.send(self.others, request.datagrams)
 
     def send(self, nodes, datagrams):
-        ways = tuple((node, link) for link in self.links for node in nodes)
-        self.effects.append(Transmit(ways, [ENVELOPE + datagram for datagram in datagrams]))
+        paths = tuple((node, link) for link in self.links for node in nodes)
+        self.effects.append(Transmit(paths, [ENVELOPE + datagram for datagram in datagrams]))
 
     def receive(self, batch, source, node, link, now):
         self.sources.append((source, node, link))
@@ -51,10 +51,10 @@ class StandIn:
     def deadline(self):
         return self.due
 
-    def send_alone(self, datagram, now, target=0):
+    def try_fast_send(self, datagram, now, target=0):
         """Everything is submitted."""
 
-    def receive_alone(self, packet, node, link, now):
+    def try_fast_receive(self, packet, node, link, now):
         """Everything is received."""
 
     def drain(self):

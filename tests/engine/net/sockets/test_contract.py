@@ -22,7 +22,7 @@ from unisono._engine.limits import GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._engine.net.sockets.factory import open_transport
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.net.sockets.reader import Sources
-from unisono._engine.net.sockets.sender import make_runs
+from unisono._engine.net.sockets.sender import make_batches
 
 PORT = 25405
 LOOPBACK = tuple(f"{LOOP}.0.{last}" for last in (1, 2, 3))
@@ -41,17 +41,17 @@ class Inbox:
     def __init__(self) -> None:
         self.received: list[tuple[NodeId | None, bytes]] = []
         self.log_events: list[Log] = []
-        self._arrived = asyncio.Event()
+        self._emit_received = asyncio.Event()
 
     def receive(self, datagrams: list[Buffer], source: NodeId | None) -> None:
         self.received += [(source, bytes(datagram)) for datagram in datagrams]
-        self._arrived.set()
+        self._emit_received.set()
 
     async def wait_for(self, count: int) -> list[tuple[NodeId | None, bytes]]:
         async with asyncio.timeout(SECONDS_MAX):
             while len(self.received) < count:
-                self._arrived.clear()
-                await self._arrived.wait()
+                self._emit_received.clear()
+                await self._emit_received.wait()
         return self.received
 
     def payloads(self, source: int) -> list[bytes]:
@@ -73,7 +73,7 @@ class Ring:
 Factory = Callable[[], Ring]
 
 
-def settings_of(node: int, addresses: Sequence[str], transport: TransportSettings) -> Settings:
+def to_knet_settings(node: int, addresses: Sequence[str], transport: TransportSettings) -> Settings:
     nodes = tuple(
         NodeSettings(NodeId(number), f"n{number}", (address,))
         for number, address in enumerate(addresses, 1)
@@ -86,7 +86,7 @@ def open_node(
     node: int, addresses: Sequence[str], transport: TransportSettings, inbox: Inbox
 ) -> Transport:
     return open_transport(
-        settings_of(node, addresses, transport),
+        to_knet_settings(node, addresses, transport),
         inbox.receive,
         on_log=inbox.log_events.append,
         loop=asyncio.get_running_loop(),
@@ -306,7 +306,7 @@ async def test_multicasts_when_the_interface_is_made_anew_are_heard_again(
         with contextlib.closing(ring):
             make()
             for each in ring.transports:
-                each._look()
+                each._poll()
             ring.transports[0].send_all([b"hello"])
             assert await ring.inboxes[1].wait_for(1) == [(1, b"hello")]
 
@@ -355,7 +355,7 @@ async def test_node_when_readdressed_is_sent_to_and_known_at_its_new_address(tra
             assert {data for _, data in await heard.wait_for(2)} == {b"token", b"message"}
             other.send_to(NodeId(1), b"answer")
             assert await inbox.wait_for(1) == [(2, b"answer")]
-        node.farewell()
+        node.announce_shutdown()
         assert node.status() == {}
 
 
@@ -381,7 +381,7 @@ async def test_open_when_the_kind_is_unknown_names_what_is_allowed():
 @given(st.lists(st.integers(0, 70_000) | st.sampled_from([1, 1400, 1400, 1400]), max_size=300))
 def test_make_runs_keeps_order_and_every_bound(sizes):
     datagrams = [bytes(size) for size in sizes]
-    runs = make_runs(datagrams)
+    runs = make_batches(datagrams)
     assert [data for batch in runs for data in batch] == [data for data in datagrams if data]
     for batch in runs:
         first = len(batch[0])
@@ -392,8 +392,8 @@ def test_make_runs_keeps_order_and_every_bound(sizes):
 
 
 def test_make_runs_when_sizes_are_equal_fills_each_batch():
-    assert [len(batch) for batch in make_runs([bytes(1000)] * 130)] == [64, 64, 2]
-    assert [len(batch) for batch in make_runs([bytes(30_000)] * 5)] == [2, 2, 1]
+    assert [len(batch) for batch in make_batches([bytes(1000)] * 130)] == [64, 64, 2]
+    assert [len(batch) for batch in make_batches([bytes(30_000)] * 5)] == [2, 2, 1]
 
 
 @pytest.mark.parametrize(

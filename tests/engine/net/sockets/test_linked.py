@@ -23,10 +23,10 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, SendTo
 from unisono._engine.net.links.events import (
     Begin,
-    Farewell,
     PathLimit,
     Paused,
     PeerGone,
+    Shutdown,
     Transmit,
     Unreachable,
 )
@@ -71,7 +71,7 @@ class End(Inbox):
             on_log=self.log_events.append,
             loop=asyncio.get_running_loop(),
             machine=self.machine,
-            gone=self.gone.append,
+            on_peer_gone=self.gone.append,
             on_failure=self.failures.append,
         )
         connect(self.transport, self.gone.append, self.told.append)
@@ -295,7 +295,7 @@ async def test_connection_when_a_living_peer_ends_it_is_a_hint_and_made_again():
         b.transport._links[0]._failure_detector._watched_by.popitem()[1][0].close()
         await a.until(lambda: a.machine.asked(Unreachable))
         await soon(lambda: b.transport.counters.port_probes)
-        a.transport._look()
+        a.transport._poll()
         await soon(lambda: connected(a) == {2})
 
 
@@ -303,11 +303,11 @@ async def test_connection_of_a_new_life_takes_the_place_of_the_former():
     with ends(*LOOPBACK[:2]) as (a, b):
         await soon(lambda: connected(a) == {2})
         detector = a.transport._links[0]._failure_detector
-        former = detector._watching[NodeId(2)]
-        a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_life=True))
+        previous = detector._watching[NodeId(2)]
+        a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
         a.transport.submit(KeysChanged())
-        await soon(lambda: detector._watching[NodeId(2)] is not former and connected(a) == {2})
-        assert former.fileno() < 0
+        await soon(lambda: detector._watching[NodeId(2)] is not previous and connected(a) == {2})
+        assert previous.fileno() < 0
         assert len(b.transport._links[0]._failure_detector._watched_by) == 1
 
 
@@ -330,11 +330,11 @@ async def test_connections_when_no_descriptor_is_left_wait_for_the_next_look():
     with ends(*LOOPBACK[:2]) as (a, b):
         detector = a.transport._links[0]._failure_detector
         detector._acceptor._back_off(OSError(errno.EMFILE, ""))
-        b.transport._look()
+        b.transport._poll()
         await soon(lambda: connected(b) == {1})  # the kernel has accepted it
         await turn_loop(10)
         assert not detector._watched_by
-        a.transport._look()
+        a.transport._poll()
         await soon(lambda: detector._watched_by)
 
 
@@ -344,7 +344,7 @@ async def test_connections_when_a_stranger_opens_many_take_no_descriptors_and_li
     monkeypatch.setattr(failure_detector, "CONNECTIONS_PER_LOOK_MAX", 8)
     with ends(*LOOPBACK[:2]) as (a, _), contextlib.ExitStack() as stack:
         await soon(lambda: connected(a) == {2})
-        a.transport._look()
+        a.transport._poll()
         strangers = [stack.enter_context(socket.socket()) for _ in range(20)]
         for stranger in strangers:
             stranger.bind((f"{LOOP}.1.99", 0))
@@ -358,7 +358,7 @@ async def test_connections_when_a_stranger_opens_many_take_no_descriptors_and_li
         await turn_loop(50)
         assert closed() == 8
         assert len(a.transport._links[0]._failure_detector._watched_by) == 1
-        a.transport._look()
+        a.transport._poll()
         await soon(lambda: closed() == 16)
 
 
@@ -406,7 +406,7 @@ async def test_limit_when_the_device_takes_less_is_told_at_once_and_nothing_is_f
         finally:
             for device, back in (("ring0", 1500), ("lo", 65_536)):
                 run(*(mtu % (device, back)).split())
-        a.transport._look()
+        a.transport._poll()
         await a.until(lambda: len(a.machine.limits()) == 6)
         assert a.machine.limits()[4:] == [(0, 1500 - 28), (1, 1500 - 48)]
 
@@ -416,7 +416,7 @@ async def test_limit_when_the_device_comes_up_later_is_told_then(enter, namespac
     make_device(namespace, "late0", "10.79.0.1/24", is_up=False)
     with enter(), contextlib.closing(End(1, (("10.79.0.1",), ("10.79.0.2",)))) as a:
         run("ip", "-n", namespace, "link", "set", "late0", "up")
-        a.transport._look()
+        a.transport._poll()
         await a.until(lambda: a.machine.limits()[1:] == [(0, 1500 - 28)])
 
 
@@ -444,13 +444,13 @@ async def test_link_when_the_interface_of_its_address_is_made_anew_is_opened_ane
     with enter(), ends(*addresses) as (a, b):
         run("ip", "-n", namespace, "link", "del", "own0")
         for end in (a, b):
-            end.transport._look()
-            end.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_life=True))
+            end.transport._poll()
+            end.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
             end.transport.submit(KeysChanged())
             assert end.failures == []
         make()
         for end in (a, b):
-            end.transport._look()
+            end.transport._poll()
         before = len(b.received)
         a.machine.effects.append(Transmit(((NodeId(2), 1),), [ENVELOPE + b"again"]))
         a.transport.submit(KeysChanged())
@@ -514,7 +514,7 @@ async def test_link_whose_address_is_not_there_is_marked_and_opened_when_it_is()
         assert a.log_events[0].a == 1
         assert a.machine.limits() == [(0, LOOPBACK_PAYLOAD)]
         a.transport._nodes[NodeId(1)] = NodeSettings(NodeId(1), "n1", TWO_LINKS[0])
-        a.transport._look()
+        a.transport._poll()
         assert a.machine.limits() == [(0, LOOPBACK_PAYLOAD), (1, LOOPBACK_PAYLOAD)]
 
 
@@ -522,7 +522,7 @@ async def test_link_whose_address_is_not_there_is_marked_and_opened_when_it_is()
 
 
 async def test_what_the_machine_says_of_peers_and_keys_goes_to_its_owner():
-    adopted = SessionEstablished(NodeId(2), b"kid4", is_new_life=True)
+    adopted = SessionEstablished(NodeId(2), b"kid4", is_new_incarnation=True)
     with ends(*LOOPBACK[:2]) as (a, _):
         marked = Log(LogEvent.LINK_UP, 2)
         a.machine.effects += [adopted, PeerGone(NodeId(2)), marked]
@@ -542,13 +542,13 @@ async def test_what_comes_of_a_send_of_the_ring_waits_for_the_loop():
 
 async def test_farewell_is_the_last_word():
     with ends(*LOOPBACK[:2]) as (a, _):
-        a.transport.farewell()
+        a.transport.announce_shutdown()
         a.transport.close()
-        a.transport.farewell()
+        a.transport.announce_shutdown()
         a.transport.close()
         a.transport.send_to(NodeId(2), b"token")
         a.transport.submit(KeysChanged())
-        assert a.machine.requests[-1] == Farewell()
+        assert a.machine.requests[-1] == Shutdown()
 
 
 async def test_timer_follows_the_machines_deadline():
@@ -628,7 +628,7 @@ async def test_status_tells_what_the_devices_take():
 
 
 async def test_devices_are_looked_at_again_and_again(monkeypatch):
-    monkeypatch.setattr(linked, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(linked, "POLL_INTERVAL_SECONDS", 0.001)
     with ends(*LOOPBACK[:1]) as (a,):
         link = a.transport._links[0]
         looks = []
@@ -656,12 +656,12 @@ async def test_peer_when_there_is_no_descriptor_to_watch_it_then_watched_later()
     with ends(*LOOPBACK[:2]) as (a, _):
         a.transport.watch(NodeId(2), is_present=False)
         with no_descriptor_left():
-            a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_life=True))
+            a.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
             a.transport.submit(KeysChanged())
             await turn_loop()
             assert not connected(a)
         assert a.failures == []
-        a.transport._look()
+        a.transport._poll()
         await soon(lambda: connected(a) == {2})
 
 
@@ -672,7 +672,7 @@ async def test_link_when_another_one_cannot_be_opened_is_opened_all_the_same():
         a.transport._nodes[NodeId(1)] = NodeSettings(
             NodeId(1), "n1", (f"{LOOP}.3.1", f"{LOOP}.2.1")
         )
-        a.transport._look()
+        a.transport._poll()
         assert [(marked.event, marked.a) for marked in a.log_events] == [
             (LogEvent.LINK_NOT_OPENED, 0)
         ]

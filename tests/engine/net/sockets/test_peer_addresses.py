@@ -1,14 +1,14 @@
 """Who is where on a link: by address, or by address and port where members share one."""
 
 from unisono._base.ids import NodeId
-from unisono._engine.net.sockets.peer_addresses import PeerAddresses, Place
+from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
 
 LINK_PORT = 5405
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
 
 
 def test_node_when_it_has_the_links_port_then_known_by_its_address_alone() -> None:
-    peers = PeerAddresses("10.0.0.9", LINK_PORT, {ONE: Place("10.0.0.1"), TWO: Place("")})
+    peers = PeerAddresses("10.0.0.9", LINK_PORT, {ONE: Endpoint("10.0.0.1"), TWO: Endpoint("")})
     assert peers.target(ONE) == ("10.0.0.1", LINK_PORT)
     assert peers.target(TWO) is peers.target(THREE) is None
     assert peers.identify(("10.0.0.1", 40_000)) == ONE
@@ -16,7 +16,7 @@ def test_node_when_it_has_the_links_port_then_known_by_its_address_alone() -> No
 
 
 def test_nodes_when_they_share_an_address_then_known_by_their_ports() -> None:
-    places = {ONE: Place("10.0.0.1", 7001), TWO: Place("10.0.0.1", 7002)}
+    places = {ONE: Endpoint("10.0.0.1", 7001), TWO: Endpoint("10.0.0.1", 7002)}
     peers = PeerAddresses("10.0.0.1", 7003, places)
     assert [peers.target(node) for node in places] == [("10.0.0.1", 7001), ("10.0.0.1", 7002)]
     assert peers.identify(("10.0.0.1", 7002)) == TWO
@@ -28,7 +28,7 @@ def test_nodes_when_they_share_an_address_then_known_by_their_ports() -> None:
 
 
 def test_node_when_it_moves_then_keeps_its_port_unless_another_is_told() -> None:
-    peers = PeerAddresses("fd00::9", LINK_PORT, {ONE: Place("fd00::1", 7001)})
+    peers = PeerAddresses("fd00::9", LINK_PORT, {ONE: Endpoint("fd00::1", 7001)})
     peers.move(ONE, "fd00::2")
     assert peers.target(ONE) == ("fd00::2", 7001, 0, 0)
     peers.move(ONE, "fd00::2", 7002)
@@ -38,6 +38,6 @@ def test_node_when_it_moves_then_keeps_its_port_unless_another_is_told() -> None
 
 
 def test_node_when_the_interface_to_it_is_gone_then_nowhere() -> None:
-    peers = PeerAddresses("fe80::9%gone0", LINK_PORT, {ONE: Place("fe80::1%gone0")})
+    peers = PeerAddresses("fe80::9%gone0", LINK_PORT, {ONE: Endpoint("fe80::1%gone0")})
     assert peers.target(ONE) is None
     assert peers.identify(("fe80::1", LINK_PORT)) == ONE

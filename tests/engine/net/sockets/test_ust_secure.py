@@ -113,7 +113,7 @@ async def test_farewell_of_a_peer_is_heard_at_once():
     made = await open_ready(ONE_LINK)
     with contextlib.ExitStack() as stack:
         stack.callback(close, made)
-        made[2].transport.farewell()
+        made[2].transport.announce_shutdown()
         made[2].close()
         async with asyncio.timeout(SECONDS_MAX):
             while not (made[0].gone == made[1].gone == [3]):

@@ -19,6 +19,7 @@ from unisono._base.crypto.noise import Handshake, Secrets
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono._engine.net.ust.cookies import is_first_mac
+from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
 from unisono._engine.net.ust.wire.handshake import (
     MAC_BYTES,
     Answer,
@@ -35,7 +36,6 @@ from unisono._engine.net.ust.wire.header import (
     decode_header,
     encode_nonce,
 )
-from unisono._engine.net.ust.wire.pieces import PIECE_HEADER_BYTES, decode_piece
 from unisono._engine.net.ust.wire.records import Key, Record, decode_records
 
 KEY_BYTES = 32
@@ -63,7 +63,7 @@ class Loot:
 
 
 @dataclass
-class Greeting:
+class OutstandingHello:
     """A recorded HELLO, read with the stolen authkey."""
 
     initiator: NodeId
@@ -80,7 +80,7 @@ class Thief:
         self._cluster = cluster
         self._guesses = dict.fromkeys(more)
         self._guesses |= dict.fromkeys(_obvious(authkey, self.keys))
-        self._greetings: list[Greeting] = []
+        self._greetings: list[OutstandingHello] = []
         self._sessions: dict[tuple[int, NodeId], AESGCM] = {}
         self._sender_keys: dict[tuple[NodeId, int], AESGCM] = {}
         self.loot = Loot()
@@ -112,7 +112,7 @@ class Thief:
         state = Handshake(initiator=False, psk=self.keys.psk, prologue=prologue)
         payload, _ = decode_payload(state.read(hello.noise))
         self.loot.opened[PacketType.HELLO] += 1
-        self._greetings.append(Greeting(header.sender, hello.destination, payload, state))
+        self._greetings.append(OutstandingHello(header.sender, hello.destination, payload, state))
         self._guess(hello.noise[:KEY_BYTES], payload.boot * 2, payload.boot + bytes(16))
         self._guess(state._ck, state._h)
 
@@ -120,33 +120,35 @@ class Thief:
         answer = decode_answer(packet)
         self._check_mac(packet)
         self._guess(answer.noise[:KEY_BYTES])
-        for greeting in self._greetings:
-            if (greeting.initiator, greeting.payload.session) == (
+        for outstanding in self._greetings:
+            if (outstanding.initiator, outstanding.payload.session) == (
                 answer.destination,
                 answer.session,
             ):
-                self._finish(greeting, answer)
+                self._finish(outstanding, answer)
 
-    def _finish(self, greeting: Greeting, answer: Answer) -> None:
+    def _finish(self, outstanding: OutstandingHello, answer: Answer) -> None:
         """Try to be the initiator that receives this ANSWER."""
-        for state in self._pretenders(greeting):
+        for state in self._pretenders(outstanding):
             try:
                 payload, grant = decode_payload(state.read(answer.noise))
             except WireError:
                 continue
             self.loot.opened[PacketType.ANSWER] += 1
             secrets: Secrets = state.split()
-            self._sessions[payload.session, greeting.initiator] = AESGCM(secrets.send)
-            self._sessions[greeting.payload.session, greeting.responder] = AESGCM(secrets.receive)
+            self._sessions[payload.session, outstanding.initiator] = AESGCM(secrets.send)
+            self._sessions[outstanding.payload.session, outstanding.responder] = AESGCM(
+                secrets.receive
+            )
             if grant is not None:
-                self._learn(greeting.responder, grant.generation, grant.key)
+                self._learn(outstanding.responder, grant.generation, grant.key)
             return
 
-    def _pretenders(self, greeting: Greeting) -> Iterator[Handshake]:
+    def _pretenders(self, outstanding: OutstandingHello) -> Iterator[Handshake]:
         """The initiator's state after its HELLO, with every guess in the place of its secret."""
         for guess in self._guesses:
             for secret in (X25519PrivateKey.from_private_bytes(guess), SharedSecret(guess)):
-                state = greeting.state.copy()
+                state = outstanding.state.copy()
                 state._initiator = True
                 state._ephemeral = secret  # type: ignore[assignment]  # a stand-in
                 yield state
@@ -213,12 +215,12 @@ def _wholes(packets: Sequence[tuple[Header, bytes]]) -> Iterator[tuple[Header, b
     """Frames that were cut into pieces put together again; incomplete ones are left out."""
     pieces: dict[tuple[bytes, int], dict[int, bytes]] = {}
     for header, packet in packets:
-        if not header.flags & Flag.PIECE:
+        if not header.flags & Flag.FRAGMENT:
             yield header, packet
             continue
-        piece = decode_piece(packet[HEADER_BYTES:])
-        there = pieces.setdefault((packet[:HEADER_BYTES], piece.frame), {})
-        there[piece.number] = packet[HEADER_BYTES + PIECE_HEADER_BYTES :]
-        if len(there) == piece.pieces:
-            body = b"".join(there[number] for number in range(piece.pieces))
+        fragment = decode_fragment(packet[HEADER_BYTES:])
+        there = pieces.setdefault((packet[:HEADER_BYTES], fragment.frame), {})
+        there[fragment.number] = packet[HEADER_BYTES + FRAGMENT_HEADER_BYTES :]
+        if len(there) == fragment.fragments:
+            body = b"".join(there[number] for number in range(fragment.fragments))
             yield header, packet[:HEADER_BYTES] + body

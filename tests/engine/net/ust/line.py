@@ -8,14 +8,14 @@ from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
 from unisono._engine.net.ust.frames import FrameOpener, FrameSealer
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
+from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, decode_header
-from unisono._engine.net.ust.wire.pieces import PIECE_HEADER_BYTES
 
 SENDER = NodeId(3)
 READER = NodeId(99)
 LINGER_NS = 10_000 * MS
 MAX_PAYLOAD = 1_472
-LEAD_BYTES = HEADER_BYTES + PIECE_HEADER_BYTES
+PREFIX_BYTES = HEADER_BYTES + FRAGMENT_HEADER_BYTES
 
 
 class Line:
@@ -53,7 +53,7 @@ class Line:
 
     def seal_each(self) -> None:
         """Somebody told that frames were spoiled."""
-        self.sealer.on_spoiled(self.now)
+        self.sealer.on_corrupted(self.now)
 
     def wait(self, span_ns: int) -> None:
         """Time passes, and the opener is told when it asked to be."""
@@ -71,6 +71,6 @@ class Line:
 
     def twin(self, packet: bytes) -> bytes:
         """What an injector makes of a packet that he sees: the same but its data."""
-        is_piece = decode_header(packet).flags == Flag.PIECE
-        kept = LEAD_BYTES if is_piece else HEADER_BYTES
+        is_piece = decode_header(packet).flags == Flag.FRAGMENT
+        kept = PREFIX_BYTES if is_piece else HEADER_BYTES
         return packet[:kept] + self.random.randbytes(len(packet) - kept)

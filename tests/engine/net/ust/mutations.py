@@ -41,7 +41,7 @@ def _forge(genuine: Sequence[bytes], random: Random) -> bytes:
 def _bent(packet: bytes, random: Random) -> bytes:
     """One to three bits flipped, in every other one near the beginning."""
     bent = bytearray(packet)
-    reach = min(len(bent), 48) if random.random() < 0.5 else len(bent)
+    scope = min(len(bent), 48) if random.random() < 0.5 else len(bent)
     for _ in range(1 + int(random.random() * 3)):
-        bent[int(random.random() * reach)] ^= 1 << int(random.random() * 8)
+        bent[int(random.random() * scope)] ^= 1 << int(random.random() * 8)
     return bytes(bent)

@@ -15,18 +15,24 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log, Multicast
 from unisono._base.wire.service.extension import HEADER_BYTES
 from unisono._base.wire.stream_protocol import Verb
-from unisono._engine.core import carry_out
+from unisono._engine.core import run_effects
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished, Tell
-from unisono._engine.net.ust.keyring_messages import Answered, Effect, Progress, Stored, StoreKeys
+from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
+from unisono._engine.net.ust.keyring_messages import (
+    CommandResult,
+    Effect,
+    Progress,
+    Stored,
+    StoreKeys,
+)
 from unisono._engine.net.ust.rotation import Rotation
 from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono._engine.net.ust.wire.records import Rotate
 
 CLUSTER = "demo"
 STEPS_MAX = 20_000
-KEYS = [Authkey.of(bytes([number]) * 256, CLUSTER) for number in range(1, 6)]
+KEYS = [Authkey.from_bytes(bytes([number]) * 256, CLUSTER) for number in range(1, 6)]
 OLD, NEW, OTHER, *_ = KEYS
 
 
@@ -53,7 +59,7 @@ class World:
         self.contexts: dict[int, Context] = {}
         self.rings: dict[int, Ring] = {}
         self.sessions: set[frozenset[int]] = set()
-        self.answers: dict[int, Answered] = {}
+        self.answers: dict[int, CommandResult] = {}
         self.progress: list[Progress] = []
         self.log_events: list[tuple[int, Log]] = []
         self.lost_tells = 0.0
@@ -145,12 +151,14 @@ class World:
         self.carry(node)
         return request
 
-    def do(self, node: int, verb: Verb, argument: bytes = b"", *, force: bool = False) -> Answered:
+    def do(
+        self, node: int, verb: Verb, argument: bytes = b"", *, force: bool = False
+    ) -> CommandResult:
         """A command, to its end."""
         request = self.command(node, verb, argument, force=force)
         self.settle()
         self.pass_time(60 * SECOND, until=lambda: request in self.answers)
-        lost = Answered(ClientId(1), request, CsError.LIBRARY, {})
+        lost = CommandResult(ClientId(1), request, CsError.LIBRARY, {})
         return self.answers.get(request, lost)
 
     def pass_time(self, nanoseconds: int, until: Callable[[], bool] = lambda: False) -> None:
@@ -196,7 +204,7 @@ class World:
             if self.up.get(node) is life:  # else it has crashed before this effect
                 self.apply(node, effect)
 
-        carry_out(life.drain, apply, lambda: self.up.get(node) is life)
+        run_effects(life.drain, apply, lambda: self.up.get(node) is life)
 
     def apply(self, node: int, effect: Effect) -> None:
         match effect:
@@ -208,9 +216,9 @@ class World:
                 if not problem:
                     self.disks[node] = effect.keys
                 self.up[node].submit(Stored(effect.keys, problem), self.now)
-            case Tell():
+            case SendRecord():
                 self._tell(node, effect)
-            case Answered():
+            case CommandResult():
                 assert effect.request not in self.answers
                 self.answers[effect.request] = effect
             case Progress():
@@ -220,7 +228,7 @@ class World:
             case KeysChanged():
                 pass
 
-    def _tell(self, node: int, tell: Tell) -> None:
+    def _tell(self, node: int, tell: SendRecord) -> None:
         self.told.append((node, tell.node))
         assert isinstance(tell.record, Rotate)
         if frozenset((node, tell.node)) not in self.sessions or tell.node not in self.up:

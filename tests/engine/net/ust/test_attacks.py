@@ -5,8 +5,8 @@ from random import Random
 from tests.engine.net.ust.wires import Wires
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.net.links.events import Farewell, PeerGone
-from unisono._engine.net.ust.events import Tell
+from unisono._engine.net.links.events import PeerGone, Shutdown
+from unisono._engine.net.ust.events import SendRecord
 from unisono._engine.net.ust.wire.header import Header, PacketType
 from unisono._engine.net.ust.wire.records import Peers
 
@@ -73,8 +73,8 @@ def test_packets_withheld_from_a_former_life_when_shown_to_the_present_then_chan
     machine = wires.machines[2]
     channel = machine._channels[NodeId(1)]
     channel.peer.need_key(1)
-    channel.after(None, wires.now)
-    wires.submit(2, Farewell())
+    channel.collect_effects(None, wires.now)
+    wires.submit(2, Shutdown())
     wires.run(1)
     wires.lose = lambda *_: False
     wires.kill(2)
@@ -138,7 +138,7 @@ def test_places_when_told_to_a_node_whose_members_are_listed_then_its_owner_does
     wires = Wires(2)
     wires.form()
     before = list(wires.events[2])
-    wires.submit(1, Tell(NodeId(2), Peers(((bytes(4), 7_000),))))
+    wires.submit(1, SendRecord(NodeId(2), Peers(((bytes(4), 7_000),))))
     wires.send(1, b"still heard")
     wires.run(5)
     assert wires.events[2] == before

@@ -16,6 +16,7 @@ from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono._engine.limits import COMPLAINT_LINES_MAX
 from unisono._engine.net.ust.cookies import CookieJar, open_cookie
+from unisono._engine.net.ust.wire.fragments import decode_fragment, encode_fragments
 from unisono._engine.net.ust.wire.handshake import (
     MAC_BYTES,
     KeyGrant,
@@ -36,9 +37,9 @@ from unisono._engine.net.ust.wire.header import (
     PacketType,
     decode_header,
 )
-from unisono._engine.net.ust.wire.pieces import decode_piece, encode_pieces
 from unisono._engine.net.ust.wire.records import (
     Bye,
+    Corrupted,
     Key,
     KeyAck,
     NeedKey,
@@ -46,20 +47,19 @@ from unisono._engine.net.ust.wire.records import (
     Ping,
     Pong,
     Record,
-    Spoiled,
     decode_records,
     encode_records,
     rotate_records,
 )
 
 MACS = bytes(range(32))
-PIECE_HEAD = bytes((1 << 4 | PacketType.GROUP, 0, Flag.PIECE))
+PIECE_HEAD = bytes((1 << 4 | PacketType.GROUP, 0, Flag.FRAGMENT))
 PAYLOAD = Payload(bytes(16), 7, 0, 3, 0)
 GRANT = KeyGrant(1, bytes(32), 9)
 RECORDS: tuple[list[Record], ...] = (
     [Key(1, bytes(32), 5, 3_600_000), KeyAck(2)],
     [Ping(0, 1), Pad(300)],
-    [Pong(3, 1 << 40), NeedKey(1), Spoiled(2), Bye()],
+    [Pong(3, 1 << 40), NeedKey(1), Corrupted(2), Bye()],
     [rotate_records(bytes(4), bytes(256), is_active=True)[0]],
 )
 
@@ -109,7 +109,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], Sequence[bytes], int]] = {
         FORGERIES,
     ),
     "records": (decode_records, [encode_records(records) for records in RECORDS], FORGERIES),
-    "piece": (decode_piece, encode_pieces(5, bytes(3_000), 1_200), FORGERIES),
+    "piece": (decode_fragment, encode_fragments(5, bytes(3_000), 1_200), FORGERIES),
     "sealed cookie": (read_cookie, [sealed_cookie()], FORGERIES),
     "noise": (read_noise, [NOISE], FORGERIES),
 }

@@ -12,8 +12,8 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 from unisono._engine.limits import SECURE_PARTIAL_FRAMES_MAX, SECURE_PAYLOAD_BYTES_MIN
-from unisono._engine.net.links.assembly import PARTIAL_NS
-from unisono._engine.net.ust.frames import EACH_NS
+from unisono._engine.net.links.assembly import REASSEMBLY_TIMEOUT_NS
+from unisono._engine.net.ust.frames import PER_FRAGMENT_NS
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey
 from unisono._engine.net.ust.wire.header import (
     HEADER_BYTES,
@@ -73,7 +73,7 @@ def test_large_frame_when_sealed_then_one_counter_one_frame_number_and_nothing_i
     first, second = line.seal(frame), line.seal(frame)
     assert {decode_header(packet) for packet in first} == {decode_header(first[0])}
     header = decode_header(first[0])
-    assert (header.type, header.flags, header.counter) == (PacketType.GROUP, Flag.PIECE, 0)
+    assert (header.type, header.flags, header.counter) == (PacketType.GROUP, Flag.FRAGMENT, 0)
     assert decode_header(second[0]).counter == 1
     assert decode_header(second[0]).salt != header.salt
     assert first[0][24:32] != second[0][24:32]
@@ -85,7 +85,7 @@ def test_frame_when_each_piece_is_sealed_then_each_has_its_own_counter() -> None
     line.seal_each()
     headers = [decode_header(packet) for packet in line.seal(line.frame(5_000))]
     assert [header.counter for header in headers] == list(range(len(headers)))
-    assert {header.flags for header in headers} == {Flag.SEALED_PIECE}
+    assert {header.flags for header in headers} == {Flag.SEALED_FRAGMENT}
 
 
 def test_frame_when_larger_than_any_then_usage_error() -> None:
@@ -98,14 +98,14 @@ def test_frame_when_larger_than_any_then_usage_error() -> None:
 
 def test_sealer_when_told_of_spoiled_frames_then_seals_each_until_a_minute_of_silence() -> None:
     line = Line()
-    assert line.sealer.on_spoiled(line.now)
-    line.now = Nanos(line.now + EACH_NS - 1)
-    assert not line.sealer.on_spoiled(line.now)
-    line.now = Nanos(line.now + EACH_NS - 1)
-    assert decode_header(line.seal(bytes(5_000))[0]).flags == Flag.SEALED_PIECE
+    assert line.sealer.on_corrupted(line.now)
+    line.now = Nanos(line.now + PER_FRAGMENT_NS - 1)
+    assert not line.sealer.on_corrupted(line.now)
+    line.now = Nanos(line.now + PER_FRAGMENT_NS - 1)
+    assert decode_header(line.seal(bytes(5_000))[0]).flags == Flag.SEALED_FRAGMENT
     line.now = Nanos(line.now + 1)
-    assert decode_header(line.seal(bytes(5_000))[0]).flags == Flag.PIECE
-    assert line.sealer.on_spoiled(line.now)
+    assert decode_header(line.seal(bytes(5_000))[0]).flags == Flag.FRAGMENT
+    assert line.sealer.on_corrupted(line.now)
 
 
 # -- how reads divide them -----------------------------------------------------------------------
@@ -174,9 +174,9 @@ def test_frames_when_lost_late_and_doubled_then_each_whole_one_comes_once(
     assert opened == expected
     assert set(line.dropped()) <= {"replayed"}
     # Nothing that is left over harms anybody.
-    line.wait(PARTIAL_NS)
+    line.wait(REASSEMBLY_TIMEOUT_NS)
     assert line.opener.deadline is None
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
 
 
 def test_pieces_of_two_frames_when_interleaved_then_both_come() -> None:
@@ -197,13 +197,13 @@ def test_partial_frame_when_a_second_old_then_lost_and_nobody_accused(each: bool
         line.seal_each()
     packets = line.seal(line.frame(5_000))
     line.open(*packets[:-1])
-    assert line.opener.deadline == line.now + PARTIAL_NS
-    line.wait(PARTIAL_NS - 1)
+    assert line.opener.deadline == line.now + REASSEMBLY_TIMEOUT_NS
+    line.wait(REASSEMBLY_TIMEOUT_NS - 1)
     assert line.dropped() == {}
     line.wait(1)
     assert line.dropped() == {"lost": 1}
     assert line.opener.counters["pieces"] == len(packets) - 1
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
     assert line.open(packets[-1]) == []
 
 
@@ -215,7 +215,7 @@ def test_partial_frames_when_many_lose_a_piece_then_nobody_is_accused() -> None:
         line.open(*packets[number % 20 == 0 :])
         line.wait(SECOND // 5_000)
     assert line.opener.counters["delivered"] == 1_900
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
     assert 0 < line.opener.counters["lost"] <= 100
 
 

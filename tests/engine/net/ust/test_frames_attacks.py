@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.engine.net.ust.line import LEAD_BYTES, SENDER, Line
+from tests.engine.net.ust.line import PREFIX_BYTES, SENDER, Line
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
-from unisono._engine.net.ust.frames import PATIENCE_NS
+from unisono._engine.net.ust.frames import LOSS_AGE_NS
 from unisono._engine.net.ust.sender_keys import OwnKey
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType
 
@@ -24,13 +24,13 @@ def forged_piece(line: Line, count: int = 2, step: int = 1_000) -> bytes:
     """The first piece of a frame that there never was."""
     random = line.random
     salt, counter, frame = (random.getrandbits(bits) for bits in (32, 40, 64))
-    header = Header(PacketType.GROUP, Flag.PIECE, 1, SENDER, salt, counter)
+    header = Header(PacketType.GROUP, Flag.FRAGMENT, 1, SENDER, salt, counter)
     numbers = pack(">QHHI", frame, 0, count, count * step)
     return header.encode() + numbers + random.randbytes(step)
 
 
 def held_bytes(line: Line) -> int:
-    return sum(partial.bytes for partial in line.opener._claimed._partials.values())
+    return sum(partial.bytes for partial in line.opener._unverified._partials.values())
 
 
 # -- forged pieces of true frames ----------------------------------------------------------------
@@ -48,8 +48,8 @@ def test_frames_when_every_piece_has_a_forged_twin_before_it_then_lost_and_told(
         sent = before_each(line.seal(line.frame(LARGE)), line.twin)
         for at in range(0, len(sent), reads):
             assert line.open(*sent[at : at + reads]) == []
-    assert line.opener.take_spoiled() == frames
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == frames
+    assert line.opener.take_corrupted() == 0
     assert line.opener.counters["forged"] > 0
     assert line.opener.counters["replayed"] == 0
 
@@ -71,7 +71,7 @@ def test_frames_when_each_piece_is_sealed_then_forged_twins_stop_none(
             opened += line.open(*sent[at : at + reads])
         assert opened == [frame]
     assert line.dropped() == {"forged": count}
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
 
 
 def test_ring_when_injector_stays_then_one_frame_lost_and_all_others_come() -> None:
@@ -80,8 +80,8 @@ def test_ring_when_injector_stays_then_one_frame_lost_and_all_others_come() -> N
     opened = []
     for _ in range(100):
         opened += line.open(*before_each(line.seal(line.frame(LARGE)), line.twin))
-        if line.opener.take_spoiled():
-            line.sealer.on_spoiled(line.now)
+        if line.opener.take_corrupted():
+            line.sealer.on_corrupted(line.now)
         line.now = Nanos(line.now + MS)
     assert len(opened) == 99
 
@@ -93,7 +93,7 @@ def test_frame_when_its_twin_comes_too_late_then_not_touched() -> None:
     assert line.open(*packets) == [frame]
     for packet in packets:
         assert line.open(line.twin(packet)) == []
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
     assert line.opener.deadline is None
 
 
@@ -122,7 +122,7 @@ def test_pieces_when_a_forger_claims_another_size_or_number_then_the_true_ones_c
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
-    lead = packets[0][: HEADER_BYTES + 8]
+    prefix = packets[0][: HEADER_BYTES + 8]
     claims = [
         (0, 7, 9_010, 1_431),
         (1, 7, 9_015, 1_432),
@@ -131,7 +131,7 @@ def test_pieces_when_a_forger_claims_another_size_or_number_then_the_true_ones_c
         (0, 1, 50, 50),
     ]
     for index, count, total, size in claims:
-        line.open(lead + pack(">HHI", index, count, total) + bytes(size))
+        line.open(prefix + pack(">HHI", index, count, total) + bytes(size))
     assert line.open_singly(packets) == [frame]
 
 
@@ -141,7 +141,7 @@ def test_piece_when_forged_with_another_size_than_its_place_then_dropped(size: i
     line = Line()
     frame = line.frame(LARGE)
     packets = line.seal(frame)
-    wrong = packets[1][:LEAD_BYTES] + bytes(size)
+    wrong = packets[1][:PREFIX_BYTES] + bytes(size)
     assert line.open(packets[0], wrong, packets[2]) == []
     assert line.open(*packets[1:]) == [frame]
     assert line.dropped() == {"malformed": 1, "replayed": 1}
@@ -155,8 +155,8 @@ def test_table_when_flooded_then_bounded_and_told() -> None:
     flood = 10 * SECURE_PARTIAL_FRAMES_MAX
     for _ in range(flood):
         line.open(forged_piece(line))
-        assert len(line.opener._claimed._partials) <= SECURE_PARTIAL_FRAMES_MAX
-    assert line.opener.take_spoiled() == flood - SECURE_PARTIAL_FRAMES_MAX
+        assert len(line.opener._unverified._partials) <= SECURE_PARTIAL_FRAMES_MAX
+    assert line.opener.take_corrupted() == flood - SECURE_PARTIAL_FRAMES_MAX
 
 
 def test_table_when_flooded_with_large_pieces_then_bounded_in_bytes(
@@ -167,11 +167,11 @@ def test_table_when_flooded_with_large_pieces_then_bounded_in_bytes(
     for _ in range(100):
         line.open(forged_piece(line, step=30_000))
         line.open_singly(line.seal(line.frame(3_000)))
-        assert held_bytes(line) == line.opener._claimed._bytes <= 100_000
+        assert held_bytes(line) == line.opener._unverified._bytes <= 100_000
     assert line.opener.counters["spoiled"] == 97
     assert line.opener.counters["delivered"] == 100
     line.wait(2_000 * MS)
-    assert line.opener._claimed._bytes == 0
+    assert line.opener._unverified._bytes == 0
 
 
 def test_bounds_of_the_table_when_filled_with_the_largest_frames_then_both_are_met() -> None:
@@ -189,7 +189,7 @@ def test_frame_when_pushed_out_by_a_flood_then_lost_and_each_piece_sealed_gets_t
     line.open(first)
     flood()
     assert line.open(*others) == []
-    assert line.opener.take_spoiled() > 0
+    assert line.opener.take_corrupted() > 0
     line.seal_each()
     frame = line.frame(LARGE)
     first, *others = line.seal(frame)
@@ -217,13 +217,13 @@ def test_partial_frame_when_pushed_out_after_it_was_opened_from_copies_then_no_l
     assert line.open(*renamed) == [frame]
     for _ in range(SECURE_PARTIAL_FRAMES_MAX):
         line.open(forged_piece(line))
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
 
 
 def test_partial_frame_when_pushed_out_late_then_lost_on_its_way_not_spoiled() -> None:
     line = Line()
     line.open(line.seal(bytes(LARGE))[0])
-    line.now = Nanos(line.now + PATIENCE_NS)
+    line.now = Nanos(line.now + LOSS_AGE_NS)
     for _ in range(SECURE_PARTIAL_FRAMES_MAX):
         line.open(forged_piece(line))
     assert line.dropped() == {"lost": 1}
@@ -258,7 +258,7 @@ def test_packets_when_replayed_then_each_is_counted_and_nothing_is_told(
     for at in range(0, len(recorded), reads):
         assert line.open(*recorded[at : at + reads]) == []
     assert line.dropped() == {"replayed": len(recorded)}
-    assert line.opener.take_spoiled() == 0
+    assert line.opener.take_corrupted() == 0
     assert line.opener.deadline is None
 
 
@@ -284,7 +284,7 @@ def test_frames_when_recorded_before_the_key_was_learnt_then_replays() -> None:
 
 def test_forged_counters_when_huge_then_move_no_window() -> None:
     line = Line()
-    for flags in (0, Flag.PIECE, Flag.SEALED_PIECE):
+    for flags in (0, Flag.FRAGMENT, Flag.SEALED_FRAGMENT):
         header = Header(PacketType.GROUP, flags, 1, SENDER, 0, 2**64 - 1).encode()
         line.open(header + pack(">QHHI", 1, 0, 1, 50) + bytes(50))
     frames = [line.frame(10), line.frame(LARGE)]
@@ -324,7 +324,7 @@ def test_opener_when_given_100_000_bad_packets_then_never_raises_nor_believes_on
                 packet = packet[: random.randrange(len(packet))]
             elif kind == 1:
                 # In the numbers most often: that is where decoders decide.
-                at = random.randrange(random.choice((HEADER_BYTES, LEAD_BYTES, len(packet))))
+                at = random.randrange(random.choice((HEADER_BYTES, PREFIX_BYTES, len(packet))))
                 packet[at] ^= 1 << random.randrange(8)
             elif kind == 2:
                 packet[HEADER_BYTES:] = random.randbytes(random.randrange(60))
@@ -348,7 +348,7 @@ def test_opener_when_given_anything_then_never_raises(
     packets: list[bytes], data: st.DataObject
 ) -> None:
     line = Line()
-    flags = st.sampled_from([0, Flag.PIECE, Flag.SEALED_PIECE])
+    flags = st.sampled_from([0, Flag.FRAGMENT, Flag.SEALED_FRAGMENT])
     salts, counters = st.integers(0, 3), st.integers(0, 3)
     headed = []
     for packet in packets:

@@ -10,9 +10,9 @@ from unisono._base.crypto.keys import derive
 from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.net.links.events import Farewell, Paused, PeerGone, Reconfigure, Unreachable
+from unisono._engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
 from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.ust.events import LeftOut
+from unisono._engine.net.ust.events import PeerExcluded
 from unisono._engine.net.ust.key_epochs import LIFETIME_NS
 from unisono._engine.net.ust.wire.header import PacketType
 
@@ -224,7 +224,7 @@ def test_cluster_names_when_they_differ_then_they_are_named_and_not_the_keys() -
         lines = [event.text for event in wires.logged(number, LogEvent.INVALID_DIGEST)]
         assert lines
         assert all("reason=cluster-name" in line for line in lines)
-        assert all("write the same totem.cluster_name on all nodes" in line for line in lines)
+        assert all("set the same totem.cluster_name on all nodes" in line for line in lines)
 
 
 def test_addresses_when_one_list_has_them_exchanged_then_both_sides_name_them() -> None:
@@ -268,7 +268,7 @@ def test_daemon_when_a_forged_hint_says_it_died_then_it_stays() -> None:
 def test_daemon_when_it_says_goodbye_then_known_at_once_and_welcome_again() -> None:
     wires = Wires(2)
     wires.form()
-    wires.submit(2, Farewell())
+    wires.submit(2, Shutdown())
     wires.run(1)
     assert PeerGone(NodeId(2)) in wires.events[1]
     wires.kill(2)
@@ -445,14 +445,14 @@ def test_pair_when_one_direction_is_cut_then_its_frames_reach_no_ring_and_the_ot
     wires.form()
     wires.lose = lambda source, target, _link, _packet: (source, target) == (1, 2)
     wires.run(3_000)
-    assert [wires.events[number][-1] for number in (1, 3)] == [LeftOut(NodeId(2))] * 2
+    assert [wires.events[number][-1] for number in (1, 3)] == [PeerExcluded(NodeId(2))] * 2
     for number in (1, 2, 3):
         wires.frames[number].clear()
         wires.send(number, b"from %d" % number)
     wires.run(10)
     assert wires.frames == {1: [(3, b"from 3")], 2: [], 3: [(1, b"from 1")]}
     said = [marked.text for marked in wires.logged(3, LogEvent.NODES_LEFT_OUT)]
-    assert said == ["Nodes 1 and 2 do not hear each other: no ring with node 2"]
+    assert said == ["Nodes 1 and 2 cannot reach each other: excluding node 2 from the ring"]
     wires.lose = lambda *_: False
     wires.run(1_000)
     wires.send(2, b"again")
@@ -488,4 +488,4 @@ def test_nodes_when_the_heartbeat_is_slower_than_the_token_then_they_still_hear_
     wires.form()
     wires.run(30_000)
     assert not [event for number in (1, 2, 3) for event in wires.events[number]
-                if isinstance(event, LeftOut)]  # fmt: skip
+                if isinstance(event, PeerExcluded)]  # fmt: skip

@@ -172,7 +172,7 @@ def test_hello_when_never_answered_then_repeated_more_and_more_rarely_for_ever()
 
 def test_hello_when_the_daemon_has_ended_then_once_at_once_and_rarely_after_that() -> None:
     a, _ = pair()
-    a.peer.greet(a.now)
+    a.peer.on_peer_exit(a.now)
     sent: list[int] = []
     while len(sent) < 5:
         due = a.peer.deadline
@@ -199,8 +199,8 @@ def test_hello_when_replayed_then_the_session_stays_and_the_answer_opens_nothing
         a.receive(answer)
     assert a.refused == 20
     assert b.peer.current is session
-    assert a.peer.tell([Bye()]) is not None
-    b.receive(a.peer.tell([Bye()]) or b"")
+    assert a.peer.seal_current([Bye()]) is not None
+    b.receive(a.peer.seal_current([Bye()]) or b"")
     assert b.records == [Bye()]
     assert len(b.context.sessions) <= 6
 
@@ -254,14 +254,14 @@ def test_session_when_two_minutes_old_then_renewed_and_the_former_is_read_for_te
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
-    former = b.peer.current
-    assert former is not None
-    late = a.peer.tell([Bye()])
-    later = a.peer.tell([Bye()])
+    previous = b.peer.current
+    assert previous is not None
+    late = a.peer.seal_current([Bye()])
+    later = a.peer.seal_current([Bye()])
     assert late is not None
     assert later is not None
     advance(a, b, SESSION_RENEW_NS * 112 // 100)
-    assert b.peer.current is not former
+    assert b.peer.current is not previous
     assert a.is_ready
     assert b.is_ready
     b.receive(later)
@@ -295,7 +295,9 @@ def test_peer_when_a_second_life_speaks_while_the_first_is_heard_then_the_first_
     twin.peer.expire(twin.now)
     exchange(twin, b)
     assert b.peer.boot == a.context.boot
-    assert [note.event for note in b.peer.news if isinstance(note, Log)] == [LogEvent.NODE_ID_TWICE]
+    assert [note.event for note in b.peer.events if isinstance(note, Log)] == [
+        LogEvent.NODE_ID_TWICE
+    ]
     advance(twin, b, 2 * ALIVE_NS)
     assert b.peer.boot == twin.context.boot
     assert twin.is_ready
@@ -349,7 +351,7 @@ def test_peer_when_silent_then_greeted_anew_until_it_is_heard_and_the_session_st
         greetings += len(b.take())
     assert greetings == 5
     assert b.peer.current is session
-    b.receive(a.peer.tell([Bye()]) or b"")
+    b.receive(a.peer.seal_current([Bye()]) or b"")
     assert b.peer.deadline == b.now + SILENCE_NS
 
 
@@ -395,7 +397,7 @@ def test_session_when_its_renewal_is_lost_then_tried_again_while_the_peer_is_hea
     a, b = pair()
     a.peer.expire(a.now)
     exchange(a, b)
-    former = b.peer.current
+    previous = b.peer.current
     a.now = b.now = Nanos(SESSION_RENEW_NS * 112 // 100)
     a.peer.heard(a.now)
     a.peer.expire(a.now)
@@ -406,7 +408,7 @@ def test_session_when_its_renewal_is_lost_then_tried_again_while_the_peer_is_hea
             each.peer.heard(each.now)  # frames come all the time
             each.peer.expire(each.now)
         exchange(a, b)
-    assert b.peer.current is not former
+    assert b.peer.current is not previous
 
 
 def test_key_when_the_peer_is_silent_then_told_as_soon_as_it_is_heard() -> None:
@@ -422,7 +424,7 @@ def test_key_when_the_peer_is_silent_then_told_as_soon_as_it_is_heard() -> None:
         a.peer.expire(a.now)
         said += a.take()
     assert {decode_header(packet).type for packet in said} == {PacketType.HELLO}
-    a.receive(b.peer.tell([Bye()]) or b"")
+    a.receive(b.peer.seal_current([Bye()]) or b"")
     a.peer.expire(a.now)
     exchange(a, b)
     assert b.peer.keys.knows(2)

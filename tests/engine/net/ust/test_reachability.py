@@ -8,8 +8,12 @@ import pytest
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
 from unisono._engine.limits import HEARING_BYTES_MAX
-from unisono._engine.net.ust.reachability import FORGET_TIMES, NEWCOMER_TIMES, Reachability
-from unisono._engine.net.ust.wire.records import UNHEARD_VERSION_MAX, Unheard, encode_records
+from unisono._engine.net.ust.reachability import EXPIRY_TIMEOUTS, NEWCOMER_TIMEOUTS, Reachability
+from unisono._engine.net.ust.wire.records import (
+    UNHEARD_VERSION_MAX,
+    ReachabilityReport,
+    encode_records,
+)
 
 BEAT_NS = 100 * MS
 
@@ -35,7 +39,7 @@ class Field:
     def start(self, node: int) -> None:
         """A new life."""
         one = Reachability(NodeId(node), self.now, is_open=self.is_open)
-        one.replan([NodeId(each) for each in self.lists[node]], 1, SECOND)
+        one.reconfigure([NodeId(each) for each in self.lists[node]], 1, SECOND)
         self.nodes[NodeId(node)] = one
 
     def replace(self, gone: int, new: int) -> None:
@@ -45,7 +49,7 @@ class Field:
         self.lists[new], self.left_out[new] = set(self.nodes), []
         for node, one in self.nodes.items():
             self.lists[node].add(new)
-            one.replan([NodeId(each) for each in self.lists[node]], 1, SECOND)
+            one.reconfigure([NodeId(each) for each in self.lists[node]], 1, SECOND)
         self.start(new)
 
     def run(self, seconds: float) -> None:
@@ -54,19 +58,19 @@ class Field:
             self.now = Nanos(self.now + BEAT_NS)
             for node, one in self.nodes.items():
                 silent = [n for n in self.lists[node] if not self.hears(node, n)]
-                new = one.look([NodeId(n) for n in silent], [], self.now)
+                new = one.update([NodeId(n) for n in silent], [], self.now)
                 if new:
                     self.left_out[node].append((self.now / SECOND - 100, sorted(new)))
             in_flight = deque(
                 (node, peer, record)
                 for node, one in self.nodes.items()
                 for peer in self.lists[node]
-                for record in one.told_to(NodeId(peer), self.now)
+                for record in one.reports_for(NodeId(peer), self.now)
             )
             for node, peer, record in in_flight:
-                assert isinstance(record, Unheard)
+                assert isinstance(record, ReachabilityReport)
                 if self.hears(peer, node):
-                    self.nodes[NodeId(peer)].learn(record, NodeId(node), self.now)
+                    self.nodes[NodeId(peer)].on_report(record, NodeId(node), self.now)
 
     def hears(self, node: int, other: int) -> bool:
         """Whether packets of `other` are read by `node`."""
@@ -76,14 +80,14 @@ class Field:
             and ((node, other) not in self.deaf)
         )
 
-    def apart(self) -> dict[int, set[int]]:
+    def excluded(self) -> dict[int, set[int]]:
         """Who leaves out whom."""
-        return {int(node): set(map(int, one.apart)) for node, one in self.nodes.items()}
+        return {int(node): set(map(int, one.excluded)) for node, one in self.nodes.items()}
 
     def tells(self) -> int:
         """Records that are told now."""
         return sum(
-            len(one.told_to(NodeId(peer), self.now))
+            len(one.reports_for(NodeId(peer), self.now))
             for node, one in self.nodes.items()
             for peer in self.lists[node]
         )
@@ -93,18 +97,18 @@ def test_nodes_when_all_hear_all_then_nothing_is_ever_told() -> None:
     field = Field(4)
     field.run(5)
     assert field.tells() == 0
-    assert not any(field.apart().values())
+    assert not any(field.excluded().values())
 
 
 def test_pair_when_one_does_not_hear_the_other_then_all_leave_out_the_same_one() -> None:
     field = Field(4)
     field.deaf = {(2, 1)}
     field.run(1.2)
-    assert field.apart() == {1: {2}, 2: {3, 4}, 3: {2}, 4: {2}}
+    assert field.excluded() == {1: {2}, 2: {3, 4}, 3: {2}, 4: {2}}
     field.deaf.clear()
     field.run(0.3)
-    assert not any(field.apart().values())
-    field.run(FORGET_TIMES + 1)
+    assert not any(field.excluded().values())
+    field.run(EXPIRY_TIMEOUTS + 1)
     assert field.tells() == 0
 
 
@@ -131,24 +135,24 @@ def test_chain_of_nodes_when_ends_do_not_hear_each_other_then_pairs_form() -> No
     field = Field(4)
     field.deaf = {(1, 3), (3, 1), (1, 4), (4, 1), (2, 4), (4, 2)}
     field.run(2)
-    assert field.apart() == {1: set(), 2: {3}, 3: {2}, 4: set()}
+    assert field.excluded() == {1: set(), 2: {3}, 3: {2}, 4: set()}
 
 
 def test_node_when_started_anew_then_its_former_word_does_not_count() -> None:
     field = Field(4)
     field.deaf = {(4, 1)}
     field.run(20)
-    assert field.apart()[2] == {4}
+    assert field.excluded()[2] == {4}
     field.deaf.clear()
     field.start(4)
     field.run(0.5)
-    assert not any(field.apart().values())
+    assert not any(field.excluded().values())
 
 
 def test_nodelist_when_one_lacks_a_node_then_the_others_stay_together() -> None:
     field = Field(4, lists={3: {1, 2}})
     field.run(60)
-    assert field.apart() == {1: {4}, 2: {4}, 3: set(), 4: {1, 2}}
+    assert field.excluded() == {1: {4}, 2: {4}, 3: set(), 4: {1, 2}}
 
 
 def test_node_when_nobody_hears_it_then_the_log_names_the_pair() -> None:
@@ -156,40 +160,40 @@ def test_node_when_nobody_hears_it_then_the_log_names_the_pair() -> None:
     field.deaf = {(2, 1)}
     field.run(2)
     texts = [event.text for event in field.nodes[NodeId(1)].log_events]
-    assert texts == ["Nodes 1 and 2 do not hear each other: no ring with node 2"]
+    assert texts == ["Nodes 1 and 2 cannot reach each other: excluding node 2 from the ring"]
 
 
 def test_process_when_it_stood_still_then_what_it_missed_leaves_nobody_out() -> None:
     one = Reachability(NodeId(1), Nanos(0))
-    one.replan([NodeId(2), NodeId(3)], 1, SECOND)
-    one.learn(Unheard(3, 1, 1, (2,)), NodeId(3), Nanos(0))
-    one.look([], [], Nanos(100 * MS))
-    assert one.look([], [], Nanos(5 * SECOND)) == frozenset()
-    assert one.look([], [], Nanos(5_400 * MS)) == frozenset()
-    assert one.look([], [], Nanos(5_800 * MS)) == {3}
+    one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
+    one.on_report(ReachabilityReport(3, 1, 1, (2,)), NodeId(3), Nanos(0))
+    one.update([], [], Nanos(100 * MS))
+    assert one.update([], [], Nanos(5 * SECOND)) == frozenset()
+    assert one.update([], [], Nanos(5_400 * MS)) == frozenset()
+    assert one.update([], [], Nanos(5_800 * MS)) == {3}
 
 
 @pytest.mark.parametrize("version", [0, 7, UNHEARD_VERSION_MAX])
 def test_versions_when_absurd_then_bounded(version: int) -> None:
     one = Reachability(NodeId(1), Nanos(0))
-    one.replan([NodeId(2)], 1, SECOND)
-    one.learn(Unheard(1, 1, version, (2,)), NodeId(2), Nanos(0))
-    one.look([NodeId(2)], [], Nanos(1))
-    encode_records(one.told_to(NodeId(2), Nanos(1)))
+    one.reconfigure([NodeId(2)], 1, SECOND)
+    one.on_report(ReachabilityReport(1, 1, version, (2,)), NodeId(2), Nanos(0))
+    one.update([NodeId(2)], [], Nanos(1))
+    encode_records(one.reports_for(NodeId(2), Nanos(1)))
 
 
 @pytest.mark.long
 def test_words_when_there_are_too_many_then_bounded_and_all_have_their_turn() -> None:
     one = Reachability(NodeId(1), Nanos(0))
     nodes = [NodeId(node) for node in range(2, NODES_MAX + 100)]
-    one.replan(nodes[:60], 1, SECOND)
+    one.reconfigure(nodes[:60], 1, SECOND)
     for node in nodes:
-        one.learn(Unheard(node, 1, 1, (2, *range(500, 530))), node, Nanos(0))
+        one.on_report(ReachabilityReport(node, 1, 1, (2, *range(500, 530))), node, Nanos(0))
     seen: set[int] = set()
     for beat in range(NODES_MAX):
         now = Nanos(beat * 1 * MS * 100 % (9 * SECOND))
-        told: Collection[object] = one.told_to(NodeId(2), now)
-        records = [record for record in told if isinstance(record, Unheard)]
+        told: Collection[object] = one.reports_for(NodeId(2), now)
+        records = [record for record in told if isinstance(record, ReachabilityReport)]
         assert len(encode_records(records)) <= HEARING_BYTES_MAX
         seen.update(record.node for record in records)
     assert len(seen) > 90
@@ -200,12 +204,12 @@ def test_node_when_dead_for_long_and_another_is_started_then_nobody_is_left_out(
     field.deaf = {(2, 1), (3, 1), (1, 2), (1, 3)}
     field.run(30)
     field.start(2)
-    field.nodes[NodeId(2)].replan([NodeId(1), NodeId(3)], 1, SECOND)
+    field.nodes[NodeId(2)].reconfigure([NodeId(1), NodeId(3)], 1, SECOND)
     for _ in range(9):  # it cannot know yet that node 1 is not there
         field.now = Nanos(field.now + BEAT_NS)
-        field.nodes[NodeId(2)].look([], [], field.now)
-        field.nodes[NodeId(3)].look([NodeId(1)], [], field.now)
-    assert not field.left_out[2] and not field.apart()[3]
+        field.nodes[NodeId(2)].update([], [], field.now)
+        field.nodes[NodeId(3)].update([NodeId(1)], [], field.now)
+    assert not field.left_out[2] and not field.excluded()[3]
 
 
 def test_node_when_just_started_then_who_was_not_heard_yet_counts_for_no_group() -> None:
@@ -213,27 +217,27 @@ def test_node_when_just_started_then_who_was_not_heard_yet_counts_for_no_group()
     now = Nanos(100 * SECOND)
     one = Reachability(NodeId(2), now)
     down = [NodeId(node) for node in (1, 5, 6)]
-    one.replan([*down, NodeId(3), NodeId(4)], 1, SECOND)
+    one.reconfigure([*down, NodeId(3), NodeId(4)], 1, SECOND)
     for node in map(NodeId, (3, 4)):
-        one.learn(Unheard(node, 1, 1, tuple(down)), node, now)
+        one.on_report(ReachabilityReport(node, 1, 1, tuple(down)), node, now)
     for _ in range(9):
         now = Nanos(now + BEAT_NS)
-        assert not one.look([], [], now, down)
-    assert not one.look(down, [], now)
+        assert not one.update([], [], now, down)
+    assert not one.update(down, [], now)
 
 
 def test_word_when_it_changes_then_it_is_news_for_everybody_at_once() -> None:
     one, now = Reachability(NodeId(1), Nanos(0)), Nanos(SECOND)
-    one.replan([NodeId(2), NodeId(3)], 1, SECOND)
-    one.look([], [], now)
-    assert not one.has_news
-    one.look([NodeId(2)], [], now)
-    assert one.has_news
-    one.has_news = False
-    one.look([NodeId(2)], [], now)
-    assert not one.has_news
-    one.look([], [], now)  # who is still left out for it must hear of this now
-    assert one.has_news
+    one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
+    one.update([], [], now)
+    assert not one.has_changed_report
+    one.update([NodeId(2)], [], now)
+    assert one.has_changed_report
+    one.has_changed_report = False
+    one.update([NodeId(2)], [], now)
+    assert not one.has_changed_report
+    one.update([], [], now)  # who is still left out for it must hear of this now
+    assert one.has_changed_report
 
 
 def newcomer(of: int) -> Field:
@@ -241,7 +245,7 @@ def newcomer(of: int) -> Field:
     field = Field(3)
     others = {1, 2, 3} - {of}
     field.deaf = {pair for other in others for pair in ((other, of), (of, other))}
-    field.run(FORGET_TIMES + 5)
+    field.run(EXPIRY_TIMEOUTS + 5)
     field.start(of)
     field.deaf = {(max(others), of)}
     return field
@@ -251,40 +255,40 @@ def newcomer(of: int) -> Field:
 def test_newcomer_when_one_does_not_hear_it_yet_then_it_waits_and_the_ring_stays(node: int) -> None:
     field = newcomer(node)
     first, last = sorted({1, 2, 3} - {node})
-    for _ in range(NEWCOMER_TIMES - 1):
+    for _ in range(NEWCOMER_TIMEOUTS - 1):
         field.run(1)
-        assert node in field.apart()[first] and not field.apart()[last]
+        assert node in field.excluded()[first] and not field.excluded()[last]
     assert not field.left_out[first] and not field.left_out[last]
     field.deaf.clear()
     field.run(0.3)
-    assert not any(field.apart().values())
+    assert not any(field.excluded().values())
 
 
 def test_newcomer_when_one_never_hears_it_then_it_counts_like_the_others_in_the_end() -> None:
     field = newcomer(1)
-    field.run(NEWCOMER_TIMES + 2)
-    assert field.apart() == {1: {3}, 2: {3}, 3: {2}}
+    field.run(NEWCOMER_TIMEOUTS + 2)
+    assert field.excluded() == {1: {3}, 2: {3}, 3: {2}}
     texts = [event.text for event in field.nodes[NodeId(2)].log_events]
     assert texts == [
-        "Nodes 1 and 3 do not hear each other: no ring with node 1",
-        "Nodes 1 and 3 do not hear each other: no ring with node 3",
+        "Nodes 1 and 3 cannot reach each other: excluding node 1 from the ring",
+        "Nodes 1 and 3 cannot reach each other: excluding node 3 from the ring",
     ]
 
 
 def test_node_when_started_anew_then_what_it_said_before_keeps_nobody_out() -> None:
     one, now = Reachability(NodeId(1), Nanos(0)), Nanos(100 * SECOND)
-    one.replan([NodeId(2), NodeId(3)], 1, SECOND)
-    one.learn(Unheard(2, 1, 7, (3,)), NodeId(2), now)
-    one.look([], [], now, started=[NodeId(2)])
-    assert not one.apart
+    one.reconfigure([NodeId(2), NodeId(3)], 1, SECOND)
+    one.on_report(ReachabilityReport(2, 1, 7, (3,)), NodeId(2), now)
+    one.update([], [], now, started=[NodeId(2)])
+    assert not one.excluded
 
 
 def test_node_when_started_anew_and_counting_as_far_as_before_then_its_new_word_counts() -> None:
     field = Field(3)
     field.run(5)
-    one, former = field.nodes[NodeId(1)], Unheard(2, 1, 1, (1, 3))
+    one, previous = field.nodes[NodeId(1)], ReachabilityReport(2, 1, 1, (1, 3))
     field.deaf = {(1, 3), (3, 1), (2, 3), (3, 2)}
-    one.learn(former, NodeId(2), field.now)  # its last word, when it left
+    one.on_report(previous, NodeId(2), field.now)  # its last word, when it left
     field.start(2)
     field.run(9)
     assert field.left_out[1] == []
@@ -300,7 +304,7 @@ def test_node_when_back_while_another_has_ended_then_does_not_wait_for_that_one(
     field.deaf -= {(2, 1), (1, 2)}
     field.start(2)
     field.run(0.5)
-    assert field.apart()[1] == field.apart()[2] == set()
+    assert field.excluded()[1] == field.excluded()[2] == set()
     field.run(5)
     assert field.left_out[1] == field.left_out[2] == []
 
@@ -313,7 +317,7 @@ def test_members_when_replaced_one_after_the_other_then_nobody_is_left_out() -> 
         field.replace(new - 2, new)
         field.run(1)
         assert not any(field.left_out.values())
-        assert not any(field.apart().values())
+        assert not any(field.excluded().values())
 
 
 def test_members_when_gone_for_good_then_nothing_is_kept_of_them() -> None:
@@ -323,7 +327,7 @@ def test_members_when_gone_for_good_then_nothing_is_kept_of_them() -> None:
     for new in range(4, 12):
         field.replace(new - 2, new)
         field.lists[1] &= set(field.nodes)
-        one.replan([NodeId(each) for each in field.lists[1]], 1, SECOND)
+        one.reconfigure([NodeId(each) for each in field.lists[1]], 1, SECOND)
         field.run(1)
     assert one._reached_at.keys() <= field.nodes.keys()
 
@@ -333,7 +337,7 @@ def test_pair_when_broken_in_an_open_cluster_then_all_leave_out_the_same_one() -
     for _ in range(2):  # what was said the first time is known the second time
         field.deaf = {(1, 3), (3, 1)}
         field.run(3)
-        assert field.apart() == {1: set(), 2: {3}, 3: {2}}
+        assert field.excluded() == {1: set(), 2: {3}, 3: {2}}
         field.deaf.clear()
         field.run(3)
-        assert not any(field.apart().values())
+        assert not any(field.excluded().values())

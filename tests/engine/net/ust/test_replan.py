@@ -15,7 +15,7 @@ def plan_for(wires: Wires, number: int, others: set[int], mode: str = "passive")
     return Reconfigure(LinkConfig(dict.fromkeys(nodes, wires.links), mode))
 
 
-def replan(wires: Wires, members: set[int], others: set[int]) -> None:
+def reconfigure(wires: Wires, members: set[int], others: set[int]) -> None:
     for number in members:
         wires.submit(number, plan_for(wires, number, others))
 
@@ -25,9 +25,9 @@ def test_priority_when_it_changes_then_the_other_link_carries_and_nothing_goes_d
     one.run(1)
     assert one.links.chosen() == (0,)
     changes = len(one.changes)
-    one.links.replan([plan(0), plan(1, priority=9)], "passive")
+    one.links.reconfigure([plan(0), plan(1, priority=9)], "passive")
     assert one.links.chosen() == (1,)
-    one.links.replan([plan(0), plan(1, priority=9)], "active")
+    one.links.reconfigure([plan(0), plan(1, priority=9)], "active")
     assert one.links.chosen() == (1, 0)
     one.run(1)
     assert len(one.changes) == changes
@@ -37,7 +37,7 @@ def test_times_when_they_change_then_a_dead_link_is_noticed_by_the_new_ones() ->
     one = World([plan(0), plan(1)]).adopt()
     one.run(2.05)
     quick = [replace(plan(n), ping_interval_ns=20 * MS, ping_timeout_ns=80 * MS) for n in (0, 1)]
-    one.links.replan(quick, "passive")
+    one.links.reconfigure(quick, "passive")
     one.run(1)
     one.paths[0].there = False
     one.run(0.15)
@@ -47,7 +47,7 @@ def test_times_when_they_change_then_a_dead_link_is_noticed_by_the_new_ones() ->
 
 def test_node_when_added_then_it_is_greeted_and_frames_flow_and_the_others_notice_nothing() -> None:
     wires = Wires(3, links=2)
-    replan(wires, {1, 2}, {1, 2})
+    reconfigure(wires, {1, 2}, {1, 2})
     wires.kill(3)
     wires.run(500)
     wires.start(3)
@@ -56,7 +56,7 @@ def test_node_when_added_then_it_is_greeted_and_frames_flow_and_the_others_notic
     wires.run(5)
     assert wires.frames[3] == []
     events = {number: len(wires.events[number]) for number in (1, 2)}
-    replan(wires, {1, 2}, {1, 2, 3})
+    reconfigure(wires, {1, 2}, {1, 2, 3})
     wires.run_until(wires.is_formed)
     wires.send(1, b"to both")
     wires.run(5)
@@ -69,7 +69,7 @@ def test_node_when_added_then_it_is_greeted_and_frames_flow_and_the_others_notic
 def test_node_when_taken_away_then_told_goodbye_and_not_heard_any_more() -> None:
     wires = Wires(3)
     wires.form()
-    replan(wires, {1, 2}, {1, 2})
+    reconfigure(wires, {1, 2}, {1, 2})
     wires.run(5)
     status = wires.machines[3].status(wires.now)
     peers = {peer["node"]: peer["gone"] for peer in status["peers"]}  # type: ignore[index, attr-defined]  # plain values by contract
@@ -93,7 +93,7 @@ def test_ways_when_a_node_has_another_link_then_a_new_session_and_frames_flow() 
     wires.send(1, b"over one")
     wires.run(5)
     assert wires.frames[2] == [(1, b"over one")]
-    replan(wires, {1, 2}, {1, 2})
+    reconfigure(wires, {1, 2}, {1, 2})
     wires.run(3_000)
     wires.send(1, b"over two")
     wires.run(5)
@@ -103,8 +103,8 @@ def test_ways_when_a_node_has_another_link_then_a_new_session_and_frames_flow() 
 
 def test_limits_when_known_before_then_a_new_node_s_links_keep_to_them() -> None:
     wires = Wires(3, limit=1_300)
-    replan(wires, {1, 2}, {1, 2})
-    replan(wires, {1, 2}, {1, 2, 3})
+    reconfigure(wires, {1, 2}, {1, 2})
+    reconfigure(wires, {1, 2}, {1, 2, 3})
     wires.run_until(wires.is_formed)
     start = len(wires.recorded)
     wires.send(1, bytes(10_000))

@@ -20,7 +20,7 @@ from unisono._base.wire.service.keyring import (
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, Tell
+from unisono._engine.net.ust.events import KeyReceived, SendRecord
 from unisono._engine.net.ust.key_transfer import KeyAssembly
 from unisono._engine.net.ust.keyring_messages import Effect, StoreKeys
 from unisono._engine.net.ust.member_keys import MemberKeys
@@ -71,7 +71,7 @@ def test_rotation_when_all_are_there_then_each_accepts_before_any_begins(seed: i
 
 def test_rotation_when_keys_are_largest_then_told_in_pieces() -> None:
     world = World(2)
-    key = Authkey.of(bytes(range(256)) * 16, "demo")
+    key = Authkey.from_bytes(bytes(range(256)) * 16, "demo")
     rotate(world, key=key)
     assert world.disks[2].active == key
 
@@ -93,7 +93,7 @@ def test_ring_when_a_key_changes_then_no_byte_of_it_is_in_a_message() -> None:
 
 
 def test_keys_when_shown_then_only_by_their_fingerprints() -> None:
-    key = Authkey.of(b"s3cret--" * 32, "demo")
+    key = Authkey.from_bytes(b"s3cret--" * 32, "demo")
     world = World(2)
     world.do(1, INSTALL, key.raw)
     shown = repr(
@@ -166,7 +166,7 @@ def test_use_when_a_member_lacks_the_key_then_refused_unless_forced_and_then_it_
     answer = world.do(1, USE)
     assert (answer.error, answer.body["missing"]) == (CsError.BAD_OPERATION, [2, 3])
     world.lost_tells = 0.0
-    world.up[1]._transfers._of.clear()
+    world.up[1]._transfers._by_node.clear()
     answer = world.do(1, USE, force=True)
     assert answer.error is CsError.OK
     assert everywhere(world, "active", NEW)
@@ -175,15 +175,15 @@ def test_use_when_a_member_lacks_the_key_then_refused_unless_forced_and_then_it_
 @in_one_test(
     ("verb", "argument", "text"),
     [
-        (INSTALL, OLD.raw, "is active"),
+        (INSTALL, OLD.raw, "is already active"),
         (INSTALL, b"short", "128 to 4096"),
-        (INSTALL, b"", "name a file"),
-        (USE, OLD.kid, "active already"),
+        (INSTALL, b"", "specify a key file"),
+        (USE, OLD.kid, "already active"),
         (USE, NEW.kid, "not the next key"),
         (USE, b"12", "8 hexadecimal digits"),
         (REMOVE, b"", "no previous key"),
-        (REMOVE, OLD.kid, "still begin with it"),
-        (REMOVE, NEW.kid, "nobody holds"),
+        (REMOVE, OLD.kid, "still active"),
+        (REMOVE, NEW.kid, "no member has"),
     ],
 )
 def test_command_when_it_cannot_be_then_refused_and_nothing_changes(
@@ -391,7 +391,7 @@ def test_key_when_told_under_a_false_name_then_refused() -> None:
     world.settle()
 
     def forge(_node: int, effect: Effect) -> None:
-        if isinstance(effect, Tell) and isinstance(effect.record, Rotate):
+        if isinstance(effect, SendRecord) and isinstance(effect.record, Rotate):
             effect.record = effect.record._replace(kid=OTHER.kid)
 
     world.on_effect = forge
@@ -405,7 +405,7 @@ def test_key_when_told_late_after_its_removal_then_not_taken() -> None:
     world = World(2)
     late: list[tuple[int, Effect]] = []
     world.on_effect = lambda node, effect: (
-        late.append((node, effect)) if isinstance(effect, Tell) else None
+        late.append((node, effect)) if isinstance(effect, SendRecord) else None
     )
     world.do(1, INSTALL, NEW.raw)
     world.do(1, REMOVE, NEW.kid)
@@ -485,11 +485,11 @@ def test_roll_when_an_order_has_its_place_then_its_key_is_taken_before_any_row_s
     member_keys = MemberKeys()
     member_keys.begin((NodeId(1),))
     member_keys.report(NodeId(1), Authkeys(OLD, next=NEW).held(1))
-    assert member_keys.role_elsewhere(NEW.kid) == ""
+    assert member_keys.conflicting_role(NEW.kid) == ""
     member_keys.take(Ordered(Order.REMOVE, NEW.kid))
-    assert member_keys.role_elsewhere(NEW.kid) == "was removed"
+    assert member_keys.conflicting_role(NEW.kid) == "was removed"
     member_keys.take(Ordered(Order.USE, OTHER.kid))
-    assert member_keys.role_elsewhere(OTHER.kid) == "is active"
+    assert member_keys.conflicting_role(OTHER.kid) == "is already active"
 
 
 def test_assembly_when_a_key_is_whole_then_the_next_begins_anew() -> None:
@@ -625,7 +625,7 @@ def test_cluster_when_everything_happens_at_once_then_one_key_and_every_disk_has
     world.lost_tells = 0.0
     answer = world.do(1, USE)
     if answer.error is not CsError.OK:
-        fresh = Authkey.of(b"fresh" * 50, "demo")
+        fresh = Authkey.from_bytes(b"fresh" * 50, "demo")
         assert world.do(1, INSTALL, fresh.raw, force=True).error is CsError.OK
         assert world.do(1, USE).error is CsError.OK
         assert everywhere(world, "active", fresh)

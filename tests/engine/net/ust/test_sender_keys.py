@@ -43,12 +43,12 @@ def test_frame_when_sealed_then_opens_once_and_is_not_in_clear(cipher: str) -> N
 def test_frame_when_opened_in_two_steps_then_counts_as_seen_from_the_second_on() -> None:
     key = own()
     peer = told(key)
-    lead, sealed = key.seal_parts(b"frame", salt=7)
-    header = decode_header(lead)
+    prefix, sealed = key.seal_parts(b"frame", salt=7)
+    header = decode_header(prefix)
     for _ in range(2):
-        assert peer.unseal(header, lead, sealed) == b"frame"
+        assert peer.unseal(header, prefix, sealed) == b"frame"
         assert not peer.has_seen(header)
-    assert peer.unseal(header, lead, sealed[:-1]) is None
+    assert peer.unseal(header, prefix, sealed[:-1]) is None
     assert peer.accept(header, NOW)
     assert peer.has_seen(header)
     assert not peer.accept(header, NOW)
@@ -131,9 +131,9 @@ def test_key_when_worn_then_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("unisono._engine.net.ust.sender_keys.FRAMES_PER_KEY_MAX", 3)
     key = own()
     for _ in range(3):
-        assert not key.is_worn
+        assert not key.is_exhausted
         key.seal(b"", salt=1)
-    assert key.is_worn
+    assert key.is_exhausted
 
 
 def test_key_when_erased_then_the_secret_is_gone() -> None:

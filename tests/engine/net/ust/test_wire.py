@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
-from unisono._engine.net.ust.wire import handshake, pieces, records
+from unisono._engine.net.ust.wire import fragments, handshake, records
 from unisono._engine.net.ust.wire.header import (
     Flag,
     Header,
@@ -20,7 +20,7 @@ from unisono._engine.net.ust.wire.header import (
 
 U16, U32, U64 = (st.integers(0, (1 << bits) - 1) for bits in (16, 32, 64))
 HELLO = Header(PacketType.HELLO, 0, 0x1F2E3D4C, NodeId(3), 0, 0)
-GROUP = Header(PacketType.GROUP, Flag.PIECE, 1, NodeId(0xFFFFFFFF), 7, 1 << 40)
+GROUP = Header(PacketType.GROUP, Flag.FRAGMENT, 1, NodeId(0xFFFFFFFF), 7, 1 << 40)
 
 RECORDS: st.SearchStrategy[records.Record] = st.one_of(
     st.builds(records.Pad, st.integers(0, 2000)),
@@ -38,7 +38,7 @@ RECORDS: st.SearchStrategy[records.Record] = st.one_of(
     st.builds(records.Ping, st.integers(0, 255), U64),
     st.builds(records.Pong, st.integers(0, 255), U64),
     st.just(records.Bye()),
-    st.builds(records.Spoiled, U32),
+    st.builds(records.Corrupted, U32),
     st.builds(
         records.Peers,
         st.lists(
@@ -48,11 +48,11 @@ RECORDS: st.SearchStrategy[records.Record] = st.one_of(
                 ),
                 st.integers(1, 65_535),
             ),
-            max_size=records.PLACES_MAX,
+            max_size=records.PEER_ADDRESSES_MAX,
         ).map(tuple),
     ),
     st.builds(
-        records.Unheard,
+        records.ReachabilityReport,
         st.integers(1, 9),
         U32,
         st.integers(0, records.UNHEARD_VERSION_MAX),
@@ -175,43 +175,43 @@ def test_records_when_anything_at_all_then_records_or_wire_error(body: bytes) ->
 def test_pieces_when_put_together_then_the_frame(
     sealed: bytes, max_payload: int, frame: int
 ) -> None:
-    bodies = pieces.encode_pieces(frame, sealed, max_payload)
+    bodies = fragments.encode_fragments(frame, sealed, max_payload)
     assert max(map(len, bodies)) <= max_payload
-    found = [pieces.decode_piece(body) for body in bodies]
-    assert [piece.number for piece in found] == list(range(len(bodies)))
-    assert {(p.frame, p.pieces, p.total) for p in found} == {(frame, len(bodies), len(sealed))}
-    assert b"".join(piece.data for piece in found) == sealed
+    found = [fragments.decode_fragment(body) for body in bodies]
+    assert [fragment.number for fragment in found] == list(range(len(bodies)))
+    assert {(p.frame, p.fragments, p.total) for p in found} == {(frame, len(bodies), len(sealed))}
+    assert b"".join(fragment.data for fragment in found) == sealed
 
 
 def test_pieces_when_a_frame_is_too_large_or_space_too_small_then_usage_error() -> None:
     for sealed, max_payload in (
-        (bytes(pieces.FRAME_BYTES_MAX + 1), 1472),
+        (bytes(fragments.FRAME_BYTES_MAX + 1), 1472),
         (b"x", 16),
         (bytes(5000), 20),
     ):
         with pytest.raises(UsageError):
-            pieces.encode_pieces(1, sealed, max_payload)
+            fragments.encode_fragments(1, sealed, max_payload)
 
 
 @given(U64, U16, U16, U32, st.integers(0, 1500))
 def test_piece_when_anything_at_all_then_a_place_inside_the_frame_or_wire_error(
     frame: int, index: int, count: int, total: int, size: int
 ) -> None:
-    body = pieces._LAYOUT.pack(frame, index, count, total) + bytes(size)
+    body = fragments._LAYOUT.pack(frame, index, count, total) + bytes(size)
     try:
-        piece = pieces.decode_piece(body)
+        fragment = fragments.decode_fragment(body)
     except WireError:
         return
-    assert piece.number < piece.pieces <= pieces.PIECES_MAX
+    assert fragment.number < fragment.fragments <= fragments.FRAGMENTS_MAX
     step = size if index < count - 1 else (total - size) // max(1, count - 1)
-    assert index * step + size <= total <= pieces.FRAME_BYTES_MAX
+    assert index * step + size <= total <= fragments.FRAME_BYTES_MAX
 
 
 @pytest.mark.parametrize("size", [128, 256, 1024, 1025, 4096])
 def test_authkey_when_told_then_in_pieces_that_fit_any_path_and_make_it_whole(size: int) -> None:
     key = bytes(number % 251 for number in range(size))
     told = records.rotate_records(b"kid!", key, is_active=True)
-    assert b"".join(record.piece for record in told) == key
+    assert b"".join(record.chunk for record in told) == key
     overhead = len(GROUP.encode()) + 16
     assert all(len(records.encode_records([one])) + overhead <= 1_200 for one in told)
 

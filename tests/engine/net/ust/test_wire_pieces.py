@@ -8,24 +8,24 @@ from hypothesis import strategies as st
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
-from unisono._engine.net.ust.wire.pieces import (
-    PIECE_HEADER_BYTES,
-    PIECES_MAX,
-    count_run,
-    decode_piece,
-    encode_pieces,
-    join_pieces,
+from unisono._engine.net.ust.wire.fragments import (
+    FRAGMENT_HEADER_BYTES,
+    FRAGMENTS_MAX,
+    count_consecutive,
+    decode_fragment,
+    encode_fragments,
+    join_fragments,
 )
 
-LEAD = b"lead"
+PREFIX = b"lead"
 
 
-def cut(size: int, max_payload: int, frame: int = 5, lead: bytes = LEAD) -> list[bytes]:
-    return list(encode_pieces(frame, bytes(n % 251 for n in range(size)), max_payload, lead))
+def cut(size: int, max_payload: int, frame: int = 5, prefix: bytes = PREFIX) -> list[bytes]:
+    return list(encode_fragments(frame, bytes(n % 251 for n in range(size)), max_payload, prefix))
 
 
 def run_from(packets: list[bytes], at: int) -> int:
-    return count_run(packets, at, decode_piece(packets[at][len(LEAD) :]), len(LEAD))
+    return count_consecutive(packets, at, decode_fragment(packets[at][len(PREFIX) :]), len(PREFIX))
 
 
 @given(size=st.integers(1, 6_000), max_payload=st.integers(64, 1_500))
@@ -33,9 +33,11 @@ def test_pieces_when_they_have_a_lead_then_fit_with_it(size: int, max_payload: i
     packets = cut(size, max_payload)
     assert {len(packet) for packet in packets[:-1]} <= {max_payload}
     assert len(packets[-1]) <= max_payload
-    pieces = [decode_piece(packet[len(LEAD) :]) for packet in packets]
-    assert {piece.step for piece in pieces[:-1]} <= {max_payload - len(LEAD) - PIECE_HEADER_BYTES}
-    assert len({(p.frame, p.pieces, p.total, p.step) for p in pieces}) == 1
+    pieces = [decode_fragment(packet[len(PREFIX) :]) for packet in packets]
+    assert {fragment.step for fragment in pieces[:-1]} <= {
+        max_payload - len(PREFIX) - FRAGMENT_HEADER_BYTES
+    }
+    assert len({(p.frame, p.fragments, p.total, p.step) for p in pieces}) == 1
 
 
 @pytest.mark.parametrize("size", [1, 499, 501, 980])
@@ -43,9 +45,9 @@ def test_last_piece_when_the_others_cannot_have_one_size_then_wire_error(size: i
     """1,480 bytes in three pieces: 500, 500 and 480, or others of which no two sizes agree."""
     packets = cut(1_480, 520)
     assert [len(packet) for packet in packets] == [520, 520, 500]
-    head = packets[2][len(LEAD) : len(LEAD) + PIECE_HEADER_BYTES]
+    head = packets[2][len(PREFIX) : len(PREFIX) + FRAGMENT_HEADER_BYTES]
     with pytest.raises(WireError):
-        decode_piece(head + bytes(size))
+        decode_fragment(head + bytes(size))
 
 
 @given(size=st.integers(1, 6_000), max_payload=st.integers(64, 1_500))
@@ -53,7 +55,7 @@ def test_join_when_a_run_is_all_pieces_of_a_frame_then_its_body(
     size: int, max_payload: int
 ) -> None:
     body = bytes(n % 251 for n in range(size))
-    assert join_pieces(encode_pieces(5, body, max_payload, LEAD), len(LEAD)) == body
+    assert join_fragments(encode_fragments(5, body, max_payload, PREFIX), len(PREFIX)) == body
 
 
 @given(st.data())
@@ -66,12 +68,12 @@ def test_join_when_a_run_is_anything_else_then_nothing(data: st.DataObject) -> N
         at = data.draw(st.integers(0, len(row) - 1))
         row = row[:at] + data.draw(st.sampled_from([[], packets[:1] * 2])) + row[at + 1 :]
     if row and row != packets:
-        assert join_pieces(DatagramBatch(b"".join(row), 200), len(LEAD)) is None
+        assert join_fragments(DatagramBatch(b"".join(row), 200), len(PREFIX)) is None
 
 
 @given(st.binary(min_size=1, max_size=400), st.integers(1, 400))
 def test_join_when_a_run_is_noise_then_nothing_is_raised(noise: bytes, step: int) -> None:
-    join_pieces(DatagramBatch(noise, step), 24)
+    join_fragments(DatagramBatch(noise, step), 24)
 
 
 @given(st.data())
@@ -82,7 +84,9 @@ def test_run_when_packets_follow_each_other_then_counted_to_the_first_stranger(
     others = cut(4_000, 200, data.draw(st.sampled_from([5, 6])), b"Lead")
     start = data.draw(st.integers(0, len(packets) - 1))
     end = data.draw(st.integers(start + 1, len(packets)))
-    row = packets[start:end] + data.draw(st.sampled_from([[], others, packets[:1], [b""], [LEAD]]))
+    row = packets[start:end] + data.draw(
+        st.sampled_from([[], others, packets[:1], [b""], [PREFIX]])
+    )
     before = data.draw(st.lists(st.sampled_from(others), max_size=2))
     assert run_from(before + row, len(before)) == end - start
 
@@ -99,11 +103,13 @@ def test_run_when_a_place_is_missing_or_doubled_then_ends_there() -> None:
 
 
 def test_pieces_when_there_are_the_most_then_all_follow() -> None:
-    packets = encode_pieces(1, bytes(PIECES_MAX * 100), 120, LEAD)
-    assert len(packets) == PIECES_MAX
-    assert run_from(packets, 0) == PIECES_MAX
+    packets = encode_fragments(1, bytes(FRAGMENTS_MAX * 100), 120, PREFIX)
+    assert len(packets) == FRAGMENTS_MAX
+    assert run_from(packets, 0) == FRAGMENTS_MAX
 
 
 def test_piece_when_its_frame_has_more_than_the_most_then_wire_error() -> None:
     with pytest.raises(WireError):
-        decode_piece(pack(">QHHI", 1, 0, PIECES_MAX + 1, (PIECES_MAX + 1) * 100) + bytes(100))
+        decode_fragment(
+            pack(">QHHI", 1, 0, FRAGMENTS_MAX + 1, (FRAGMENTS_MAX + 1) * 100) + bytes(100)
+        )

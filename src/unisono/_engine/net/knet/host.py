@@ -19,6 +19,7 @@ from unisono._base.wire.compression import decompress
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX
 from unisono._engine.net.knet.message_window import MessageWindow
 from unisono._engine.net.knet.statistics import LinkStatistics
+from unisono._engine.net.knet.wire.fragments import count_consecutive
 from unisono._engine.net.knet.wire.packets import (
     DATA_HEAD_BYTES,
     MTU_BYTES,
@@ -30,7 +31,6 @@ from unisono._engine.net.knet.wire.packets import (
     decode_clock,
     encode_clock,
 )
-from unisono._engine.net.knet.wire.pieces import count_run
 from unisono._engine.net.links.assembly import Assembly, Sizes
 from unisono._engine.net.links.link_config import LinkConfig
 from unisono._engine.net.links.links import Links, Probe
@@ -42,79 +42,81 @@ _WHOLE: Final = Struct(">HH2xHBxBHb")
 """The data header, laid out for a quick check for an unfragmented, uncompressed message."""
 assert _WHOLE.size == DATA_HEAD_BYTES
 _VERSION_AND_DATA: Final = 0x0100
-_ONE_PIECE: Final = 0x0100
+_UNFRAGMENTED: Final = 0x0100
 
 
 class Host:
     """One knet peer."""
 
     __slots__ = (
-        "_assembly", "_has_spoken", "_mtu_probes", "_window", "compressed", "counters", "links",
+        "_assembly", "_has_sent", "_mtu_probes", "_window", "compressed", "counters", "links",
         "node", "statistics",
     )  # fmt: skip
 
-    def __init__(self, node: NodeId, plan: LinkConfig, now: Nanos) -> None:
+    def __init__(self, node: NodeId, config: LinkConfig, now: Nanos) -> None:
         self.node = node
         self.links = Links(
-            settings_of(plan.links[node]),
-            plan.link_mode,
-            mtu_bytes=plan.mtu_bytes,
-            mtu_interval_ns=plan.mtu_interval_ns,
+            to_knet_settings(config.links[node]),
+            config.link_mode,
+            mtu_bytes=config.mtu_bytes,
+            mtu_interval_ns=config.mtu_interval_ns,
             now=now,
         )
         self.statistics: dict[int, LinkStatistics] = {}
-        self._count_links(plan)
+        self._update_statistics(config)
         self.counters = dict.fromkeys(("delivered", "replayed", "lost"), 0)
         """Message counts, except that `replayed` counts packets."""
         self.compressed = [0, 0, 0]
         """The number of compressed messages received, and their original and compressed bytes."""
         self._window = MessageWindow()
         self._assembly: Assembly[None] = Assembly()
-        self._has_spoken = False
+        self._has_sent = False
         """Whether we have sent a message to this host."""
         self._mtu_probes: dict[tuple[int, int], int] = {}
         """The timestamp of the last MTU probe for each link and IP packet size."""
 
-    def _count_links(self, plan: LinkConfig) -> None:
+    def _update_statistics(self, config: LinkConfig) -> None:
         """Create or discard link statistics to match the configured links."""
-        before = self.statistics
+        previous = self.statistics
         self.statistics = {
-            link.number: before.get(link.number) or LinkStatistics(link.ping_precision)
-            for link in plan.links[self.node]
+            link.number: previous.get(link.number) or LinkStatistics(link.ping_precision)
+            for link in config.links[self.node]
         }
 
-    def replan(self, plan: LinkConfig, now: Nanos) -> None:
+    def reconfigure(self, config: LinkConfig, now: Nanos) -> None:
         """Apply new link and MTU settings."""
-        self.links.replan(settings_of(plan.links[self.node]), plan.link_mode)
-        self.links.set_mtu(plan.mtu_bytes, plan.mtu_interval_ns, now)
-        self._count_links(plan)
+        self.links.reconfigure(to_knet_settings(config.links[self.node]), config.link_mode)
+        self.links.set_mtu(config.mtu_bytes, config.mtu_interval_ns, now)
+        self._update_statistics(config)
 
     # -- messages ----------------------------------------------------------------------------------
 
-    def speak(self) -> bool:
+    def begin_sending(self) -> bool:
         """Return True if a message may be sent to the host, and record that sending has begun.
 
         The host must first have answered a ping with sequence number 0, which tells it that our
         counter has restarted. Otherwise it would discard our first messages as duplicates.
         """
-        self._has_spoken |= self.links.any_up
+        self._has_sent |= self.links.any_up
         return self.links.any_up
 
     def on_whole(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Return a new, unfragmented and uncompressed message, or None without side effects."""
         if len(packet) <= DATA_HEAD_BYTES:
             return None
-        kind, host, seq, compression, _broadcast, pieces, channel = _WHOLE.unpack_from(packet)
-        if kind != _VERSION_AND_DATA or pieces != _ONE_PIECE or compression or channel:
+        packet_type, host, seq, compression, _broadcast, fragments, channel = _WHOLE.unpack_from(
+            packet
+        )
+        if packet_type != _VERSION_AND_DATA or fragments != _UNFRAGMENTED or compression or channel:
             return None
         if host != self.node or not self._window.accept(seq, now):
             return None
         self.counters["delivered"] += 1
-        self._heard(link, 1, len(packet), now)
+        self._count_received(link, 1, len(packet), now)
         return packet[DATA_HEAD_BYTES:]
 
     def on_data(
-        self, first: Data, packets: Sequence[bytes], at: int, link: int, now: Nanos
+        self, first: Data, packets: Sequence[bytes], offset: int, link: int, now: Nanos
     ) -> tuple[int, Buffer | None]:
         """Process the consecutive packets from `offset` that belong to the message of `first`.
 
@@ -124,13 +126,13 @@ class Host:
         Raises:
             WireError: If the message is too large or cannot be decompressed.
         """
-        count = count_run(packets, at, first) if first.piece else 1
-        run = packets[at : at + count]
-        self._heard(link, count, sum(map(len, run)), now)
+        count = count_consecutive(packets, offset, first) if first.fragment else 1
+        run = packets[offset : offset + count]
+        self._count_received(link, count, sum(map(len, run)), now)
         if self._window.has_seen(first.seq):
             self.counters["replayed"] += count
             return count, None
-        message = first.data if not first.piece else self._join(first, run, now)
+        message = first.data if not first.fragment else self._reassemble(first, run, now)
         if message is not None:
             if first.compression:
                 message = self._decompress(first.compression, message)
@@ -142,25 +144,25 @@ class Host:
             self.counters["delivered"] += 1
         return count, message
 
-    def _join(self, first: Data, run: Sequence[bytes], now: Nanos) -> bytes | None:
+    def _reassemble(self, first: Data, run: Sequence[bytes], now: Nanos) -> bytes | None:
         """Add the fragments in `run`, and return the message if it is now complete."""
         bodies = [packet[DATA_HEAD_BYTES:] for packet in run]
-        key = first.seq, first.pieces
-        if len(run) == first.pieces:
+        key = first.seq, first.fragments
+        if len(run) == first.fragments:
             self._assembly.remove(key)
             return b"".join(bodies)
-        sizes = Sizes(first.pieces)
-        message = self._assembly.add(key, None, sizes, first.piece - 1, bodies, now)
-        self.counters["lost"] += len(self._assembly.shed())
+        sizes = Sizes(first.fragments)
+        message = self._assembly.add(key, None, sizes, first.fragment - 1, bodies, now)
+        self.counters["lost"] += len(self._assembly.evict())
         return message
 
     def _decompress(self, number: int, text: Buffer) -> bytes:
         message = decompress(number, text)
-        for place, more in enumerate((1, len(message), len(text))):
-            self.compressed[place] += more
+        for index, amount in enumerate((1, len(message), len(text))):
+            self.compressed[index] += amount
         return message
 
-    def _heard(self, link: int, packets: int, size: int, now: Nanos) -> None:
+    def _count_received(self, link: int, packets: int, size: int, now: Nanos) -> None:
         self.links.heard(link, now)
         if (statistics := self.statistics.get(link)) is not None:
             statistics.rx_data_packets += packets
@@ -168,42 +170,42 @@ class Host:
 
     # -- pings and MTU probes ----------------------------------------------------------------------
 
-    def on_question(self, packet: Ping | MtuProbe, me: NodeId, now: Nanos) -> Ping | MtuReply:
+    def on_probe(self, packet: Ping | MtuProbe, me: NodeId, now: Nanos) -> Ping | MtuReply:
         """Return the reply to a ping or MTU probe, even if we consider the link down."""
         if isinstance(packet, MtuProbe):
-            self.statistics[packet.link].came("pmtu", MTU_BYTES + packet.fill)
-            return MtuReply(me, packet.link, packet.size, packet.newest)
-        self.statistics[packet.link].came("ping", PING_BYTES)
+            self.statistics[packet.link].record_received("pmtu", MTU_BYTES + packet.fill)
+            return MtuReply(me, packet.link, packet.size, packet.max_version)
+        self.statistics[packet.link].record_received("ping", PING_BYTES)
         if not packet.seq:
             self._assembly.clear()  # the host has restarted and will reuse sequence numbers
         self._window.on_ping(packet.seq, decode_clock(packet.clock), now)
-        self.links.hurry(packet.link, now)
+        self.links.ping_soon(packet.link, now)
         return packet._replace(host=me, is_answer=True)
 
     def on_answer(self, packet: Ping | MtuReply, now: Nanos) -> None:
         """Process a pong or MTU reply; `Links` ignores it if it is unsolicited."""
         link = packet.link
         if isinstance(packet, MtuReply):
-            self.statistics[link].came("pmtu", MTU_BYTES)
+            self.statistics[link].record_received("pmtu", MTU_BYTES)
             time_ns = self._mtu_probes.pop((link, packet.size), 0)
         else:
-            self.statistics[link].came("pong", PING_BYTES)
+            self.statistics[link].record_received("pong", PING_BYTES)
             time_ns = decode_clock(packet.clock)
-        strays, was_up = self.links.strays, self.links.any_up
+        unsolicited_pongs, was_up = self.links.unsolicited_pongs, self.links.any_up
         self.links.on_pong(link, time_ns, now)
         if self.links.any_up and not was_up:
             # the host's counter may have wrapped while it was unreachable
-            self._window.begin_anew()
-        if self.links.strays == strays and isinstance(packet, Ping):
-            self.statistics[link].measured(max(0, now - time_ns) // 1_000)
-            self.links.hurry(link, now)
+            self._window.reset()
+        if self.links.unsolicited_pongs == unsolicited_pongs and isinstance(packet, Ping):
+            self.statistics[link].record_latency(max(0, now - time_ns) // 1_000)
+            self.links.ping_soon(link, now)
 
-    def ask(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
+    def make_ping(self, probe: Probe, me: NodeId, seq: int, *, is_timed: bool) -> Ping:
         """Build a ping. `seq` is the sequence number of our last message to any host."""
         clock = encode_clock(probe.time_ns)
-        return Ping(me, probe.link, clock, seq if self._has_spoken else 0, is_timed)
+        return Ping(me, probe.link, clock, seq if self._has_sent else 0, is_timed)
 
-    def ask_size(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:
+    def make_mtu_probe(self, probe: Probe, me: NodeId, plain_bytes: int) -> MtuProbe:
         """Build an MTU probe of `plain_bytes`, which reaches the probed size after encryption."""
         size = min(probe.size + UDP_HEADERS_BYTES, _IP_BYTES_MAX)
         if len(self._mtu_probes) >= PINGS_OUTSTANDING_MAX:
@@ -220,7 +222,7 @@ class Host:
         return min((due for due in dues if due is not None), default=None)
 
     @property
-    def gives_up_at(self) -> Nanos | None:
+    def reassembly_deadline(self) -> Nanos | None:
         """When the oldest partial message expires, or None."""
         return self._assembly.deadline
 
@@ -230,7 +232,7 @@ class Host:
         self.links.expire(now)
 
 
-def settings_of(links: Sequence[LinkSettings]) -> tuple[LinkSettings, ...]:
+def to_knet_settings(links: Sequence[LinkSettings]) -> tuple[LinkSettings, ...]:
     """Adapt link settings to libknet, which needs one more pong and has no idle ping interval."""
     return tuple(
         replace(

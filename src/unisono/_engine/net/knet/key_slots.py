@@ -24,7 +24,7 @@ class KeySlots:
     """The crypto settings with which one node sends and receives."""
 
     __slots__ = (
-        "_entropy", "_others", "_prepared", "_readers", "_run_readers", "are_others_ahead",
+        "_entropy", "_others", "_prepared", "_readers", "_batch_readers", "peer_has_switched",
         "crypto", "seal",
     )  # fmt: skip
 
@@ -37,53 +37,53 @@ class KeySlots:
         """The other accepted settings, oldest first."""
         self._prepared: _Slot | None = None
         """The entry of `_others` that the next `switch` activates."""
-        self.are_others_ahead = False
+        self.peer_has_switched = False
         self._readers: tuple[Seal, ...] = (self.seal,)
-        self._run_readers: tuple[Seal, ...] = self._readers
+        self._batch_readers: tuple[Seal, ...] = self._readers
         """The seals that may be used to decrypt a whole batch."""
 
     def prepare(self, crypto: PacketCrypto) -> None:
         """Also accept packets under `crypto`; passing the active settings cancels a prepared
         change.
         """
-        before, self._prepared = self._prepared, None
+        previous, self._prepared = self._prepared, None
         if crypto != self.crypto:
             known = [slot for slot in self._others if slot.crypto == crypto]
             self._prepared = known[0] if known else _Slot(crypto, make_seal(crypto, self._entropy))
-        self._others = [slot for slot in self._others if slot not in (before, self._prepared)]
+        self._others = [slot for slot in self._others if slot not in (previous, self._prepared)]
         if self._prepared is not None:
             self._others.append(self._prepared)
         del self._others[: 1 - KNET_CRYPTO_SLOTS_MAX]
-        self._order()
+        self._rebuild_readers()
 
     def switch(self) -> bool:
         """Start sending with the prepared settings, or return False if there are none."""
-        self.are_others_ahead = False
+        self.peer_has_switched = False
         if self._prepared is None:
             return False
         self._others.remove(self._prepared)
         self._others.append(_Slot(self.crypto, self.seal))
         self.crypto, self.seal = self._prepared
         self._prepared = None
-        self._order()
+        self._rebuild_readers()
         return True
 
     def finish(self) -> None:
         """Stop accepting the previous settings, but keep any that are prepared for the next change."""
         self._others = [] if self._prepared is None else [self._prepared]
-        self._order()
+        self._rebuild_readers()
 
-    def _order(self) -> None:
+    def _rebuild_readers(self) -> None:
         """Rebuild the list of seals to try, with plaintext last because it accepts anything."""
         slots = [_Slot(self.crypto, self.seal), *reversed(self._others)]
         slots.sort(key=lambda slot: slot.crypto.is_clear)
         self._readers = tuple([slot.seal for slot in slots])
         # A batch that spans a switch to plaintext would be accepted whole by the plaintext seal.
         protected = tuple([slot.seal for slot in slots if not slot.crypto.is_clear])
-        self._run_readers = protected if len(slots) > 1 else self._readers
+        self._batch_readers = protected if len(slots) > 1 else self._readers
 
     @property
-    def are_several(self) -> bool:
+    def has_multiple(self) -> bool:
         """Whether more than one set of settings is accepted."""
         return len(self._readers) > 1
 
@@ -97,19 +97,19 @@ class KeySlots:
             except WireError:
                 continue
             if is_packet(plain):
-                self._note(reader)
+                self._detect_peer_switch(reader)
                 return plain
         raise WireError("packet does not match any of the accepted crypto settings")
 
-    def open_run(self, run: DatagramBatch) -> list[bytes] | None:
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         """Decrypt all packets of a batch, or return None unless they share the same settings."""
-        for reader in self._run_readers:
-            packets = reader.open_run(run)
+        for reader in self._batch_readers:
+            packets = reader.open_batch(run)
             if packets is not None and all(map(is_packet, packets)):
-                self._note(reader)
+                self._detect_peer_switch(reader)
                 return packets
         return None
 
-    def _note(self, reader: Seal) -> None:
+    def _detect_peer_switch(self, reader: Seal) -> None:
         if self._prepared is not None and reader is self._prepared.seal:
-            self.are_others_ahead = True
+            self.peer_has_switched = True

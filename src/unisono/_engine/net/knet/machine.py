@@ -37,14 +37,14 @@ from unisono._engine.net.knet.wire.packets import (
     encode_packet,
 )
 from unisono._engine.net.links.events import (
-    EVERYBODY,
+    ALL_NODES,
     Begin,
-    Farewell,
     FramesReceived,
     PathLimit,
     Paused,
     PeerGone,
     Reconfigure,
+    Shutdown,
     Transmit,
     Unreachable,
 )
@@ -55,11 +55,11 @@ from unisono._engine.totem.wire.srp import target_of
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
-ASK_NS: Final = SECOND
+RELOAD_BACKOFF_NS: Final = SECOND
 """The initial interval between `CryptoDiffers` effects; it doubles, as the cause can be forged."""
-ASK_NS_MAX: Final = 64 * SECOND
+RELOAD_BACKOFF_NS_MAX: Final = 64 * SECOND
 """The longest interval between `CryptoDiffers` effects, and the quiet period that resets it."""
-FORGET_NS: Final = 10 * SECOND
+OLD_CRYPTO_TIMEOUT_NS: Final = 10 * SECOND
 """How long the old settings stay accepted after we follow a peer to the new ones.
 
 A timeout is needed because `FinishCrypto` may have been lost too, and the old settings may be
@@ -74,38 +74,38 @@ class KnetTransport:
     """One node's endpoint of the knet transport."""
 
     __slots__ = (
-        "_ask_pause_ns", "_asks_at", "_complaints", "_context", "_deadline", "_dropped", "_effects",
-        "_forgets_at", "_hosts", "_is_stale", "_limits", "_mode", "_recipients", "_sealer",
-        "_slots", "_speaks",
+        "_reload_backoff_ns", "_next_reload_at", "_rejected", "_context", "_deadline", "_dropped", "_effects",
+        "_old_crypto_expires_at", "_hosts", "_is_stale", "_limits", "_mode", "_recipients", "_sealer",
+        "_slots", "_is_started",
     )  # fmt: skip
 
-    def __init__(self, plan: LinkConfig, context: KnetContext, now: Nanos) -> None:
+    def __init__(self, config: LinkConfig, context: KnetContext, now: Nanos) -> None:
         """Create the transport, which sends nothing until it receives `Begin`.
 
         Raises:
             UsageError: If a node ID does not fit in 16 bits.
         """
-        if not 0 < context.me <= HOST_MAX or any(node > HOST_MAX for node in plan.links):
+        if not 0 < context.me <= HOST_MAX or any(node > HOST_MAX for node in config.links):
             raise UsageError(
                 f"transport knet requires node IDs in 1..{HOST_MAX}, got "
-                f"{sorted((context.me, *plan.links))}"
+                f"{sorted((context.me, *config.links))}"
             )
         self._context = context
         self._slots = KeySlots(context.crypto, context.entropy)
-        self._sealer = MessageSealer(context.me, self._slots, plan.compression)
+        self._sealer = MessageSealer(context.me, self._slots, config.compression)
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
-        self._hosts = {node: Host(node, plan, now) for node in plan.links}
-        self._mode = plan.link_mode
-        self._complaints = RejectedPackets()
-        self._asks_at = now
+        self._hosts = {node: Host(node, config, now) for node in config.links}
+        self._mode = config.link_mode
+        self._rejected = RejectedPackets()
+        self._next_reload_at = now
         """The earliest time for the next `CryptoDiffers` effect."""
-        self._ask_pause_ns = ASK_NS
-        self._forgets_at: Nanos | None = None
+        self._reload_backoff_ns = RELOAD_BACKOFF_NS
+        self._old_crypto_expires_at: Nanos | None = None
         """When to discard the previous crypto settings if no `FinishCrypto` arrives."""
         self._dropped = dict.fromkeys(_REASONS, 0)
         self._effects: list[Effect] = []
-        self._speaks = False
+        self._is_started = False
         self._deadline: Nanos | None = None
         self._is_stale = True
         """Whether `_deadline` must be recomputed."""
@@ -118,34 +118,34 @@ class KnetTransport:
         """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
         match request:
             case SendAll():
-                self._send(request.datagrams, EVERYBODY, now)
+                self._send(request.datagrams, ALL_NODES, now)
                 return
             case SendTo():
                 self._send([request.datagram], request.target, now)
                 return
             case Begin():
-                self._speaks = True
+                self._is_started = True
                 for host in self._hosts.values():
-                    self._wake(host, now)
-            case Farewell():  # knet has no shutdown message
-                self._speaks = False
+                    self._start_host(host, now)
+            case Shutdown():  # knet has no shutdown message
+                self._is_started = False
             case Unreachable():
                 suspect = self._hosts.get(request.node)
                 if suspect is not None and suspect.links.any_up:
                     suspect.links.suspect(now)
-                    self._after(suspect, now)
+                    self._update_host(suspect, now)
             case PathLimit():
                 self._limits[request.link] = request.bytes
                 for host in self._hosts.values():
                     host.links.limit(request.link, request.bytes, now)
-                    self._after(host, now)
+                    self._update_host(host, now)
             case Reconfigure():
-                self._settle()  # before any links are removed
-                self._replan(request.plan, now)
+                self._flush_statistics()  # before any links are removed
+                self._reconfigure(request.config, now)
             case PrepareCrypto():
                 self._slots.prepare(request.crypto)
             case SwitchCrypto():
-                self._forgets_at = None  # FinishCrypto will follow
+                self._old_crypto_expires_at = None  # FinishCrypto will follow
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
@@ -161,37 +161,37 @@ class KnetTransport:
         `source` is the sender's address and port, and `node` the node configured for it on this
         link. Packets that are invalid or have an unknown source are counted and dropped.
         """
-        if not self._speaks:
+        if not self._is_started:
             return
         host = self._hosts.get(node) if node is not None else None
         if host is None or link not in host.statistics:
             self._dropped["stranger"] += len(batch)
             return
-        self._slots.are_others_ahead = False
-        packets = self._slots.open_run(batch) if isinstance(batch, DatagramBatch) else None
+        self._slots.peer_has_switched = False
+        packets = self._slots.open_batch(batch) if isinstance(batch, DatagramBatch) else None
         if packets is None:
             packets = self._open_each(batch, source, host.node, link, now)
-        self._take(packets, host, source, link, now)
+        self._dispatch(packets, host, source, link, now)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
         self._changed()
-        if self._forgets_at is not None and self._forgets_at <= now:
-            self._forgets_at = None
+        if self._old_crypto_expires_at is not None and self._old_crypto_expires_at <= now:
+            self._old_crypto_expires_at = None
             self._slots.finish()
-        if not self._speaks:
+        if not self._is_started:
             return
         for host in self._hosts.values():
             due = host.deadline
             if due is not None and due <= now:
                 host.expire(now)
-                self._after(host, now)
+                self._update_host(host, now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
-            dues = [host.deadline for host in self._hosts.values()] if self._speaks else []
+            dues = [host.deadline for host in self._hosts.values()] if self._is_started else []
             self._deadline = min((due for due in dues if due is not None), default=None)
         return self._deadline
 
@@ -202,24 +202,24 @@ class KnetTransport:
 
     # -- fast paths --------------------------------------------------------------------------------
 
-    def send_alone(
-        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    def try_fast_send(
+        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
     ) -> Transmit | None:
         """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
         to = self._recipients.get(target)
-        if to is None or self._effects or self._mode == "rr" or not to.ways:
+        if to is None or self._effects or self._mode == "rr" or not to.paths:
             return None
-        packet = self._sealer.seal_whole(datagram, to, target == EVERYBODY)
-        return None if packet is None else Transmit(to.ways, [packet])
+        packet = self._sealer.seal_whole(datagram, to, target == ALL_NODES)
+        return None if packet is None else Transmit(to.paths, [packet])
 
-    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
         """Decrypt one unfragmented packet directly, or return None if the caller must use
         `receive`.
         """
         host = self._hosts.get(node)
-        if host is None or not self._speaks or self._effects or link not in host.statistics:
+        if host is None or not self._is_started or self._effects or link not in host.statistics:
             return None
-        if self._slots.are_several:
+        if self._slots.has_multiple:
             return None
         try:
             message = host.on_whole(self._slots.seal.open(packet), link, now)
@@ -235,36 +235,38 @@ class KnetTransport:
         if known is not None:
             if self._mode != "rr":
                 return known
-            known.settle()  # the link is chosen separately for each message
-        hosts = self._hosts.values() if target == EVERYBODY else [self._hosts.get(target)]
-        chosen = [host for host in hosts if host is not None and self._speaks and host.speak()]
+            known.flush_statistics()  # the link is chosen separately for each message
+        hosts = self._hosts.values() if target == ALL_NODES else [self._hosts.get(target)]
+        chosen = [
+            host for host in hosts if host is not None and self._is_started and host.begin_sending()
+        ]
         found = self._recipients[target] = Recipients(chosen, self._slots.seal)
         return found
 
     def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
         recipients = self._find_recipients(target)
-        if not recipients.ways:
+        if not recipients.paths:
             return
         small: list[bytes] = []
         for datagram in datagrams:
-            if self._sealer.count():
+            if self._sealer.advance_seq():
                 self._announce(now)
-            packets = self._sealer.seal(datagram, recipients, target == EVERYBODY)
+            packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
             if len(packets) == 1:
                 small += packets
                 continue
             if small:
-                self._effects.append(Transmit(recipients.ways, small))
+                self._effects.append(Transmit(recipients.paths, small))
                 small = []
-            self._effects.append(Transmit(recipients.ways, packets))
+            self._effects.append(Transmit(recipients.paths, packets))
         if small:
-            self._effects.append(Transmit(recipients.ways, small))
+            self._effects.append(Transmit(recipients.paths, small))
 
     def _announce(self, now: Nanos) -> None:
         """Ping all hosts with our sequence number, so that rarely addressed ones keep up with it."""
         for host in self._hosts.values():
             host.links.ping_all(now)
-            self._ask(host, is_timed=False)
+            self._send_probes(host, is_timed=False)
 
     # -- receiving ---------------------------------------------------------------------------------
 
@@ -280,64 +282,64 @@ class KnetTransport:
                 reason = classify_for_knet(sealed)
                 if reason is Reason.UNENCRYPTED_PEER and self._slots.crypto.is_clear:
                     continue  # an unknown packet type
-                self._complain(reason, source, node, link, now)
-                if reason is Reason.CRYPTO_DIFFERS and self._asks_at <= now:
-                    self._ask_for_crypto(node, now)
+                self._log_rejection(reason, source, node, link, now)
+                if reason is Reason.CRYPTO_DIFFERS and self._next_reload_at <= now:
+                    self._request_reload(node, now)
         return packets
 
-    def _ask_for_crypto(self, node: NodeId, now: Nanos) -> None:
+    def _request_reload(self, node: NodeId, now: Nanos) -> None:
         """Emit `CryptoDiffers`, with exponential back-off."""
-        if now - self._asks_at > ASK_NS_MAX:
-            self._ask_pause_ns = ASK_NS
-        self._asks_at = Nanos(now + self._ask_pause_ns)
-        self._ask_pause_ns = min(2 * self._ask_pause_ns, ASK_NS_MAX)
+        if now - self._next_reload_at > RELOAD_BACKOFF_NS_MAX:
+            self._reload_backoff_ns = RELOAD_BACKOFF_NS
+        self._next_reload_at = Nanos(now + self._reload_backoff_ns)
+        self._reload_backoff_ns = min(2 * self._reload_backoff_ns, RELOAD_BACKOFF_NS_MAX)
         self._effects.append(CryptoDiffers(node))
 
-    def _take(
+    def _dispatch(
         self, packets: Sequence[bytes], host: Host, source: str, link: int, now: Nanos
     ) -> None:
         """Dispatch the decrypted packets of one read."""
         messages: list[Buffer] = []
-        is_heard = False
-        at = 0
-        while at < len(packets):
+        has_control = False
+        offset = 0
+        while offset < len(packets):
             count, message = 1, None
             try:
-                packet = decode_packet(packets[at])
+                packet = decode_packet(packets[offset])
                 if packet.host != host.node:
                     self._dropped["impostor"] += 1
-                    self._complain(Reason.WRONG_ADDRESS, source, packet.host, link, now)
+                    self._log_rejection(Reason.WRONG_ADDRESS, source, packet.host, link, now)
                 elif isinstance(packet, Data):
-                    count, message = host.on_data(packet, packets, at, link, now)
+                    count, message = host.on_data(packet, packets, offset, link, now)
                 elif packet.link != link:
                     self._dropped["wrong_link"] += 1
                 else:
-                    is_heard = True
+                    has_control = True
                     self._on_link(packet, host, now)
             except WireError:
                 self._dropped["malformed"] += 1
             if message is not None and not self._is_misdirected(message):
                 messages.append(message)
-            at += count
+            offset += count
         if messages:
-            self._arrived(host.node, messages)
-        if self._slots.are_others_ahead and (messages or is_heard):
+            self._emit_received(host.node, messages)
+        if self._slots.peer_has_switched and (messages or has_control):
             self._switch(now)  # Corosync drops the old key two rotations after the switch
-            self._forgets_at = Nanos(now + FORGET_NS)
-            is_heard = True
-        if is_heard:
-            self._after(host, now)
+            self._old_crypto_expires_at = Nanos(now + OLD_CRYPTO_TIMEOUT_NS)
+            has_control = True
+        if has_control:
+            self._update_host(host, now)
             self._changed()
-        self._watch(host)
+        self._update_deadline(host)
 
     def _is_misdirected(self, message: Buffer) -> bool:
         """Return True for a message that is addressed to another node; the shared key cannot tell."""
-        if target_of(message) in (EVERYBODY, self._context.me):
+        if target_of(message) in (ALL_NODES, self._context.me):
             return False
         self._dropped["misdirected"] += 1
         return True
 
-    def _arrived(self, node: NodeId, messages: list[Buffer]) -> None:
+    def _emit_received(self, node: NodeId, messages: list[Buffer]) -> None:
         """Emit received messages, merging consecutive ones from the same host into one effect."""
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
@@ -345,9 +347,9 @@ class KnetTransport:
         else:
             self._effects.append(FramesReceived(node, messages))
 
-    def _watch(self, host: Host) -> None:
+    def _update_deadline(self, host: Host) -> None:
         """Bring the deadline forward if one of the host's partial messages expires earlier."""
-        due = host.gives_up_at
+        due = host.reassembly_deadline
         if due is not None and (self._deadline is None or due < self._deadline):
             self._deadline = due  # no other timer has changed
 
@@ -356,22 +358,24 @@ class KnetTransport:
         if isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
             host.on_answer(packet, now)
         else:
-            self._tell(host, host.on_question(packet, self._context.me, now))
+            self._send_control(host, host.on_probe(packet, self._context.me, now))
 
-    def _complain(self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos) -> None:
-        line = self._complaints.note(source, link, node, reason, now)
+    def _log_rejection(
+        self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos
+    ) -> None:
+        line = self._rejected.note(source, link, node, reason, now)
         if line is not None:
             self._effects.append(Log(LogEvent.INVALID_DIGEST, node, link, line))
 
     # -- hosts and links ---------------------------------------------------------------------------
 
-    def _wake(self, host: Host, now: Nanos) -> None:
+    def _start_host(self, host: Host, now: Nanos) -> None:
         host.links.resume(now)
-        self._after(host, now)
+        self._update_host(host, now)
 
-    def _after(self, host: Host, now: Nanos) -> None:
+    def _update_host(self, host: Host, now: Nanos) -> None:
         """Send the host's queued probes and report its link state changes."""
-        self._ask(host)
+        self._send_probes(host)
         for number, is_up in host.links.take_changes():
             if (statistics := host.statistics.get(number)) is not None:
                 statistics.changed(is_up=is_up)
@@ -379,57 +383,61 @@ class KnetTransport:
             self._effects.append(Log(event, host.node, number))
         if host.links.gone:
             self._effects += PeerGone(host.node), Log(LogEvent.PEER_GONE, host.node)
-            host.links.lost(now)
-            self._wake(host, now)
+            host.links.stop(now)
+            self._start_host(host, now)
 
-    def _ask(self, host: Host, *, is_timed: bool = True) -> None:
+    def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
         """Send the pings and MTU probes that the host's links have queued."""
         plain_bytes_max = self._slots.seal.plain_bytes_max
         for probe in host.links.take_probes():
-            asked: Ping | MtuProbe
+            packet: Ping | MtuProbe
             if probe.size:
-                asked = host.ask_size(probe, self._context.me, plain_bytes_max(probe.size))
+                packet = host.make_mtu_probe(probe, self._context.me, plain_bytes_max(probe.size))
             else:
-                asked = host.ask(probe, self._context.me, self._sealer.seq, is_timed=is_timed)
-            self._tell(host, asked)
+                packet = host.make_ping(
+                    probe, self._context.me, self._sealer.seq, is_timed=is_timed
+                )
+            self._send_control(host, packet)
 
-    def _tell(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
+    def _send_control(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
         """Send a control packet over the link that it names."""
         sealed = self._slots.seal.seal(encode_packet(packet))
-        kind = "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
-        host.statistics[packet.link].sent(kind, 1, len(sealed))
+        packet_type = (
+            "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
+        )
+        host.statistics[packet.link].sent(packet_type, 1, len(sealed))
         self._effects.append(Transmit(((host.node, packet.link),), [sealed]))
 
-    def _replan(self, plan: LinkConfig, now: Nanos) -> None:
-        before, self._hosts = self._hosts, {}
-        self._mode = plan.link_mode
-        self._sealer.compression = plan.compression
-        for node in plan.links:
-            host = self._hosts[node] = before.get(node) or Host(node, plan, now)
-            if node in before:
-                host.replan(plan, now)
+    def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
+        previous, self._hosts = self._hosts, {}
+        self._mode = config.link_mode
+        self._sealer.compression = config.compression
+        for node in config.links:
+            host = self._hosts[node] = previous.get(node) or Host(node, config, now)
+            if node in previous:
+                host.reconfigure(config, now)
             for link, payload in self._limits.items():
                 host.links.limit(link, payload, now)
-            if self._speaks:
-                self._wake(host, now)
+            if self._is_started:
+                self._start_host(host, now)
 
     def _switch(self, now: Nanos) -> None:
         """Activate the prepared crypto settings and rediscover the MTU, since the overhead changes."""
         if self._slots.switch():
             for host in self._hosts.values():
-                host.links.measure_again(now)
-                self._after(host, now)
+                host.links.restart_mtu_discovery(now)
+                self._update_host(host, now)
 
     def _changed(self) -> None:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
-        self._settle()
+        self._flush_statistics()
         self._recipients.clear()
 
-    def _settle(self) -> None:
+    def _flush_statistics(self) -> None:
         """Add the cached recipients' send counts to the link statistics."""
         for recipients in self._recipients.values():
-            recipients.settle()
+            recipients.flush_statistics()
 
     # -- status ------------------------------------------------------------------------------------
 
@@ -443,21 +451,21 @@ class KnetTransport:
                 for host in self._hosts.values()
             ],
             "dropped": dict(self._dropped),
-            "complaints": self._complaints.status(now),
+            "complaints": self._rejected.status(now),
         }
 
     def link_statistics(self) -> dict[tuple[NodeId, int], dict[str, int]]:
         """Return the values of `stats.knet.nodeID.linkN`, by node and link."""
-        self._settle()
+        self._flush_statistics()
         return {
             (host.node, number): {
                 "enabled": 1,
                 "connected": int(host.links.is_up(number)),
-                **counted.as_dict(),
+                **statistics.as_dict(),
                 "mtu": data_bytes_max(self._slots.seal, host.links.max_payload([number])),
             }
             for host in self._hosts.values()
-            for number, counted in host.statistics.items()
+            for number, statistics in host.statistics.items()
         }
 
     def handle_statistics(self) -> dict[str, int]:
@@ -467,6 +475,6 @@ class KnetTransport:
             for key, count in zip(RX_COMPRESSED_KEYS, host.compressed, strict=True):
                 counts[key] += count
             if not self._slots.crypto.is_clear:
-                counted = host.statistics.values()
-                counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in counted)
+                statistics = host.statistics.values()
+                counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in statistics)
         return counts

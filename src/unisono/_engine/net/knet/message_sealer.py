@@ -14,8 +14,8 @@ from unisono._engine.net.knet.host import Host
 from unisono._engine.net.knet.key_slots import KeySlots
 from unisono._engine.net.knet.message_window import AHEAD_MAX
 from unisono._engine.net.knet.packet_seal import Seal
+from unisono._engine.net.knet.wire.fragments import encode_message
 from unisono._engine.net.knet.wire.packets import PING_BYTES, SEQ_MAX, encode_data_head
-from unisono._engine.net.knet.wire.pieces import encode_message
 from unisono._engine.net.links.link_config import Compression
 
 THRESHOLD_BYTES: Final = 100
@@ -30,7 +30,7 @@ def data_bytes_max(seal: Seal, payload: int) -> int:
 class Recipients:
     """A set of hosts that receive the same packets, with counts of what was sent to them."""
 
-    __slots__ = ("_hosts", "bytes", "data_max", "packets", "ways")
+    __slots__ = ("_hosts", "bytes", "data_max", "packets", "paths")
 
     def __init__(self, hosts: Sequence[Host], seal: Seal) -> None:
         payload = UDP_PAYLOAD_BYTES_MAX
@@ -39,12 +39,12 @@ class Recipients:
             links = host.links.chosen()
             payload = min(payload, host.links.max_payload(links))
             self._hosts.append((host, links))
-        self.ways = tuple([(host.node, link) for host, links in self._hosts for link in links])
+        self.paths = tuple([(host.node, link) for host, links in self._hosts for link in links])
         self.data_max = data_bytes_max(seal, payload)
         self.packets = 0
         self.bytes = 0
 
-    def settle(self) -> None:
+    def flush_statistics(self) -> None:
         """Add the accumulated send counts to the link statistics."""
         packets, size = self.packets, self.bytes
         self.packets = self.bytes = 0
@@ -58,7 +58,7 @@ class Recipients:
 class MessageSealer:
     """Turns this node's messages into knet packets."""
 
-    __slots__ = ("_me", "_overhead", "_sealed", "_shortened", "_slots", "compression", "seq")
+    __slots__ = ("_me", "_overhead", "_sealed", "_compressed", "_slots", "compression", "seq")
 
     def __init__(self, me: NodeId, slots: KeySlots, compression: Compression) -> None:
         self._me = me
@@ -68,10 +68,10 @@ class MessageSealer:
         """The last message's 16-bit sequence number, which skips 0 when it wraps."""
         self._sealed = 0
         self._overhead = 0
-        self._shortened = [0, 0, 0]
+        self._compressed = [0, 0, 0]
         """The number of messages compressed, and their original and compressed bytes."""
 
-    def count(self) -> bool:
+    def advance_seq(self) -> bool:
         """Advance the sequence number, and return True if all hosts must be pinged with it first."""
         self.seq = self.seq % SEQ_MAX + 1
         return not self.seq % AHEAD_MAX
@@ -85,7 +85,7 @@ class MessageSealer:
             return None
         self.seq = seq
         packet = self._slots.seal.seal(encode_data_head(self._me, seq, 0, to_all, 1, 0) + message)
-        self._note(to, 1, len(packet), len(message))
+        self._count_sent(to, 1, len(packet), len(message))
         return packet
 
     def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
@@ -95,36 +95,38 @@ class MessageSealer:
         seal = self._slots.seal
         if len(packets) == 1:
             packet = seal.seal(packets[0])
-            self._note(to, 1, len(packet), len(text))
+            self._count_sent(to, 1, len(packet), len(text))
             return [packet]
-        run = seal.seal_run(packets)
-        self._note(to, len(packets), len(run.data), len(text))
+        run = seal.seal_batch(packets)
+        self._count_sent(to, len(packets), len(run.data), len(text))
         return run
 
-    def _note(self, to: Recipients, packets: int, size: int, data: int) -> None:
+    def _count_sent(self, to: Recipients, packets: int, size: int, data: int) -> None:
         to.packets += packets
         to.bytes += size
         self._sealed += packets
         self._overhead += size - data
 
     def _compress(self, message: bytes) -> tuple[int, bytes]:
-        how = self.compression
-        if how.model == "none" or len(message) <= (how.threshold_bytes or THRESHOLD_BYTES):
+        settings = self.compression
+        if settings.model == "none" or len(message) <= (
+            settings.threshold_bytes or THRESHOLD_BYTES
+        ):
             return 0, message
-        number, text = compress(how.model, how.level, message)
+        number, text = compress(settings.model, settings.level, message)
         if number:
             for place, more in enumerate((1, len(message), len(text))):
-                self._shortened[place] += more
+                self._compressed[place] += more
         return number, text
 
     def statistics(self) -> dict[str, int]:
         """Return the transmit counters of `stats.knet.handle`."""
-        messages, before, after = self._shortened
+        messages, previous, after = self._compressed
         is_clear = self._slots.crypto.is_clear
         return {
             "tx_uncompressed_packets": self._sealed - messages,
             "tx_compressed_packets": messages,
-            "tx_compressed_original_bytes": before,
+            "tx_compressed_original_bytes": previous,
             "tx_compressed_size_bytes": after,
             "tx_crypt_packets": 0 if is_clear else self._sealed,
             "tx_crypt_byte_overhead": 0 if is_clear else self._overhead,

@@ -13,11 +13,11 @@ from unisono._base.ids import MS, SECOND, Nanos
 WINDOW: Final = 4_096
 AHEAD_MAX: Final = 8_191
 """The most messages between two pings; libknet sends an extra ping after this many."""
-ASTRAY_NS: Final = 2 * SECOND
+RESYNC_NS: Final = 2 * SECOND
 """The window is reset if no ping has been consistent with it for this long."""
-LATE_NS: Final = 5 * SECOND
+PING_DELAY_NS_MAX: Final = 5 * SECOND
 """The longest time by which a ping may be delayed, for example on a slower link."""
-YOUNG_NS: Final = 100 * MS
+REORDER_NS: Final = 100 * MS
 """Within this time of a host's first message, a ping with number 0 is reordered, not a restart."""
 _WRAP: Final = 1 << 16
 
@@ -25,17 +25,17 @@ _WRAP: Final = 1 << 16
 class MessageWindow:
     """A sliding window of the sequence numbers received from one host."""
 
-    __slots__ = ("_agreed_at", "_begun_at", "_counting_at", "_top", "_window")
+    __slots__ = ("_consistent_at", "_begun_at", "_last_active_clock", "_top", "_window")
 
     def __init__(self) -> None:
         self._window: Window | None = None
         """The window, or None if the next message determines its position."""
         self._top = 0
         """The highest sequence number seen, unwrapped."""
-        self._agreed_at = Nanos(0)
+        self._consistent_at = Nanos(0)
         self._begun_at = Nanos(0)
         """When the first message arrived."""
-        self._counting_at = 0
+        self._last_active_clock = 0
         """The host's timestamp in its newest ping with a non-zero sequence number."""
 
     def _unwrap(self, seq: int) -> int:
@@ -63,25 +63,25 @@ class MessageWindow:
             self._top = number
         return window.accept(number)
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Reset the window, so that the next message determines its position."""
         self._window = None
 
     def on_ping(self, seq: int, clock_ns: int, now: Nanos) -> None:
         """Resynchronise with a ping, which carries the host's sequence number and timestamp."""
         if not seq:
-            is_late = 0 < self._counting_at - clock_ns < LATE_NS
-            if not is_late and now - self._begun_at >= YOUNG_NS:
+            is_late = 0 < self._last_active_clock - clock_ns < PING_DELAY_NS_MAX
+            if not is_late and now - self._begun_at >= REORDER_NS:
                 self._window = None
-                self._counting_at = 0
+                self._last_active_clock = 0
             return
-        self._counting_at = max(self._counting_at, clock_ns)
+        self._last_active_clock = max(self._last_active_clock, clock_ns)
         if self._window is None:
             return
         number = self._unwrap(seq)
         if number > self._top - WINDOW:
-            self._agreed_at = now
-        elif now - self._agreed_at > ASTRAY_NS:
+            self._consistent_at = now
+        elif now - self._consistent_at > RESYNC_NS:
             self._window = None
             return
         if number > self._top:

@@ -79,13 +79,13 @@ class Seal(Protocol):
     def seal(self, packet: bytes) -> bytes:
         """Protect one packet."""
 
-    def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
         """Protect a batch of equally sized packets, of which the last may be shorter."""
 
     def open(self, packet: bytes) -> bytes:
         """Verify a packet and return its plaintext, or raise `WireError`."""
 
-    def open_run(self, run: DatagramBatch) -> list[bytes] | None:
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         """Return the plaintext of every packet in a batch, or None if any is invalid."""
 
 
@@ -112,13 +112,13 @@ class Clear:
     def seal(self, packet: bytes) -> bytes:
         return packet
 
-    def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
         return DatagramBatch(b"".join(packets), len(packets[0]))
 
     def open(self, packet: bytes) -> bytes:
         return packet
 
-    def open_run(self, run: DatagramBatch) -> list[bytes] | None:
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         return run.cut()
 
 
@@ -139,14 +139,14 @@ class Signature:
         mac.update(packet)
         return packet + mac.finalize()
 
-    def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
         data = b"".join(map(self.seal, packets))
         return DatagramBatch(data, len(packets[0]) + self.overhead_bytes)
 
     def open(self, packet: bytes) -> bytes:
         return self._verify(packet)
 
-    def open_run(self, run: DatagramBatch) -> list[bytes] | None:
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         try:
             return list(map(self._verify, run.cut()))
         except WireError:
@@ -198,18 +198,20 @@ class Encryption(Signature):
         mac.update(body)
         return body + mac.finalize()
 
-    def seal_run(self, packets: Sequence[bytes]) -> DatagramBatch:
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
         count, size = len(packets), len(packets[0])
         random = self._entropy(count * BLOCK_BYTES)
         parts = [_PADDING[BLOCK_BYTES - size % BLOCK_BYTES]] * (3 * count)
-        parts[::3] = [random[at : at + BLOCK_BYTES] for at in range(0, len(random), BLOCK_BYTES)]
+        parts[::3] = [
+            random[offset : offset + BLOCK_BYTES] for offset in range(0, len(random), BLOCK_BYTES)
+        ]
         parts[1::3] = packets
         parts[-1] = _PADDING[BLOCK_BYTES - len(packets[-1]) % BLOCK_BYTES]
         text = self._encrypt(b"".join(parts))
         step = size + len(parts[2]) + BLOCK_BYTES
         sealed: list[bytes] = []
-        for at in range(0, len(text), step):
-            body = text[at : at + step]
+        for offset in range(0, len(text), step):
+            body = text[offset : offset + step]
             mac = self._mac.copy()
             mac.update(body)
             sealed += body, mac.finalize()
@@ -226,12 +228,12 @@ class Encryption(Signature):
         text = self._decrypt(self._verify(packet))
         return text[BLOCK_BYTES : _end(text, len(text))]
 
-    def open_run(self, run: DatagramBatch) -> list[bytes] | None:
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
         step = run.step - self.overhead_bytes
         last = (len(run.data) - 1) % run.step + 1 - self.overhead_bytes
         if min(step, last) < 2 * BLOCK_BYTES or step % BLOCK_BYTES or last % BLOCK_BYTES:
             return None
-        bodies = super().open_run(run)
+        bodies = super().open_batch(run)
         if bodies is None:
             return None
         text = self._decrypt(b"".join(bodies))

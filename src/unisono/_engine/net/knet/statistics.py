@@ -7,15 +7,15 @@ and knet_link_stats in libknet.h.
 
 from typing import Final
 
-KINDS: Final = ("data", "ping", "pong", "pmtu")
+PACKET_TYPES: Final = ("data", "ping", "pong", "pmtu")
 """The packet types that have their own counters, such as `tx_data_packets`."""
 LINK_KEYS_U8: Final = ("enabled", "connected")
 LINK_KEYS_U32: Final = (
     "mtu", "latency_min", "latency_max", "latency_ave", "latency_samples", "down_count", "up_count",
-    *(f"tx_{kind}_{what}" for kind in KINDS for what in ("errors", "retries")),
+    *(f"tx_{packet_type}_{what}" for packet_type in PACKET_TYPES for what in ("errors", "retries")),
 )  # fmt: skip
 LINK_KEYS_U64: Final = (
-    *(f"{way}_{kind}_{what}" for kind in KINDS for way in ("tx", "rx")
+    *(f"{direction}_{packet_type}_{what}" for packet_type in PACKET_TYPES for direction in ("tx", "rx")
       for what in ("packets", "bytes")),
     "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
     "rx_total_retries",
@@ -23,9 +23,9 @@ LINK_KEYS_U64: Final = (
 """The 64-bit keys of `stats.knet.nodeID.linkN`."""
 HANDLE_KEYS: Final = (
     "tx_uncompressed_packets",
-    *(f"{way}_compressed_{what}" for way in ("tx", "rx")
+    *(f"{direction}_compressed_{what}" for direction in ("tx", "rx")
       for what in ("packets", "original_bytes", "size_bytes")),
-    *(f"{way}_compress_time_{what}" for way in ("tx", "rx") for what in ("min", "max", "ave")),
+    *(f"{direction}_compress_time_{what}" for direction in ("tx", "rx") for what in ("min", "max", "ave")),
     "tx_crypt_packets", "tx_crypt_byte_overhead", "tx_crypt_time_min", "tx_crypt_time_max",
     "tx_crypt_time_ave", "rx_crypt_packets", "rx_crypt_time_min", "rx_crypt_time_max",
     "rx_crypt_time_ave",
@@ -49,13 +49,13 @@ class LinkStatistics:
         self.rx_data_packets = 0
         self.rx_data_bytes = 0
 
-    def sent(self, kind: str, packets: int, size: int) -> None:
+    def sent(self, packet_type: str, packets: int, size: int) -> None:
         """Count sent packets of one type, totalling `size` bytes."""
-        self._count(f"tx_{kind}", packets, size)
+        self._count(f"tx_{packet_type}", packets, size)
 
-    def came(self, kind: str, size: int) -> None:
+    def record_received(self, packet_type: str, size: int) -> None:
         """Count a received control packet; the caller counts data packets directly, for speed."""
-        self._count(f"rx_{kind}", 1, size)
+        self._count(f"rx_{packet_type}", 1, size)
 
     def _count(self, what: str, packets: int, size: int) -> None:
         self._counts[f"{what}_packets"] += packets
@@ -65,7 +65,7 @@ class LinkStatistics:
         """Count a link state change."""
         self._counts["up_count" if is_up else "down_count"] += 1
 
-    def measured(self, latency_us: int) -> None:
+    def record_latency(self, latency_us: int) -> None:
         """Add a latency sample."""
         counts = self._counts
         samples = min(counts["latency_samples"] + 1, self._samples_max)
@@ -81,8 +81,10 @@ class LinkStatistics:
             "rx_data_packets": self.rx_data_packets,
             "rx_data_bytes": self.rx_data_bytes,
         }
-        for way in ("tx", "rx"):
+        for direction in ("tx", "rx"):
             for what in ("packets", "bytes"):
-                total = sum(counts[f"{way}_{kind}_{what}"] for kind in KINDS)
-                counts[f"{way}_total_{what}"] = total
+                total = sum(
+                    counts[f"{direction}_{packet_type}_{what}"] for packet_type in PACKET_TYPES
+                )
+                counts[f"{direction}_total_{what}"] = total
         return counts

@@ -11,7 +11,7 @@ from unisono._base.ids import SECOND, Nanos
 from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 
-PARTIAL_NS: Final = SECOND
+REASSEMBLY_TIMEOUT_NS: Final = SECOND
 """The reassembly timeout, by which time the ring has long since requested a retransmission."""
 Tag = TypeVar("Tag")
 """The type of the caller's data that is stored with each partial frame."""
@@ -20,7 +20,7 @@ Tag = TypeVar("Tag")
 class Sizes(NamedTuple):
     """The number and sizes of a frame's fragments."""
 
-    pieces: int
+    fragments: int
     step: int = 0
     """The size of every fragment but the last, or 0 if any size is allowed."""
     last: int = 0
@@ -30,30 +30,30 @@ class Sizes(NamedTuple):
 class Partial(Generic[Tag]):
     """A frame of which some fragments have arrived."""
 
-    __slots__ = ("born", "bytes", "missing", "pieces", "tag")
+    __slots__ = ("created_at", "bytes", "missing", "fragments", "tag")
 
-    def __init__(self, tag: Tag, count: int, born: Nanos) -> None:
+    def __init__(self, tag: Tag, count: int, created_at: Nanos) -> None:
         self.tag = tag
-        self.born = born
+        self.created_at = created_at
         self.bytes = 0
         self.missing = count
-        self.pieces: list[bytes | None] = [None] * count
+        self.fragments: list[bytes | None] = [None] * count
 
 
 class Assembly(Generic[Tag]):
     """The reassembly buffers for one peer."""
 
-    __slots__ = ("_bytes", "_partials", "contradicted", "dropped", "misfit", "repeated")
+    __slots__ = ("_bytes", "_partials", "conflicting", "dropped", "wrong_size", "repeated")
 
     def __init__(self) -> None:
         self._partials: dict[Hashable, Partial[Tag]] = {}
         """The partial frames, in order of their first fragment's arrival."""
         self._bytes = 0
-        self.contradicted = 0
+        self.conflicting = 0
         """The number of fragments that differed from an earlier one with the same index."""
         self.dropped = 0
         """The number of fragments discarded because their frame was evicted or timed out."""
-        self.misfit = 0
+        self.wrong_size = 0
         """The number of fragments that had the wrong size."""
         self.repeated = 0
         """The number of duplicate fragments."""
@@ -78,29 +78,29 @@ class Assembly(Generic[Tag]):
         """
         partial = self._partials.get(key)
         if partial is None:
-            partial = self._partials[key] = Partial(tag, sizes.pieces, now)
-        self._place(partial, sizes, number, bodies)
+            partial = self._partials[key] = Partial(tag, sizes.fragments, now)
+        self._store(partial, sizes, number, bodies)
         if partial.missing:
             return None
         self.remove(key)
-        return b"".join([data for data in partial.pieces if data is not None])
+        return b"".join([data for data in partial.fragments if data is not None])
 
-    def _place(
+    def _store(
         self, partial: Partial[Tag], sizes: Sizes, first: int, bodies: Iterable[Buffer]
     ) -> None:
         """Copy fragments into the slots that are still empty."""
-        slots = partial.pieces
+        slots = partial.fragments
         count, step, last = sizes
         before = partial.bytes
         for number, body in enumerate(bodies, first):
-            held = slots[number]
-            if held is not None:
-                if held == body:
+            existing = slots[number]
+            if existing is not None:
+                if existing == body:
                     self.repeated += 1
                 else:
-                    self.contradicted += 1
+                    self.conflicting += 1
             elif step and len(body) != (last if number == count - 1 else step):
-                self.misfit += 1
+                self.wrong_size += 1
             else:
                 slots[number] = bytes(body)
                 partial.missing -= 1
@@ -118,21 +118,21 @@ class Assembly(Generic[Tag]):
         self._partials.clear()
         self._bytes = 0
 
-    def shed(self) -> list[Partial[Tag]]:
+    def evict(self) -> list[Partial[Tag]]:
         """Evict and return the oldest partial frames until the limits are met."""
-        shed: list[Partial[Tag]] = []
+        evict: list[Partial[Tag]] = []
         while (
             len(self._partials) > SECURE_PARTIAL_FRAMES_MAX
             or self._bytes > SECURE_PARTIAL_BYTES_MAX
         ):
-            shed.append(self._pop_oldest())
-        return shed
+            evict.append(self._pop_oldest())
+        return evict
 
     @property
     def deadline(self) -> Nanos | None:
         """When the oldest partial frame expires, or None."""
         for partial in self._partials.values():
-            return Nanos(partial.born + PARTIAL_NS)
+            return Nanos(partial.created_at + REASSEMBLY_TIMEOUT_NS)
         return None
 
     def expire(self, now: Nanos) -> int:
@@ -146,5 +146,5 @@ class Assembly(Generic[Tag]):
     def _pop_oldest(self) -> Partial[Tag]:
         partial = self._partials.pop(next(iter(self._partials)))
         self._bytes -= partial.bytes
-        self.dropped += len(partial.pieces) - partial.missing
+        self.dropped += len(partial.fragments) - partial.missing
         return partial

@@ -14,7 +14,7 @@ from unisono._engine.net.links.link_config import LinkConfig
 Path: TypeAlias = tuple[NodeId, int]
 """A destination, given as a node ID and a link number."""
 
-EVERYBODY: Final = NodeId(0)
+ALL_NODES: Final = NodeId(0)
 """The target that stands for all other nodes."""
 
 # -- requests -----------------------------------------------------------------------------------
@@ -26,7 +26,7 @@ class Begin:
 
 
 @event
-class Farewell:
+class Shutdown:
     """Request to notify all peers of a graceful shutdown and then stop sending."""
 
 
@@ -55,11 +55,11 @@ class Paused:
 class Reconfigure:
     """Request to apply a new set of nodes, links or priorities."""
 
-    plan: LinkConfig
+    config: LinkConfig
 
 
 CommonRequest: TypeAlias = (
-    SendTo | SendAll | Begin | Farewell | Unreachable | PathLimit | Paused | Reconfigure
+    SendTo | SendAll | Begin | Shutdown | Unreachable | PathLimit | Paused | Reconfigure
 )
 
 # -- effects ------------------------------------------------------------------------------------
@@ -69,7 +69,7 @@ CommonRequest: TypeAlias = (
 class Transmit:
     """Request to send all packets, in order, over each of the paths."""
 
-    ways: tuple[Path, ...]
+    paths: tuple[Path, ...]
     packets: Sequence[bytes]
     """The packets; a `DatagramBatch` if they have the same size."""
 

@@ -15,11 +15,11 @@ from unisono._engine.net.links.path_mtu import PathMtu
 if TYPE_CHECKING:
     from unisono._base.status import LinkStatus
 
-SOON_NS: Final = 50 * MS
+FAST_PING_NS: Final = 50 * MS
 """The ping interval on a link that is down although the peer is known to be alive."""
 FLAP_NS: Final = 10 * SECOND
 """A link that fails within this time of coming up needs twice as many pongs to recover."""
-STEADY_NS: Final = 60 * SECOND
+STABLE_NS: Final = 60 * SECOND
 """The uptime after which the penalty for flapping is reset."""
 IDLE_FRAMES_MAX: Final = 2
 """The most frames between pings on an idle link; an idle ring passes its token once a second."""
@@ -31,20 +31,20 @@ class Link:
     """One link to one peer. It sends pings only between `start` and `stop`."""
 
     __slots__ = (
-        "_asked_at", "_awake", "_check_next", "_frames", "_needed", "_outstanding", "_ping_at",
-        "_rests", "_silent_since", "_streak", "_up_since", "_yields", "answered_at", "changes",
-        "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "plan",
+        "_last_heartbeat_at", "_is_running", "_check_next", "_frames", "_pongs_needed", "_outstanding", "_ping_at",
+        "_is_postponed", "_silent_since", "_pong_streak", "_up_since", "_yields", "answered_at", "changes",
+        "interval_ns", "is_idle", "is_one_way", "is_up", "latency_ns", "losses", "path", "config",
     )  # fmt: skip
 
     def __init__(
-        self, plan: LinkSettings, *, mtu_bytes: int, mtu_interval_ns: int, yields: bool = False
+        self, config: LinkSettings, *, mtu_bytes: int, mtu_interval_ns: int, yields: bool = False
     ) -> None:
         """Create a stopped link.
 
         Exactly one end sets `yields`, and lets the other end ping first while the link is idle.
         """
-        self.plan = plan
-        self.interval_ns = max(plan.ping_interval_ns, MS)
+        self.config = config
+        self.interval_ns = max(config.ping_interval_ns, MS)
         self.path = PathMtu(
             mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, wait_ns=self.interval_ns
         )
@@ -59,11 +59,11 @@ class Link:
         """The number of transitions between up and down."""
         self.is_idle = False
         """Whether the link carries almost no traffic; cleared by `Links.stay_awake`."""
-        self._awake = False
+        self._is_running = False
         self._outstanding: dict[int, tuple[Nanos, int]] = {}
         """The send time and size (0 for a heartbeat) of each unanswered ping, oldest first."""
         self._ping_at = Nanos(0)
-        self._asked_at = Nanos(0)
+        self._last_heartbeat_at = Nanos(0)
         """When the last heartbeat was sent."""
         self._check_next = False
         """Whether the next heartbeat is accompanied by a probe of the current MTU."""
@@ -74,26 +74,26 @@ class Link:
         often.
         """
         self._yields = yields
-        self._rests = False
+        self._is_postponed = False
         """Whether the next ping has been postponed because the link is idle."""
         self._frames = 0
         """The number of frames sent to the peer as of the last heartbeat."""
         self._up_since = Nanos(0)
-        self._streak = 0
+        self._pong_streak = 0
         """The number of consecutive pongs received while the link is down."""
-        self._needed = plan.pong_count
+        self._pongs_needed = config.pong_count
         """The number of consecutive pongs needed to bring the link up."""
 
-    def replan(self, plan: LinkSettings) -> None:
+    def reconfigure(self, config: LinkSettings) -> None:
         """Apply new timing and priority settings."""
-        self.plan = plan
-        self.interval_ns = max(plan.ping_interval_ns, MS)
-        self._needed = plan.pong_count
+        self.config = config
+        self.interval_ns = max(config.ping_interval_ns, MS)
+        self._pongs_needed = config.pong_count
 
     @property
     def deadline(self) -> Nanos | None:
         """When the next ping or timeout is due, or None."""
-        if not self._awake:
+        if not self._is_running:
             return None
         dues = [self._ping_at]
         if self.is_up:
@@ -104,32 +104,34 @@ class Link:
 
     @property
     def _down_at(self) -> Nanos:
-        return Nanos(max(self.answered_at, self._silent_since) + self.plan.ping_timeout_ns)
+        return Nanos(max(self.answered_at, self._silent_since) + self.config.ping_timeout_ns)
 
     # -- states ------------------------------------------------------------------------------------
 
-    def wake(self, now: Nanos) -> None:
+    def start(self, now: Nanos) -> None:
         """Start monitoring the link, with an immediate ping."""
-        if not self._awake:
-            self._awake = True
-            self._streak = 0
+        if not self._is_running:
+            self._is_running = True
+            self._pong_streak = 0
             self._ping_at = now
 
-    def hurry(self, now: Nanos) -> None:
+    def ping_soon(self, now: Nanos) -> None:
         """Bring the next ping forward if the link is down, because the peer is known to be alive."""
-        if self._awake and not self.is_up:
-            self._ping_at = min(self._ping_at, Nanos(max(now, self._asked_at + SOON_NS)))
+        if self._is_running and not self.is_up:
+            self._ping_at = min(
+                self._ping_at, Nanos(max(now, self._last_heartbeat_at + FAST_PING_NS))
+            )
 
-    def sleep(self) -> bool:
+    def stop(self) -> bool:
         """Stop monitoring the link, and return True if it was up."""
         was_up = self.is_up
-        self._awake = False
+        self._is_running = False
         self._outstanding.clear()
         if was_up:
             self._set_down()
         return was_up
 
-    def raise_up(self, now: Nanos) -> bool:
+    def set_up(self, now: Nanos) -> bool:
         """Mark the link as up, and return True if it was down."""
         if self.is_up:
             return False
@@ -149,25 +151,25 @@ class Link:
         self.is_up = False
         self.is_one_way = False
         self.changes += 1
-        self._streak = 0
+        self._pong_streak = 0
         self.path.stop()
 
     def _note_flapping(self) -> None:
         """Double the pongs required after a short uptime, or reset them after a long one."""
-        lasted = self._down_at - self._up_since
-        if lasted < FLAP_NS:
-            self._needed = min(2 * self._needed, PONGS_NEEDED_MAX)
-        elif lasted >= STEADY_NS:
-            self._needed = self.plan.pong_count
+        uptime = self._down_at - self._up_since
+        if uptime < FLAP_NS:
+            self._pongs_needed = min(2 * self._pongs_needed, PONGS_NEEDED_MAX)
+        elif uptime >= STABLE_NS:
+            self._pongs_needed = self.config.pong_count
 
     # -- timers ------------------------------------------------------------------------------------
 
-    def excuse(self, late: int, now: Nanos) -> None:
+    def compensate_pause(self, late: int, now: Nanos) -> None:
         """Extend the ping timeout by `late` nanoseconds, during which this process was not running."""
         self.answered_at = Nanos(min(self.answered_at + late, now))
         self._silent_since = Nanos(min(self._silent_since + late, now))
 
-    def expire_up(self, now: Nanos) -> bool:
+    def check_timeout(self, now: Nanos) -> bool:
         """Mark the link as down and return True if its pings have timed out."""
         if not self.is_up or now < self._down_at:
             return False
@@ -180,19 +182,19 @@ class Link:
 
         `frames` is the total number of frames sent to the peer.
         """
-        if not self._awake:
+        if not self._is_running:
             return []
         sizes: list[int] = []
         if self._ping_at <= now:
-            self._asked_at = now
+            self._last_heartbeat_at = now
             self._ping_at = Nanos(now + self.interval_ns)
             self.is_idle = frames - self._frames <= IDLE_FRAMES_MAX
             self._frames = frames
             sizes.append(0)
-            self._rests = False
+            self._is_postponed = False
             # Send the MTU check in addition to the heartbeat, so that losing it does not count as
             # silence. Skip it when idle: a ring that is losing large frames is never idle.
-            is_wanted = self._check_next and (not self.is_idle or self.path.is_in_doubt)
+            is_wanted = self._check_next and (not self.is_idle or self.path.is_unconfirmed)
             if is_wanted and (size := self.path.check(now)):
                 sizes.append(size)
             self._check_next = not self._check_next
@@ -200,9 +202,12 @@ class Link:
             sizes.append(size)
         return sizes
 
-    def pings_back(self, frames: int, now: Nanos) -> list[int]:
+    def piggyback_pings(self, frames: int, now: Nanos) -> list[int]:
         """Return the pings to send along with a pong, bringing a postponed heartbeat forward."""
-        if not self._rests or self._ping_at > now + self.plan.idle_interval_ns - self.interval_ns:
+        if (
+            not self._is_postponed
+            or self._ping_at > now + self.config.idle_interval_ns - self.interval_ns
+        ):
             return []
         self._ping_at = now
         return self.due_pings(frames, now)
@@ -220,41 +225,41 @@ class Link:
 
         Return None if the pong matches no outstanding ping.
         """
-        asked = self._outstanding.pop(time_ns, None)
-        if asked is None:
+        ping = self._outstanding.pop(time_ns, None)
+        if ping is None:
             return None
-        sent, size = asked
+        sent, size = ping
         self.answered_at = max(self.answered_at, now)
         if size:
             self.path.answered(size, now)
-            self._rest(sent)
+            self._postpone_ping(sent)
             return sent, False
-        self._pass_over(time_ns)
+        self._expire_older_pings(time_ns)
         self._measure(max(0, now - sent))
-        self.path.small_answered(sent, now)
-        self._rest(sent)
-        return sent, self._count(now)
+        self.path.on_heartbeat_answered(sent, now)
+        self._postpone_ping(sent)
+        return sent, self._count_pong(now)
 
-    def _rest(self, sent: Nanos) -> None:
+    def _postpone_ping(self, sent: Nanos) -> None:
         """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
         is_quick = self.latency_ns < self.interval_ns
-        if self.is_idle and self.is_up and is_quick and not self.path.is_in_doubt:
-            due = sent + self.plan.idle_interval_ns
+        if self.is_idle and self.is_up and is_quick and not self.path.is_unconfirmed:
+            due = sent + self.config.idle_interval_ns
             # Align all links' pings to share one wake-up. The yielding end pings with its pong.
-            due += self.interval_ns // 2 if self._yields else -(due % self.plan.idle_interval_ns)
+            due += self.interval_ns // 2 if self._yields else -(due % self.config.idle_interval_ns)
             self._ping_at = Nanos(max(self._ping_at, due))
             self._silent_since = Nanos(self._ping_at - self.interval_ns)
-            self._rests = True
+            self._is_postponed = True
 
-    def _count(self, now: Nanos) -> bool:
+    def _count_pong(self, now: Nanos) -> bool:
         if self.is_up:
             return False
-        self._streak += 1
-        return self._streak >= self._needed and self.raise_up(now)
+        self._pong_streak += 1
+        return self._pong_streak >= self._pongs_needed and self.set_up(now)
 
-    def _pass_over(self, answered: int) -> None:
+    def _expire_older_pings(self, answered: int) -> None:
         """Count the unanswered heartbeats that are older than `answered` as lost."""
-        for time_ns in [one for one in self._outstanding if one < answered]:
+        for time_ns in [item for item in self._outstanding if item < answered]:
             if self._outstanding[time_ns][1] == 0:
                 self._forget(time_ns)
 
@@ -262,7 +267,7 @@ class Link:
         _sent, size = self._outstanding.pop(time_ns)
         if not size:
             self.losses += 1
-            self._streak = 0
+            self._pong_streak = 0
 
     def _measure(self, round_trip: int) -> None:
         if not self.latency_ns:
@@ -273,7 +278,7 @@ class Link:
     def status(self) -> "LinkStatus":
         """Return the link's state and statistics for `unisono status`."""
         return {
-            "link": self.plan.number,
+            "link": self.config.number,
             "up": self.is_up,
             "one_way": self.is_one_way,
             "latency_us": self.latency_ns // 1_000,

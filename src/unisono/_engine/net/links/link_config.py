@@ -43,33 +43,35 @@ class LinkConfig:
 
     def links_to(self, node: NodeId) -> tuple[LinkSettings, ...]:
         """Return the links to `node`, with ping intervals capped well below the silence timeout."""
-        most = self.silence_ns // PINGS_PER_SILENCE
+        limit = self.silence_ns // PINGS_PER_SILENCE
         return tuple(
             replace(
                 link,
-                ping_interval_ns=min(link.ping_interval_ns, most),
-                idle_interval_ns=min(link.idle_interval_ns, most),
+                ping_interval_ns=min(link.ping_interval_ns, limit),
+                idle_interval_ns=min(link.idle_interval_ns, limit),
             )
             for link in self.links[node]
         )
 
 
-def link_config_of(settings: Settings) -> LinkConfig:
+def make_link_config(settings: Settings) -> LinkConfig:
     """Build the link configuration from settings whose transport is `ust` or `knet`."""
-    how, knet = settings.transport.linked, settings.transport.knet
-    assert how is not None
+    linked, knet = settings.transport.linked, settings.transport.knet
+    assert linked is not None
     addresses = {node.node_id: node.addresses for node in settings.nodes}
     own = addresses.pop(settings.node_id)
     return LinkConfig(
         {
             node: tuple(
-                link for link in how.links if _at(own, link.number) and _at(theirs, link.number)
+                link
+                for link in linked.links
+                if _address_on(own, link.number) and _address_on(theirs, link.number)
             )
             for node, theirs in addresses.items()
         },
-        how.link_mode,
-        how.mtu_bytes,
-        how.mtu_interval_ns,
+        linked.link_mode,
+        linked.mtu_bytes,
+        linked.mtu_interval_ns,
         next(node.votes for node in settings.nodes if node.node_id == settings.node_id),
         settings.ring.token_timeout_ns,
         _compression(knet) if knet is not None else Compression(),
@@ -80,5 +82,5 @@ def _compression(knet: KnetSettings) -> Compression:
     return Compression(knet.compression_model, knet.compression_threshold, knet.compression_level)
 
 
-def _at(addresses: Sequence[str], link: int) -> str:
+def _address_on(addresses: Sequence[str], link: int) -> str:
     return addresses[link] if link < len(addresses) else ""

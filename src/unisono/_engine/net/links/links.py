@@ -26,7 +26,7 @@ SUSPECT_STEP_NS: Final = 10 * MS
 """The interval between pings to a suspected peer, and from the last one to the verdict."""
 SUSPECT_ROUNDS: Final = 2
 """A second round is needed if packets arrive in the first, since they may predate the exit."""
-SUSPECT_AGAIN_NS: Final = 100 * MS
+SUSPECT_INTERVAL_NS: Final = 100 * MS
 """The minimum interval between accepted hints, which can be forged."""
 MODES: Final = ("passive", "active", "rr")
 
@@ -45,7 +45,7 @@ class Links:
 
     def __init__(
         self,
-        plans: Sequence[LinkSettings],
+        configs: Sequence[LinkSettings],
         mode: str,
         *,
         mtu_bytes: int,
@@ -58,30 +58,30 @@ class Links:
         Raises:
             UsageError: If the mode is unknown or there are too many links.
         """
-        if mode not in MODES or len(plans) > LINKS_MAX:
+        if mode not in MODES or len(configs) > LINKS_MAX:
             raise UsageError(
-                f"invalid link configuration: {len(plans)} links (maximum {LINKS_MAX}), mode "
+                f"invalid link configuration: {len(configs)} links (maximum {LINKS_MAX}), mode "
                 f"{mode!r} (expected one of {MODES})"
             )
-        self._make = partial(
+        self._make_link = partial(
             Link, mtu_bytes=mtu_bytes, mtu_interval_ns=mtu_interval_ns, yields=yields
         )
-        self._links = {plan.number: self._make(plan) for plan in plans}
+        self._links = {config.number: self._make_link(config) for config in configs}
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
         self.gone = False
         """Whether the peer was suspected and did not answer, so that its daemon must have exited.
         """
-        self.strays = 0
+        self.unsolicited_pongs = 0
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
         """The number of frames sent to the peer, maintained by the transport."""
         self._mode = mode
-        self._by_rank = _by_rank(plans)
+        self._by_rank = _by_rank(configs)
         self._choice: tuple[int, ...] = self._by_rank[:1]
-        self._turn = 0
+        self._next_index = 0
         self._probes: deque[Probe] = deque(maxlen=PROBES_WAITING_MAX)
         self._changes: deque[tuple[int, bool]] = deque(maxlen=LINK_CHANGES_MAX)
-        self._is_awake = False
+        self._is_running = False
         self._last_ping = int(now)
         self._suspected_at: Nanos | None = None
         self._round = 0
@@ -91,30 +91,34 @@ class Links:
         self._was_heard = False
         """Whether a packet has arrived in the current round of probing."""
 
-    def replan(self, plans: Sequence[LinkSettings], mode: str) -> None:
+    def reconfigure(self, configs: Sequence[LinkSettings], mode: str) -> None:
         """Apply new link settings. Existing links keep their state; new ones wait for `resume`."""
-        before, self._links = self._links, {}
-        for plan in plans:
-            link = before.pop(plan.number) if plan.number in before else self._make(plan)
-            link.replan(plan)
-            self._links[plan.number] = link
-        self._changes += [(number, False) for number, link in before.items() if link.is_up]
+        previous, self._links = self._links, {}
+        for config in configs:
+            link = (
+                previous.pop(config.number)
+                if config.number in previous
+                else self._make_link(config)
+            )
+            link.reconfigure(config)
+            self._links[config.number] = link
+        self._changes += [(number, False) for number, link in previous.items() if link.is_up]
         waiting = [probe for probe in self._probes if probe.link in self._links]
         self._probes.clear()
         self._probes += waiting
         self.numbers = tuple(sorted(self._links))
         self._mode = mode
-        self._by_rank = _by_rank(plans)
+        self._by_rank = _by_rank(configs)
         self._choose()
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
         """Apply new path MTU settings, restarting discovery if they have changed."""
-        how = {"mtu_bytes": mtu_bytes, "mtu_interval_ns": mtu_interval_ns}
-        if how.items() <= self._make.keywords.items():
+        options = {"mtu_bytes": mtu_bytes, "mtu_interval_ns": mtu_interval_ns}
+        if options.items() <= self._make_link.keywords.items():
             return
-        self._make = partial(Link, **{**self._make.keywords, **how})
+        self._make_link = partial(Link, **{**self._make_link.keywords, **options})
         for link in self._links.values():
-            link.path.replan(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, now=now)
+            link.path.reconfigure(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns, now=now)
 
     # -- link selection ----------------------------------------------------------------------------
 
@@ -123,8 +127,8 @@ class Links:
         choice = self._choice
         if self._mode != "rr" or len(choice) < 2:
             return choice
-        self._turn = (self._turn + 1) % len(choice)
-        return choice[self._turn : self._turn + 1]
+        self._next_index = (self._next_index + 1) % len(choice)
+        return choice[self._next_index : self._next_index + 1]
 
     def max_payload(self, links: Sequence[int]) -> int:
         """Return the largest UDP payload that all of `links` are known to carry."""
@@ -153,29 +157,29 @@ class Links:
 
     # -- events ------------------------------------------------------------------------------------
 
-    def adopted(self, link: int, now: Nanos) -> None:
+    def on_session(self, link: int, now: Nanos) -> None:
         """Start monitoring all links, and mark the one that confirmed the session as up."""
-        self._is_awake = True
-        for one in self._links.values():
-            one.wake(now)
-        if link in self._links and self._links[link].raise_up(now):
+        self._is_running = True
+        for item in self._links.values():
+            item.start(now)
+        if link in self._links and self._links[link].set_up(now):
             self._changed(link)
         self._ping_due(now)
 
     def resume(self, now: Nanos) -> None:
         """Start monitoring all links without assuming that any of them is up."""
-        self._is_awake = True
-        for one in self._links.values():
-            one.wake(now)
+        self._is_running = True
+        for item in self._links.values():
+            item.start(now)
         self._ping_due(now)
 
-    def lost(self, now: Nanos) -> None:
+    def stop(self, now: Nanos) -> None:
         """Stop monitoring, and mark all links as down."""
-        self._is_awake = False
+        self._is_running = False
         for number, link in self._links.items():
-            if link.sleep():
+            if link.stop():
                 self._changed(number)
-        self._trust()
+        self._clear_suspicion()
         self._probes.clear()
 
     def heard(self, link: int, now: Nanos) -> None:
@@ -189,40 +193,40 @@ class Links:
         """Process the reply to the ping identified by `time_ns`."""
         answer = self._links[link].on_pong(time_ns, now) if link in self._links else None
         if answer is None:
-            self.strays += 1
+            self.unsolicited_pongs += 1
             return
         sent, came_up = answer
         self.heard(link, now)
         if self._suspected_at is not None and sent >= self._suspected_at:
-            self._trust()
+            self._clear_suspicion()
         if came_up:
             self._changed(link)
         self._ping_due(now)
 
-    def ask_back(self, link: int, now: Nanos) -> Probe | None:
+    def piggyback_ping(self, link: int, now: Nanos) -> Probe | None:
         """Return a ping to send along with our pong on `link`, if one is nearly due.
 
         An idle link then needs three packets instead of four, and fewer wake-ups.
         """
-        one = self._links.get(link)
-        sizes = one.pings_back(self.frames_sent, now) if one is not None else []
-        if one is None or not sizes:
+        item = self._links.get(link)
+        sizes = item.piggyback_pings(self.frames_sent, now) if item is not None else []
+        if item is None or not sizes:
             return None
         for size in sizes[1:]:
-            self._ping(one, size, now)
-        return self._ask(one, sizes[0], now)
+            self._ping(item, size, now)
+        return self._make_probe(item, sizes[0], now)
 
-    def hurry(self, link: int, now: Nanos) -> None:
+    def ping_soon(self, link: int, now: Nanos) -> None:
         """Ping `link` soon if it is down, because a packet has just arrived over it."""
         if link in self._links:
-            self._links[link].hurry(now)
+            self._links[link].ping_soon(now)
 
     def ping_all(self, now: Nanos) -> None:
         """Queue a heartbeat on every link."""
         for link in self._links.values():
             self._ping(link, 0, now)
 
-    def measure_again(self, now: Nanos) -> None:
+    def restart_mtu_discovery(self, now: Nanos) -> None:
         """Restart path MTU discovery on all links that are up."""
         for link in self._links.values():
             if link.is_up:
@@ -242,9 +246,9 @@ class Links:
 
     def suspect(self, now: Nanos) -> None:
         """Probe the peer rapidly after a hint that its port is closed."""
-        if not self._is_awake or self.gone:
+        if not self._is_running or self.gone:
             return
-        if self._suspected_at is not None and now - self._suspected_at < SUSPECT_AGAIN_NS:
+        if self._suspected_at is not None and now - self._suspected_at < SUSPECT_INTERVAL_NS:
             return
         self._suspected_at = now
         self._round = 0
@@ -270,8 +274,8 @@ class Links:
             self._step(late, now)
         for number, link in self._links.items():
             if late > link.interval_ns:
-                link.excuse(late, now)
-            if link.expire_up(now):
+                link.compensate_pause(late, now)
+            if link.check_timeout(now):
                 self._changed(number)
         self._ping_due(now)
 
@@ -281,13 +285,13 @@ class Links:
                 self._ping(link, size, now)
 
     def _ping(self, link: Link, size: int, now: Nanos) -> None:
-        self._probes.append(self._ask(link, size, now))
+        self._probes.append(self._make_probe(link, size, now))
 
-    def _ask(self, link: Link, size: int, now: Nanos) -> Probe:
+    def _make_probe(self, link: Link, size: int, now: Nanos) -> Probe:
         # The timestamp is all that a pong echoes, so it must be unique.
         self._last_ping = max(now, self._last_ping + 1)
         link.sent(self._last_ping, size, now)
-        return Probe(link.plan.number, self._last_ping, size)
+        return Probe(link.config.number, self._last_ping, size)
 
     # -- probing a suspected peer ------------------------------------------------------------------
 
@@ -295,16 +299,16 @@ class Links:
         self._round += 1
         self._round_pings = 0
         self._was_heard = False
-        self._ping_hard(now)
+        self._ping_suspect(now)
 
-    def _ping_hard(self, now: Nanos) -> None:
+    def _ping_suspect(self, now: Nanos) -> None:
         self._round_pings += 1
         self._step_at = Nanos(now + SUSPECT_STEP_NS)
         self.ping_all(now)
 
     def _step(self, late: int, now: Nanos) -> None:
         if self._round_pings < SUSPECT_PINGS:
-            self._ping_hard(now)
+            self._ping_suspect(now)
         elif (self._was_heard or late > SUSPECT_STEP_NS) and self._round < SUSPECT_ROUNDS:
             # The packet may predate the exit, or this process may have been paused.
             self._begin_round(now)
@@ -312,7 +316,7 @@ class Links:
             self.gone = not self._was_heard
             self._round = 0
 
-    def _trust(self) -> None:
+    def _clear_suspicion(self) -> None:
         self._round = 0
         self.gone = False
 
@@ -339,6 +343,6 @@ class Links:
         return [self._links[number].status() for number in self.numbers]
 
 
-def _by_rank(plans: Sequence[LinkSettings]) -> tuple[int, ...]:
-    best = sorted(plans, key=lambda plan: (-max(plan.priority, 1), plan.number))
-    return tuple(plan.number for plan in best)
+def _by_rank(configs: Sequence[LinkSettings]) -> tuple[int, ...]:
+    best = sorted(configs, key=lambda config: (-max(config.priority, 1), config.number))
+    return tuple(config.number for config in best)

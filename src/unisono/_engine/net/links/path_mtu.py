@@ -12,7 +12,7 @@ from unisono._engine.limits import SECURE_PAYLOAD_BYTES_LEAST, SECURE_PAYLOAD_BY
 
 STEP_BYTES: Final = 16
 """The resolution of the search."""
-TRIES: Final = 3
+PROBE_ATTEMPTS: Final = 3
 """The number of lost probes after which a size is too large (MAX_PROBES in RFC 8899)."""
 CHECKS_LOST_MAX: Final = 2
 """The number of consecutive lost checks of the current size that indicates a black hole."""
@@ -24,7 +24,7 @@ class PathMtu:
     """Discovers and monitors the largest UDP payload that one link carries."""
 
     __slots__ = (
-        "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_new", "_limit",
+        "_check_at", "_fixed", "_guesses", "_high", "_interval_ns", "_is_unverified", "_limit",
         "_lost", "_next_at", "_size", "_started", "_tried_at", "_tries", "_wait_ns", "max_payload",
     )  # fmt: skip
 
@@ -34,28 +34,28 @@ class PathMtu:
         `mtu_bytes` is a fixed IP packet size as in `knet_mtu`, or 0 to probe. `wait_ns` is the
         interval between attempts.
         """
-        self._set(mtu_bytes, interval_ns)
+        self._configure(mtu_bytes, interval_ns)
         self._wait_ns = wait_ns
         self._limit = 0
         """The largest UDP payload that the interface accepts, or 0 if unknown."""
         self.max_payload = self._base
         """The largest UDP payload that is known to arrive."""
         self._started = False
-        self._rest()
+        self._reset_search()
 
-    def _set(self, mtu_bytes: int, interval_ns: int) -> None:
+    def _configure(self, mtu_bytes: int, interval_ns: int) -> None:
         self._fixed = _clamp(mtu_bytes - IP_HEADERS_BYTES) if mtu_bytes else 0
         self._interval_ns = max(interval_ns, SECOND)
 
-    def replan(self, *, mtu_bytes: int, interval_ns: int, now: Nanos) -> None:
+    def reconfigure(self, *, mtu_bytes: int, interval_ns: int, now: Nanos) -> None:
         """Apply new settings and restart the search."""
-        self._set(mtu_bytes, interval_ns)
+        self._configure(mtu_bytes, interval_ns)
         was_started = self._started
         self.stop()
         if was_started:
             self.start(now)
 
-    def _rest(self) -> None:
+    def _reset_search(self) -> None:
         """Clear the search state."""
         self._guesses: list[int] = []
         self._high = 0
@@ -68,7 +68,7 @@ class PathMtu:
         self._check_at: Nanos | None = None
         """When the outstanding check of `max_payload` was sent, or None."""
         self._lost = 0
-        self._is_new = False
+        self._is_unverified = False
 
     @property
     def _base(self) -> int:
@@ -81,9 +81,9 @@ class PathMtu:
         return self._next_at
 
     @property
-    def is_in_doubt(self) -> bool:
+    def is_unconfirmed(self) -> bool:
         """Whether the current size has succeeded only once, or its last check is unanswered."""
-        return self._check_at is not None or self._lost > 0 or self._is_new
+        return self._check_at is not None or self._lost > 0 or self._is_unverified
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -96,7 +96,7 @@ class PathMtu:
         """Stop the search and fall back to the base size, since the path may change while down."""
         self._started = False
         self.max_payload = self._base
-        self._rest()
+        self._reset_search()
 
     def limit(self, payload: int, now: Nanos) -> None:
         """Set the largest UDP payload that the interface accepts."""
@@ -111,28 +111,28 @@ class PathMtu:
     def answered(self, size: int, now: Nanos) -> None:
         """Record that a probe of `size` bytes was answered."""
         if size == self.max_payload:
-            self._check_at, self._lost, self._is_new = None, 0, False
+            self._check_at, self._lost, self._is_unverified = None, 0, False
         if self.max_payload < size <= self._limit and not self._fixed and self._started:
             self.max_payload = size
             # Confirm it again: one probe may have taken another route or been relayed by an
             # attacker.
-            self._check_at, self._lost, self._is_new = None, 0, True
+            self._check_at, self._lost, self._is_unverified = None, 0, True
             self._choose(now)
 
-    def small_answered(self, sent: Nanos, now: Nanos) -> None:
+    def on_heartbeat_answered(self, sent: Nanos, now: Nanos) -> None:
         """Treat probes sent before the answered heartbeat of time `sent` as lost."""
         # Allow half an interval, so that reordering is not mistaken for loss.
         before = sent - self._wait_ns // 2
-        if self._size and self._tries == TRIES and self._tried_at <= before:
+        if self._size and self._tries == PROBE_ATTEMPTS and self._tried_at <= before:
             self._high = self._size
             self._choose(now)
         if self._check_at is not None and self._check_at <= before:
             self._check_at = None
             self._lost += 1
             if self._lost == CHECKS_LOST_MAX:
-                former, self.max_payload = self.max_payload, self._base
-                self._is_new = False
-                self._search([former, self._limit], now)
+                previous, self.max_payload = self.max_payload, self._base
+                self._is_unverified = False
+                self._search([previous, self._limit], now)
 
     # -- probes ------------------------------------------------------------------------------------
 
@@ -147,7 +147,7 @@ class PathMtu:
                 return 0
         self._tries += 1
         self._tried_at = now
-        self._next_at = Nanos(now + self._wait_ns) if self._tries < TRIES else None
+        self._next_at = Nanos(now + self._wait_ns) if self._tries < PROBE_ATTEMPTS else None
         return self._size
 
     def check(self, now: Nanos) -> int:

@@ -17,9 +17,9 @@ from unisono._engine.totem.wire import srp
 if TYPE_CHECKING:
     from unisono._base.status import RejectionStatus
 
-REPEAT_NS: Final = 30 * SECOND
+LOG_INTERVAL_NS: Final = 30 * SECOND
 """The minimum interval between lines per source and reason, and the age at which entries expire."""
-SHOWN_NS: Final = 60 * SECOND
+STATUS_RETENTION_NS: Final = 60 * SECOND
 """How long an entry remains visible in the status."""
 
 
@@ -39,7 +39,7 @@ class Reason(Enum):
     PLAIN_PEER = "plain-peer"
 
 
-_HELP: Final = {
+_REMEDIES: Final = {
     Reason.KEY_DIFFERS: (
         "the authkey files differ; copy the one that most nodes use to the others (scp -p), then "
         "restart unisonod there"
@@ -101,7 +101,7 @@ class _Entry:
     """The rejected packets of one source address and reason."""
 
     __slots__ = (
-        "last_at", "link", "node", "ours", "source", "theirs", "told_at", "total", "untold",
+        "last_at", "link", "node", "ours", "source", "theirs", "logged_at", "total", "unlogged",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -110,10 +110,10 @@ class _Entry:
         self.node: NodeId | None = None
         self.theirs = ""
         self.ours = ""
-        self.told_at: Nanos | None = None
+        self.logged_at: Nanos | None = None
         self.last_at = Nanos(0)
         self.total = 0
-        self.untold = 0
+        self.unlogged = 0
 
 
 _Key = tuple[str, Reason | None]
@@ -142,19 +142,19 @@ class RejectedPackets:
         ours: str = "",
     ) -> str | None:
         """Count a packet from `source` (address:port), and return a log line if one is due."""
-        key = self._place((host_of(source), reason), now)
+        key = self._key_for((host_of(source), reason), now)
         entry = self._entries.pop(key, None) or _Entry()
         self._entries[key] = entry
         entry.source, entry.link, entry.node = source, link, node
         entry.theirs, entry.ours = theirs, ours
         entry.last_at = now
         entry.total += 1
-        entry.untold += 1
-        due = entry.told_at is None or now - entry.told_at >= REPEAT_NS
-        if not due or not self._may_tell(now):
+        entry.unlogged += 1
+        due = entry.logged_at is None or now - entry.logged_at >= LOG_INTERVAL_NS
+        if not due or not self._may_log(now):
             return None
-        line = _line(entry, reason, now, is_shared=key == _OVERFLOW)
-        entry.told_at, entry.untold = now, 0
+        line = _format_line(entry, reason, now, is_shared=key == _OVERFLOW)
+        entry.logged_at, entry.unlogged = now, 0
         return line
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
@@ -169,13 +169,13 @@ class RejectedPackets:
                 "theirs": entry.theirs,
                 "ours": entry.ours,
                 "seconds_ago": _seconds(now - entry.last_at),
-                "help": "" if reason is None else _HELP[reason].format(peer=entry.source),
+                "help": "" if reason is None else _REMEDIES[reason].format(peer=entry.source),
             }
             for (_host_, reason), entry in self._entries.items()
-            if now - entry.last_at < SHOWN_NS
+            if now - entry.last_at < STATUS_RETENTION_NS
         ]
 
-    def _place(self, key: _Key, now: Nanos) -> _Key:
+    def _key_for(self, key: _Key, now: Nanos) -> _Key:
         """Return `key` if the table has or can make space for it, or else the overflow key."""
         entries = self._entries
         if key in entries:
@@ -183,15 +183,15 @@ class RejectedPackets:
         # Reserve one slot for the overflow entry.
         if len(entries) - (_OVERFLOW in entries) < COMPLAINTS_MAX - 1:
             return key
-        oldest = next(one for one in entries if one != _OVERFLOW)
-        if now - entries[oldest].last_at < REPEAT_NS:
+        oldest = next(candidate for candidate in entries if candidate != _OVERFLOW)
+        if now - entries[oldest].last_at < LOG_INTERVAL_NS:
             return _OVERFLOW
         del entries[oldest]
         return key
 
-    def _may_tell(self, now: Nanos) -> bool:
+    def _may_log(self, now: Nanos) -> bool:
         """Count a log line, and return True if it is within the limit for the current period."""
-        if self._window_at is None or now - self._window_at >= REPEAT_NS:
+        if self._window_at is None or now - self._window_at >= LOG_INTERVAL_NS:
             self._window_at, self._lines = now, 0
         self._lines += 1
         return self._lines <= COMPLAINT_LINES_MAX
@@ -204,17 +204,17 @@ def host_of(source: str) -> str:
     return source.partition(":")[0] if source.count(":") == 1 else source
 
 
-def _line(entry: _Entry, reason: Reason, now: Nanos, *, is_shared: bool) -> str:
+def _format_line(entry: _Entry, reason: Reason, now: Nanos, *, is_shared: bool) -> str:
     claims = "-" if entry.node is None else str(entry.node)
-    prints = f" theirs={entry.theirs} ours={entry.ours}" if entry.theirs or entry.ours else ""
-    since = 0 if entry.told_at is None else _seconds(now - entry.told_at)
+    fingerprints = f" theirs={entry.theirs} ours={entry.ours}" if entry.theirs or entry.ours else ""
+    since = 0 if entry.logged_at is None else _seconds(now - entry.logged_at)
     peer = "the peer" if entry.node is None else f"node {entry.node}"
-    text = _HELP[reason].format(peer=peer)
+    text = _REMEDIES[reason].format(peer=peer)
     if is_shared:
         text = f"and from other sources (more than {COMPLAINTS_MAX} in total); {text}"
     return (
         f"Invalid digest from {entry.source} link={entry.link} claims-node={claims} "
-        f"reason={reason.value}{prints} packets={entry.untold} in={since}s: {text}"
+        f"reason={reason.value}{fingerprints} packets={entry.unlogged} in={since}s: {text}"
     )
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from unisono._base.ids import NodeId
 from unisono._engine.limits import CONNECTIONS_PER_LOOK_MAX
 from unisono._engine.net.sockets.peer_addresses import PeerAddresses
-from unisono._engine.net.sockets.port_probe import Hint, PortProbe
+from unisono._engine.net.sockets.port_probe import OnHint, PortProbe
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.sockets import connect_from, listen_tcp, socket_address
 
@@ -37,7 +37,7 @@ class FailureDetector:
         port: int,
         peers: PeerAddresses,
         *,
-        hint: Hint,
+        hint: OnHint,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Start listening on the numeric address `local`. `peers` is consulted on each connect."""
@@ -60,14 +60,14 @@ class FailureDetector:
         """Reconnect to a node whose address has changed."""
         self._disconnect(node)
         self._probe.readdress(node)
-        self._drop_surplus()
+        self._close_excess()
         self.retry()
 
     def forget(self, node: NodeId) -> None:
         """Stop watching a node that was removed from the link."""
         self.watch(node, is_present=False)
         self._probe.forget(node)
-        self._drop_surplus()
+        self._close_excess()
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
         """Start or stop watching a node's daemon. Initially none is watched."""
@@ -172,9 +172,9 @@ class FailureDetector:
 
     def _on_accept(self, sock: socket.socket, address: Any) -> None:
         self._watched_by.setdefault(address[0], []).append(sock)
-        self._drop_surplus()
+        self._close_excess()
 
-    def _drop_surplus(self) -> None:
+    def _close_excess(self) -> None:
         """Close connections beyond one per node at each address, preferring dead ones."""
         for host, kept in list(self._watched_by.items()):
             while len(kept) > self._peers.count_at(host):

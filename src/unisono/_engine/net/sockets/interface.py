@@ -82,7 +82,7 @@ class Transport(Protocol):
     def readdress(self, node: NodeId, link: int, address: str) -> None:
         """Change a peer's numeric address on `link`."""
 
-    def farewell(self) -> None:
+    def announce_shutdown(self) -> None:
         """Notify the peers of a graceful shutdown, if the transport supports that."""
 
     def status(self) -> "TransportStatus":

@@ -25,7 +25,7 @@ from unisono._engine.limits import (
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.failure_detector import FailureDetector
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
-from unisono._engine.net.sockets.peer_addresses import PeerAddresses, Place
+from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
 from unisono._engine.net.sockets.reader import join_read
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.interfaces import interface_mtu, interface_of
@@ -42,11 +42,11 @@ from unisono._linux.sockets import (
 
 Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
 """The packets of one read, their source as `address:port`, and the sending node if known."""
-Take: TypeAlias = Callable[[list[Read], int], None]
+OnReads: TypeAlias = Callable[[list[Read], int], None]
 """A callback for the reads of one wake-up and their link number."""
-Hint: TypeAlias = Callable[[NodeId, int], None]
+OnHint: TypeAlias = Callable[[NodeId, int], None]
 """A callback for a hint that a node's port on a link is closed."""
-Limit: TypeAlias = Callable[[int, int], None]
+OnLimit: TypeAlias = Callable[[int, int], None]
 """A callback for a change in the largest UDP payload that a link's interface accepts."""
 
 
@@ -71,7 +71,7 @@ class Link:
         "_peers",
         "_recvmsg",
         "_socket",
-        "_take",
+        "_on_reads",
         "max_payload",
         "number",
         "sender",
@@ -82,14 +82,14 @@ class Link:
         number: int,
         local: str,
         port: int,
-        peers: Mapping[NodeId, Place],
+        peers: Mapping[NodeId, Endpoint],
         *,
-        take: Take,
-        hint: Hint,
-        limit: Limit,
+        on_reads: OnReads,
+        hint: OnHint,
+        limit: OnLimit,
         counters: TransportCounters,
         on_log: OnLog,
-        detects_ends: bool,
+        detects_exits: bool,
         checks_ports: bool,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
@@ -103,7 +103,7 @@ class Link:
         self._local = local
         self._address = own_address(local, port)
         self._family = family_of(local)
-        self._take = take
+        self._on_reads = on_reads
         self._hint = hint
         self._limit = limit
         self._counters = counters
@@ -126,7 +126,7 @@ class Link:
         self.max_payload = self._measure()
         loop.add_reader(self._socket.fileno(), self._read)
         self._failure_detector: FailureDetector | None = None
-        if detects_ends:
+        if detects_exits:
             self._failure_detector = FailureDetector(
                 local,
                 port,
@@ -179,7 +179,7 @@ class Link:
         if self._is_busy:
             os.sched_yield()
         reads: list[Read] = []
-        before = self._counters.bytes_received
+        previous = self._counters.bytes_received
         recvmsg, counters, known = self._recvmsg, self._counters, self._known
         for _ in range(READS_PER_WAKE_UP_MAX):
             try:
@@ -200,9 +200,9 @@ class Link:
             if node is None:
                 counters.unlisted += 1
             reads.append((packets, source, node))
-        self._is_busy = counters.bytes_received - before >= BUSY_READ_BYTES
+        self._is_busy = counters.bytes_received - previous >= BUSY_READ_BYTES
         if reads:
-            self._take(reads, self.number)
+            self._on_reads(reads, self.number)
 
     def _on_error(self, error: OSError) -> None:
         self._counters.receive_errors += 1
@@ -226,24 +226,24 @@ class Link:
 
     # -- the interface -----------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Retry failure detector connections and check the MTU. Must be called periodically."""
         if self._failure_detector is not None:
             self._failure_detector.retry()
-        self._look_at_device()
+        self._check_mtu()
 
     @property
-    def is_stranded(self) -> bool:
+    def is_interface_stale(self) -> bool:
         """Whether the socket is bound to a link-local address on an interface that was recreated."""
         with suppress(OSError):
             return socket_address(self._local, self._address[1]) != self._address
         return False  # the interface does not exist yet
 
-    def _look_at_device(self) -> None:
+    def _check_mtu(self) -> None:
         """Report the new payload limit if the interface's MTU has changed."""
-        before = self._mtu_bytes
+        previous = self._mtu_bytes
         max_payload = self._measure()
-        if self._mtu_bytes != before:
+        if self._mtu_bytes != previous:
             self._set_max_payload(max_payload)
 
     def mtu_of(self, max_payload: int) -> int:
@@ -266,10 +266,10 @@ class Link:
         return udp_max_payload(self._family, mtu_bytes)
 
     def _is_too_large(self, size: int) -> bool:
-        self._look_at_device()
+        self._check_mtu()
         if size <= self.max_payload:
             self._interface = ""  # the address may have moved, for example to a bridge
-            self._look_at_device()
+            self._check_mtu()
         return size > self.max_payload
 
     def _set_max_payload(self, max_payload: int) -> None:

@@ -19,29 +19,29 @@ from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
 from unisono._engine.limits import ROUTES_REMEMBERED_MAX, TURN_ROUNDS_MAX
 from unisono._engine.net.links.events import (
-    EVERYBODY,
+    ALL_NODES,
     Begin,
-    Farewell,
     FramesReceived,
     Path,
     PathLimit,
     Paused,
     PeerGone,
     Reconfigure,
+    Shutdown,
     Transmit,
     Unreachable,
 )
-from unisono._engine.net.links.link_config import link_config_of
+from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._engine.net.sockets.link import Link, Read
-from unisono._engine.net.sockets.peer_addresses import Place
+from unisono._engine.net.sockets.peer_addresses import Endpoint
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.sockets import SocketAddress
 
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
-LOOK_SECONDS: Final = 10.0
+POLL_INTERVAL_SECONDS: Final = 10.0
 """How often interface MTUs are checked and unopened links are retried."""
 _NEVER: Final = 1 << 63
 Route: TypeAlias = tuple[Sender, list[SocketAddress]]
@@ -58,12 +58,12 @@ class Machine(Protocol):
     ) -> None:
         """Process the packets of one read, all from the same source."""
 
-    def send_alone(
-        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    def try_fast_send(
+        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
     ) -> Transmit | None:
         """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
 
-    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
         """Decrypt one unfragmented packet directly, or return None if the caller must use
         `receive`.
         """
@@ -86,15 +86,15 @@ class LinkedTransport:
 
     __slots__ = (
         "_armed_ns",
-        "_aside",
-        "_carry",
+        "_deferred",
+        "_handlers",
         "_checks_ports",
         "_clock",
         "_closed",
         "_detects_ends",
-        "_gone",
+        "_on_peer_exit",
         "_links",
-        "_look_timer",
+        "_poll_timer",
         "_loop",
         "_machine",
         "_me",
@@ -117,14 +117,14 @@ class LinkedTransport:
         on_log: OnLog,
         loop: asyncio.AbstractEventLoop,
         machine: Machine,
-        gone: Callable[[NodeId], None],
+        on_peer_gone: Callable[[NodeId], None],
         on_failure: Callable[[Exception], None],
-        detects_ends: bool = True,
+        detects_exits: bool = True,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         """Bind the links and start the machine, or raise `ConfigError` if no link can be opened.
 
-        `gone` is called when a peer's daemon has exited. `on_failure` is called with any unexpected
+        `on_peer_gone` is called when a peer's daemon has exited. `on_failure` is called with any unexpected
         exception, after the transport has been closed. Set `detects_exits` if the peers run a
         `FailureDetector`.
         """
@@ -133,8 +133,8 @@ class LinkedTransport:
         self._on_log = on_log
         self._loop = loop
         self._machine = machine
-        self._gone = gone
-        self._detects_ends = detects_ends
+        self._on_peer_exit = on_peer_gone
+        self._detects_ends = detects_exits
         self._checks_ports = settings.transport.kind == KNET  # knet may be running without a key
         self._on_failure = on_failure
         self._clock = clock
@@ -144,12 +144,12 @@ class LinkedTransport:
         self._closed = False
         self._timer: asyncio.Handle | None = None
         self._armed_ns = _NEVER
-        self._look_timer: asyncio.TimerHandle | None = None
-        self._aside: list[Any] = []
+        self._poll_timer: asyncio.TimerHandle | None = None
+        self._deferred: list[Any] = []
         self._routes: dict[tuple[Path, ...], list[Route]] = {}
-        self._carry: dict[type, Callable[[Any], None]] = {
+        self._handlers: dict[type, Callable[[Any], None]] = {
             Transmit: self._on_transmit,
-            FramesReceived: self._on_arrived,
+            FramesReceived: self._on_frames,
             PeerGone: self._on_peer_gone,
             Log: self._on_log,
         }
@@ -162,12 +162,14 @@ class LinkedTransport:
         except BaseException:
             self.close()
             raise
-        self._look_timer = loop.call_later(LOOK_SECONDS, self._look)
+        self._poll_timer = loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
 
     def register_handler(self, handler: Callable[[Any], None], kind: type) -> None:
         """Call `handler` for each effect of the given type, after any existing handlers."""
-        before = self._carry.get(kind)
-        self._carry[kind] = handler if before is None else partial(_in_turn, before, handler)
+        previous = self._handlers.get(kind)
+        self._handlers[kind] = (
+            handler if previous is None else partial(_call_both, previous, handler)
+        )
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
         """Start or stop watching for the exit of a node's daemon."""
@@ -182,25 +184,25 @@ class LinkedTransport:
             self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
             return
         if not self._closed:
-            alone = self._machine.send_alone(datagram, Nanos(self._clock()), node)
-            if alone is not None:
-                self._on_transmit(alone)
+            transmit = self._machine.try_fast_send(datagram, Nanos(self._clock()), node)
+            if transmit is not None:
+                self._on_transmit(transmit)
                 return
         self._send(SendTo(node, datagram))
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
         if len(datagrams) == 1 and not self._closed:
-            alone = self._machine.send_alone(datagrams[0], Nanos(self._clock()))
-            if alone is not None:
-                self._on_transmit(alone)
+            transmit = self._machine.try_fast_send(datagrams[0], Nanos(self._clock()))
+            if transmit is not None:
+                self._on_transmit(transmit)
                 return
         self._send(SendAll(datagrams if isinstance(datagrams, list) else list(datagrams)))
 
     def discard_unread(self) -> int:
         return sum(link.discard() for link in self._links.values())
 
-    def farewell(self) -> None:
-        self._send(Farewell())
+    def announce_shutdown(self) -> None:
+        self._send(Shutdown())
 
     def status(self) -> "TransportStatus":
         """Return the machine's status, with the MTU in bytes added to each peer's links."""
@@ -219,21 +221,23 @@ class LinkedTransport:
             self._routes.clear()
 
     def reconfigure(self, settings: Settings) -> None:
-        before, self._nodes = self._nodes, {node.node_id: node for node in settings.nodes}
+        previous, self._nodes = self._nodes, {node.node_id: node for node in settings.nodes}
         self._pause_ns = settings.ring.token_timeout_ns // 2
         for number, link in self._links.items():
-            for node_id, there in self._nodes.items():
-                known = before.get(node_id)
-                is_same = known is not None and _place(known, number) == _place(there, number)
+            for node_id, node_settings in self._nodes.items():
+                known = previous.get(node_id)
+                is_same = known is not None and _endpoint(known, number) == _endpoint(
+                    node_settings, number
+                )
                 if node_id != self._me and not is_same:
-                    link.readdress(node_id, *_place(there, number))
+                    link.readdress(node_id, *_endpoint(node_settings, number))
         self._routes.clear()
-        self._send(Reconfigure(link_config_of(settings)))  # BYE must still reach removed nodes
+        self._send(Reconfigure(make_link_config(settings)))  # BYE must still reach removed nodes
         self._wanted = self._links_of(settings)
-        for number in self._links.keys() - {how.number for how in self._wanted}:
+        for number in self._links.keys() - {config.number for config in self._wanted}:
             self._links.pop(number).close()
         for link in self._links.values():
-            for node in before.keys() - self._nodes.keys():
+            for node in previous.keys() - self._nodes.keys():
                 link.forget(node)
         self._routes.clear()
         self._open_more()
@@ -250,12 +254,12 @@ class LinkedTransport:
 
     def close(self) -> None:
         self._closed = True
-        for timer in (self._timer, self._look_timer):
+        for timer in (self._timer, self._poll_timer):
             if timer is not None:
                 timer.cancel()
         for link in self._links.values():
             link.close()
-        self._aside.clear()
+        self._deferred.clear()
 
     # -- the links ---------------------------------------------------------------------------------
 
@@ -263,54 +267,58 @@ class LinkedTransport:
         """Return the links on which this node has an address."""
         linked = settings.transport.linked
         assert linked is not None
-        return [how for how in linked.links if _place(self._nodes[self._me], how.number).address]
+        return [
+            config
+            for config in linked.links
+            if _endpoint(self._nodes[self._me], config.number).address
+        ]
 
     def _open_at_start(self) -> None:
         """Open the links, tolerating missing addresses as long as at least one link opens."""
-        refused = self._open_links()
-        for error in refused.values():
+        errors = self._open_links()
+        for error in errors.values():
             cause = error.__cause__
             is_absent = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
             if not (is_absent and self._links):
                 raise error
-        self._tell_refused(refused)
+        self._log_open_errors(errors)
 
     def _open_links(self) -> dict[int, ConfigError]:
         """Open the links that are not open yet, and return the errors by link number."""
-        refused: dict[int, ConfigError] = {}
-        for how in self._wanted:
-            if how.number in self._links:
+        errors: dict[int, ConfigError] = {}
+        for config in self._wanted:
+            if config.number in self._links:
                 continue
             try:
-                link = self._links[how.number] = self._open(how)
+                link = self._links[config.number] = self._open(config)
             except ConfigError as error:
-                refused[how.number] = error
+                errors[config.number] = error
                 continue
             self._routes.clear()
-            self._machine.submit(PathLimit(how.number, link.max_payload), Nanos(self._clock()))
-        return refused
+            self._machine.submit(PathLimit(config.number, link.max_payload), Nanos(self._clock()))
+        return errors
 
-    def _tell_refused(self, refused: Mapping[int, ConfigError]) -> None:
-        for number, error in refused.items():
+    def _log_open_errors(self, errors: Mapping[int, ConfigError]) -> None:
+        for number, error in errors.items():
             self._on_log(Log(LogEvent.LINK_NOT_OPENED, number, text=str(error)))
 
-    def _open(self, how: LinkSettings) -> Link:
-        own = _place(self._nodes[self._me], how.number)
+    def _open(self, config: LinkSettings) -> Link:
+        own = _endpoint(self._nodes[self._me], config.number)
         return Link(
-            how.number,
+            config.number,
             own.address,
-            own.port or how.port,
+            own.port or config.port,
             {
-                number: _place(node, how.number)
+                number: _endpoint(node, config.number)
                 for number, node in self._nodes.items()
                 if number != self._me
             },
-            take=self._received,
-            hint=self._hinted,
-            limit=self._limited,
+            on_reads=self._on_reads,
+            hint=self._on_hint,
+            limit=self._on_limit,
             counters=self.counters,
             on_log=self._on_log,
-            detects_ends=self._detects_ends,
+            detects_exits=self._detects_ends,
             checks_ports=self._checks_ports,
             loop=self._loop,
         )
@@ -318,22 +326,22 @@ class LinkedTransport:
     def _open_more(self) -> None:
         """Open the links that failed earlier or were added since."""
         if len(self._links) < len(self._wanted):
-            self._tell_refused(self._open_links())
+            self._log_open_errors(self._open_links())
             self._attempt(self._drain)
 
-    def _look(self) -> None:
-        self._look_timer = self._loop.call_later(LOOK_SECONDS, self._look)
+    def _poll(self) -> None:
+        self._poll_timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
         for number, link in list(self._links.items()):
-            if link.is_stranded:
+            if link.is_interface_stale:
                 self._links.pop(number).close()
                 self._routes.clear()
             else:
-                link.look()
+                link.poll()
         self._open_more()
 
     # -- input -------------------------------------------------------------------------------------
 
-    def _received(self, reads: list[Read], link: int) -> None:
+    def _on_reads(self, reads: list[Read], link: int) -> None:
         """Process the reads of one wake-up."""
         if self._closed:
             return
@@ -342,10 +350,10 @@ class LinkedTransport:
             if now - self._armed_ns > self._pause_ns:
                 self._on_pause(now)
             machine = self._machine
-            if len(reads) == 1 and not self._aside:
+            if len(reads) == 1 and not self._deferred:
                 packets, _, node = reads[0]
                 if node is not None and len(packets) == 1:
-                    frame = machine.receive_alone(packets[0], node, link, now)
+                    frame = machine.try_fast_receive(packets[0], node, link, now)
                     if frame is not None:
                         self._receive([frame], node)
                         return
@@ -355,21 +363,21 @@ class LinkedTransport:
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
-    def _hinted(self, node: NodeId, link: int) -> None:
+    def _on_hint(self, node: NodeId, link: int) -> None:
         self._submit_safely(Unreachable(node, link))
 
-    def _limited(self, link: int, max_payload: int) -> None:
+    def _on_limit(self, link: int, max_payload: int) -> None:
         self._submit_safely(PathLimit(link, max_payload))
 
     def _submit_safely(self, request: Any) -> None:
         """Submit a request from an event-loop callback, where no caller could handle an exception."""
         self._attempt(lambda now: self._submit(request, now))
 
-    def _attempt(self, what: Callable[[Nanos], None]) -> None:
+    def _attempt(self, action: Callable[[Nanos], None]) -> None:
         if self._closed:
             return
         try:
-            what(Nanos(self._clock()))
+            action(Nanos(self._clock()))
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
@@ -393,13 +401,13 @@ class LinkedTransport:
                 elif isinstance(effect, Log):
                     self._on_log(effect)
                 else:
-                    self._set_aside(effect)
+                    self._defer(effect)
         self._arm(now)
 
-    def _set_aside(self, effect: Any) -> None:
-        if not self._aside:
+    def _defer(self, effect: Any) -> None:
+        if not self._deferred:
             self._loop.call_soon(self._attempt, self._drain)
-        self._aside.append(effect)
+        self._deferred.append(effect)
 
     def _fail(self, error: Exception) -> None:
         self.close()
@@ -409,33 +417,33 @@ class LinkedTransport:
 
     def _drain(self, now: Nanos) -> None:
         """Execute the machine's effects until none remain, then arm the timer."""
-        drain, carry = self._machine.drain, self._carry
-        if self._aside:
-            waiting, self._aside = self._aside, []
-            for late in waiting:
-                carry[type(late)](late)
+        drain, handlers = self._machine.drain, self._handlers
+        if self._deferred:
+            waiting, self._deferred = self._deferred, []
+            for deferred in waiting:
+                handlers[type(deferred)](deferred)
         for _ in range(TURN_ROUNDS_MAX):
             effects = drain()
             if not effects:
                 break
             for effect in effects:
-                carry[type(effect)](effect)
+                handlers[type(effect)](effect)
         else:
             self._loop.call_soon(self._attempt, self._drain)
         if not self._closed:
             self._arm(now)
 
     def _on_transmit(self, effect: Transmit) -> None:
-        routes = self._routes.get(effect.ways)
+        routes = self._routes.get(effect.paths)
         if routes is None:
-            routes = self._find_routes(effect.ways)
+            routes = self._find_routes(effect.paths)
         for sender, addresses in routes:
             sender.send_each(effect.packets, addresses)
 
-    def _find_routes(self, ways: tuple[Path, ...]) -> list[Route]:
+    def _find_routes(self, paths: tuple[Path, ...]) -> list[Route]:
         """Resolve and cache the addresses for `paths` by link, skipping those that have none."""
         found: dict[int, list[SocketAddress]] = {}
-        for node, number in ways:
+        for node, number in paths:
             link = self._links.get(number)
             address = link.target(node) if link is not None else None
             if address is None:
@@ -445,15 +453,15 @@ class LinkedTransport:
         if len(self._routes) >= ROUTES_REMEMBERED_MAX:
             self._routes.clear()
         routes = [(self._links[number].sender, addresses) for number, addresses in found.items()]
-        self._routes[ways] = routes
+        self._routes[paths] = routes
         return routes
 
-    def _on_arrived(self, effect: FramesReceived) -> None:
+    def _on_frames(self, effect: FramesReceived) -> None:
         self._receive(effect.frames, effect.node)
 
     def _on_peer_gone(self, effect: PeerGone) -> None:
         self.watch(effect.node, is_present=False)
-        self._gone(effect.node)
+        self._on_peer_exit(effect.node)
 
     # -- timers ------------------------------------------------------------------------------------
 
@@ -489,11 +497,11 @@ class LinkedTransport:
         self._machine.submit(Paused(), now)
 
 
-def _in_turn(first: Callable[[Any], None], second: Callable[[Any], None], effect: Any) -> None:
+def _call_both(first: Callable[[Any], None], second: Callable[[Any], None], effect: Any) -> None:
     first(effect)
     second(effect)
 
 
-def _place(node: NodeSettings, link: int) -> Place:
+def _endpoint(node: NodeSettings, link: int) -> Endpoint:
     """Return a node's endpoint on `link`, with an empty address if it has none."""
-    return Place(node.addresses[link] if link < len(node.addresses) else "", node.port)
+    return Endpoint(node.addresses[link] if link < len(node.addresses) else "", node.port)

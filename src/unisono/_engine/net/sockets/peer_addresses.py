@@ -10,11 +10,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from unisono._base.ids import NodeId
-from unisono._engine.net.sockets.reader import Sources, kernel_text
+from unisono._engine.net.sockets.reader import Sources, canonical_address
 from unisono._linux.sockets import SocketAddress, family_of, socket_address
 
 
-class Place(NamedTuple):
+class Endpoint(NamedTuple):
     """A numeric address ("" for none) and a port (0 for the link's default)."""
 
     address: str
@@ -24,12 +24,12 @@ class Place(NamedTuple):
 class PeerAddresses:
     """The endpoints of the peers on one link."""
 
-    __slots__ = ("_by_port", "_counts", "_family", "_hosts", "_places", "_port")
+    __slots__ = ("_by_port", "_counts", "_family", "_hosts", "_endpoints", "_port")
 
-    def __init__(self, local: str, port: int, peers: Mapping[NodeId, Place]) -> None:
+    def __init__(self, local: str, port: int, peers: Mapping[NodeId, Endpoint]) -> None:
         self._family = family_of(local)
         self._port = port
-        self._places = dict(peers)
+        self._endpoints = dict(peers)
         self._hosts = Sources({}, block_unlisted=False)
         self._by_port: dict[tuple[str, int], NodeId] = {}
         self._counts: Counter[str] = Counter()
@@ -40,23 +40,23 @@ class PeerAddresses:
 
         That is the case if it has no address, one of another family, or one on a missing interface.
         """
-        place = self._places.get(node)
-        if place is None or not place.address or family_of(place.address) != self._family:
+        endpoint = self._endpoints.get(node)
+        if endpoint is None or not endpoint.address or family_of(endpoint.address) != self._family:
             return None
         with suppress(OSError):
-            return socket_address(place.address, place.port or self._port)
+            return socket_address(endpoint.address, endpoint.port or self._port)
         return None
 
     def move(self, node: NodeId, address: str, port: int | None = None) -> None:
         """Set a node's numeric address, keeping its port if `port` is None."""
         if port is None:
-            port = self._places[node].port if node in self._places else 0
-        self._places[node] = Place(address, port)
+            port = self._endpoints[node].port if node in self._endpoints else 0
+        self._endpoints[node] = Endpoint(address, port)
         self._learn()
 
     def forget(self, node: NodeId) -> bool:
         """Remove a node, and return False if it was not present."""
-        if self._places.pop(node, None) is None:
+        if self._endpoints.pop(node, None) is None:
             return False
         self._learn()
         return True
@@ -70,11 +70,13 @@ class PeerAddresses:
         return self._counts[host.partition("%")[0]]
 
     def _learn(self) -> None:
-        here = {node: place for node, place in self._places.items() if place.address}
-        self._counts = Counter(kernel_text(place.address) for place in here.values())
+        known = {node: endpoint for node, endpoint in self._endpoints.items() if endpoint.address}
+        self._counts = Counter(canonical_address(endpoint.address) for endpoint in known.values())
         self._by_port = {
-            (kernel_text(place.address), place.port): node
-            for node, place in here.items()
-            if place.port
+            (canonical_address(endpoint.address), endpoint.port): node
+            for node, endpoint in known.items()
+            if endpoint.port
         }
-        self._hosts.learn({place.address: node for node, place in here.items() if not place.port})
+        self._hosts.learn(
+            {endpoint.address: node for node, endpoint in known.items() if not endpoint.port}
+        )

@@ -17,7 +17,7 @@ from unisono._engine.net.sockets.peer_addresses import PeerAddresses
 from unisono._linux.sockets import connect_from
 
 PROBE_SECONDS: Final = 0.05
-Hint = Callable[[NodeId], None]
+OnHint = Callable[[NodeId], None]
 """A callback for a hint that a node's port is closed."""
 
 
@@ -73,7 +73,7 @@ class PortProbe:
         local: str,
         peers: PeerAddresses,
         *,
-        hint: Hint,
+        hint: OnHint,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Prepare to probe from the numeric address `local`. `peers` is consulted on each connect."""
@@ -103,9 +103,9 @@ class PortProbe:
 
     def forget(self, node: NodeId) -> None:
         """Close the socket for `node`, if any."""
-        former = self._ports.pop(node, None)
-        if former is not None:
-            former.close()
+        previous = self._ports.pop(node, None)
+        if previous is not None:
+            previous.close()
 
     def watch(self, node: NodeId, *, is_present: bool) -> None:
         """Start or stop probing a node's port. Initially none is probed."""

@@ -46,11 +46,13 @@ class Sources:
         self._nodes: dict[str, NodeId] = {}
         self.learn(nodes)
         self._block_unlisted = block_unlisted
-        self._own = (kernel_text(own[0]), own[1]) if own else None
+        self._own = (canonical_address(own[0]), own[1]) if own else None
 
     def learn(self, nodes: Mapping[str, NodeId]) -> None:
         """Replace the map of numeric addresses to nodes, skipping empty addresses."""
-        self._nodes = {kernel_text(address): node for address, node in nodes.items() if address}
+        self._nodes = {
+            canonical_address(address): node for address, node in nodes.items() if address
+        }
 
     def identify(self, address: tuple[str, int]) -> NodeId | None:
         """Return the sender's ID, None if it is unlisted but allowed, or a negative sentinel."""
@@ -66,7 +68,7 @@ class Sources:
         return node
 
 
-def kernel_text(address: str) -> str:
+def canonical_address(address: str) -> str:
     """Return `address` in the canonical form that recvmsg() uses, without its zone."""
     text = address.partition("%")[0]
     family = socket.AF_INET6 if ":" in text else socket.AF_INET
@@ -77,7 +79,7 @@ class DatagramReader:
     """Reads from one bound, non-blocking UDP socket until it is closed."""
 
     __slots__ = (
-        "_counters", "_loop", "_on_log", "_receive", "_recvmsg", "_sources", "_strangers", "socket",
+        "_counters", "_loop", "_on_log", "_receive", "_recvmsg", "_sources", "_logged_sources", "socket",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +95,7 @@ class DatagramReader:
         self.socket = sock
         self._receive = receive
         self._sources = sources
-        self._strangers: set[str] = set()
+        self._logged_sources: set[str] = set()
         """The unlisted addresses that have already been logged."""
         self._counters = counters
         self._on_log = on_log
@@ -137,8 +139,11 @@ class DatagramReader:
         if source == _UNLISTED:
             self._counters.unlisted += 1
             # Log each address once, so that a flood cannot fill the log and the blackbox.
-            if address[0] not in self._strangers and len(self._strangers) < COMPLAINTS_MAX:
-                self._strangers.add(address[0])
+            if (
+                address[0] not in self._logged_sources
+                and len(self._logged_sources) < COMPLAINTS_MAX
+            ):
+                self._logged_sources.add(address[0])
                 self._on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address[0]))
 
     def _on_error(self, error: OSError) -> None:

@@ -8,14 +8,14 @@ from typing import TypeAlias
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import Nanos, NodeId
-from unisono._engine.net.links.link_config import link_config_of
+from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.interface import OnLog, Receive
 from unisono._engine.net.sockets.linked import LinkedTransport
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import KeyReceived, LeftOut, SessionEstablished
+from unisono._engine.net.ust.events import KeyReceived, PeerExcluded, SessionEstablished
 from unisono._engine.net.ust.machine import SecureTransport
 
-Told: TypeAlias = Callable[[SessionEstablished | KeyReceived], None]
+OnKeyEvent: TypeAlias = Callable[[SessionEstablished | KeyReceived], None]
 """A callback for the events that key rotation needs."""
 
 
@@ -24,9 +24,9 @@ class SecureOwner:
     """The keys, clock and callbacks that the secure transport needs from its owner."""
 
     context: Context
-    gone: Callable[[NodeId], None]
+    on_peer_gone: Callable[[NodeId], None]
     """Called with a node that has exited or has been excluded."""
-    told: Told
+    on_key_event: OnKeyEvent
     """Called with the events that key rotation needs."""
     on_failure: Callable[[Exception], None]
     """Called with any unexpected exception, after the transport has been closed."""
@@ -47,24 +47,26 @@ def open_secure_transport(
         receive,
         on_log=on_log,
         loop=loop,
-        machine=SecureTransport(link_config_of(settings), owner.context, Nanos(owner.clock())),
-        gone=owner.gone,
+        machine=SecureTransport(make_link_config(settings), owner.context, Nanos(owner.clock())),
+        on_peer_gone=owner.on_peer_gone,
         on_failure=owner.on_failure,
         clock=owner.clock,
     )
-    connect(transport, owner.gone, owner.told)
+    connect(transport, owner.on_peer_gone, owner.on_key_event)
     return transport
 
 
-def connect(transport: LinkedTransport, gone: Callable[[NodeId], None], told: Told) -> None:
+def connect(
+    transport: LinkedTransport, on_peer_gone: Callable[[NodeId], None], on_key_event: OnKeyEvent
+) -> None:
     """Register handlers for the effects that are specific to the secure transport."""
 
     def on_session(effect: SessionEstablished) -> None:
-        if effect.is_new_life:  # the TCP connection led to the previous incarnation
+        if effect.is_new_incarnation:  # the TCP connection led to the previous incarnation
             transport.watch(effect.node, is_present=False)
         transport.watch(effect.node, is_present=True)
-        told(effect)
+        on_key_event(effect)
 
     transport.register_handler(on_session, SessionEstablished)
-    transport.register_handler(told, KeyReceived)
-    transport.register_handler(lambda effect: gone(effect.node), LeftOut)
+    transport.register_handler(on_key_event, KeyReceived)
+    transport.register_handler(lambda effect: on_peer_gone(effect.node), PeerExcluded)

@@ -28,7 +28,7 @@ TooLarge: TypeAlias = Callable[[int], bool]
 """A callback that returns whether a rejected datagram's size exceeds the interface's MTU."""
 
 
-def make_runs(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
+def make_batches(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
     """Group datagrams, in order, into batches that can each be sent in one system call.
 
     The datagrams in a batch have the same size, except that the last may be shorter. Empty
@@ -37,22 +37,22 @@ def make_runs(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
     if isinstance(datagrams, DatagramBatch) and _is_sendable(datagrams):
         return [datagrams]
     datagrams = list(datagrams)
-    runs: list[DatagramBatch] = []
+    batches: list[DatagramBatch] = []
     start = 0
     while start < len(datagrams):
-        end = _run_end(datagrams, start)
+        end = _batch_end(datagrams, start)
         if datagrams[start]:
-            runs.append(DatagramBatch(b"".join(datagrams[start:end]), len(datagrams[start])))
+            batches.append(DatagramBatch(b"".join(datagrams[start:end]), len(datagrams[start])))
         start = end
-    return runs
+    return batches
 
 
-def _is_sendable(run: DatagramBatch) -> bool:
-    size = len(run.data)
-    return size <= GSO_BYTES_MAX and size <= GSO_SEGMENTS_MAX * run.step
+def _is_sendable(batch: DatagramBatch) -> bool:
+    size = len(batch.data)
+    return size <= GSO_BYTES_MAX and size <= GSO_SEGMENTS_MAX * batch.step
 
 
-def _run_end(datagrams: Sequence[bytes], start: int) -> int:
+def _batch_end(datagrams: Sequence[bytes], start: int) -> int:
     size = len(datagrams[start])
     if not size:  # an empty datagram cannot be a segment
         return start + 1
@@ -104,20 +104,24 @@ class Sender:
                 for datagram in datagrams:
                     self.send(datagram, address)
             return
-        runs = make_runs(datagrams)
+        batches = make_batches(datagrams)
         for address in addresses:
-            for run in runs:
-                self._send_run(run, address)
+            for batch in batches:
+                self._send_batch(batch, address)
 
     def _on_refused(self, error: OSError, datagram: bytes, address: SocketAddress) -> None:
-        ask = self._too_large
-        if error.errno == errno.EMSGSIZE and ask is not None and ask(len(datagram)):
+        is_too_large = self._too_large
+        if (
+            error.errno == errno.EMSGSIZE
+            and is_too_large is not None
+            and is_too_large(len(datagram))
+        ):
             self._counters.too_large += 1
         else:
             self._on_error(error, 1, address)
 
-    def _send_run(self, run: DatagramBatch, address: SocketAddress) -> None:
-        data, step = run.data, run.step
+    def _send_batch(self, batch: DatagramBatch, address: SocketAddress) -> None:
+        data, step = batch.data, batch.step
         if len(data) <= step:
             self.send(data, address)
             return
@@ -125,29 +129,29 @@ class Sender:
             try:
                 self._socket.sendmsg((data,), self._segments_of(step), 0, address)
             except OSError as error:
-                if self._is_lost(error, run, address):
+                if self._is_lost(error, batch, address):
                     return
             else:
                 counters = self._counters
-                counters.sent += len(run)
+                counters.sent += len(batch)
                 counters.bytes_sent += len(data)
                 counters.batches_sent += 1
                 return
-        for datagram in run:
+        for datagram in batch:
             self.send(datagram, address)
 
-    def _is_lost(self, error: OSError, run: DatagramBatch, address: SocketAddress) -> bool:
+    def _is_lost(self, error: OSError, batch: DatagramBatch, address: SocketAddress) -> bool:
         """Handle a rejected batch, and return False if its datagrams should be sent one by one."""
-        ask = self._too_large
-        if ask is not None and error.errno in _TOO_LARGE:
-            if ask(min(run.step, len(run.data))):
-                self._counters.too_large += len(run)
+        is_too_large = self._too_large
+        if is_too_large is not None and error.errno in _TOO_LARGE:
+            if is_too_large(min(batch.step, len(batch.data))):
+                self._counters.too_large += len(batch)
                 return True
             # it is routed through an interface with a smaller MTU
             if error.errno == errno.EMSGSIZE:
                 return False
         if error.errno not in _NO_SEGMENTATION:
-            self._on_error(error, len(run), address)
+            self._on_error(error, len(batch), address)
             return True
         self._segmentation = False
         self._on_log(Log(LogEvent.SEGMENTATION_REFUSED, error.errno or 0))

@@ -19,7 +19,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
-from unisono._engine.net.sockets.bind import bind_ring_socket, cannot, own_address
+from unisono._engine.net.sockets.bind import bind_ring_socket, own_address, socket_error
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._engine.net.sockets.reader import DatagramReader, Sources
 from unisono._engine.net.sockets.sender import Sender
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
 BROADCAST_ADDRESS = "255.255.255.255"
-LOOK_SECONDS: Final = 10.0
+POLL_INTERVAL_SECONDS: Final = 10.0
 """How often to check whether the interface has been recreated."""
 
 
@@ -47,7 +47,7 @@ class UdpTransport:
         "_addresses",
         "_group",
         "_interface_index",
-        "_look_timer",
+        "_poll_timer",
         "_loop",
         "_me",
         "_multicasts",
@@ -72,31 +72,31 @@ class UdpTransport:
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Bind the sockets, join the multicast group and start reading, or raise `ConfigError`."""
-        how = settings.transport
+        config = settings.transport
         self.counters = TransportCounters()
         self._settings = settings
         self._on_log = on_log
         self._loop = loop
         self._receive = receive
         self._me = settings.node_id
-        self._port = how.port
+        self._port = config.port
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
         self._targets: dict[NodeId, SocketAddress] = {
-            node: socket_address(address, how.port) for node, address in self._addresses.items()
+            node: socket_address(address, config.port) for node, address in self._addresses.items()
         }
         self._sources = Sources(
             {address: node for node, address in self._addresses.items()},
-            block_unlisted=how.block_unlisted_ips,
-            own=(how.bind_address, how.port - 1),
+            block_unlisted=config.block_unlisted_ips,
+            own=(config.bind_address, config.port - 1),
         )
-        entry = interface_of(how.bind_address)
+        entry = interface_of(config.bind_address)
         if entry is None:
             raise ConfigError(
-                f"{how.bind_address} is not an address of this host; correct nodelist or "
+                f"{config.bind_address} is not an address of this host; correct nodelist or "
                 "bindnetaddr"
             )
         self._open(entry.interface_index)
-        self._look_timer = loop.call_later(LOOK_SECONDS, self._look)
+        self._poll_timer = loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
 
     def _open(self, interface_index: int) -> None:
         """Open the sockets and start reading, or raise `ConfigError`."""
@@ -115,9 +115,9 @@ class UdpTransport:
         self._multicasts = reader(multicasts, self._receive)
         self._tokens = reader(tokens, self._receive_token)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Reopen the sockets if the interface was recreated, which drops the group membership."""
-        self._look_timer = self._loop.call_later(LOOK_SECONDS, self._look)
+        self._poll_timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
         entry = None
         with suppress(OSError):  # out of descriptors; try again on the next poll
             entry = interface_of(self._settings.transport.bind_address)
@@ -166,14 +166,14 @@ class UdpTransport:
             node: socket_address(address, self._port) for node, address in self._addresses.items()
         }
 
-    def farewell(self) -> None:
+    def announce_shutdown(self) -> None:
         """Do nothing; the ring's leave message is the only shutdown notification."""
 
     def status(self) -> "TransportStatus":
         return {}
 
     def close(self) -> None:
-        self._look_timer.cancel()
+        self._poll_timer.cancel()
         self._close_sockets()
 
     def _close_sockets(self) -> None:
@@ -189,24 +189,24 @@ def _open_sockets(
 
     If any step fails, the sockets opened so far are closed.
     """
-    how = settings.transport
-    local = own_address(how.bind_address, how.port)
+    config = settings.transport
+    local = own_address(config.bind_address, config.port)
     group = _group_address(settings, index)
     opened: list[socket.socket] = []
     try:
-        opened.append(bind_ring_socket(_with_port(local, how.port - 1), on_log=on_log))
+        opened.append(bind_ring_socket(_with_port(local, config.port - 1), on_log=on_log))
         # All three sockets get the same buffer size, so log a refusal only once.
         opened.append(bind_ring_socket(group, on_log=None, shared=True))
         opened.append(bind_ring_socket(local, on_log=None))
         sending, multicasts, tokens = opened
         try:
-            if how.broadcast:
+            if config.broadcast:
                 allow_broadcast(sending)
             else:
-                set_multicast_sender(sending, local, interface_index=index, ttl=how.ttl)
+                set_multicast_sender(sending, local, interface_index=index, ttl=config.ttl)
                 join_group(multicasts, group[0], interface_index=index)
         except OSError as error:
-            raise cannot("join", group, error) from error
+            raise socket_error("join", group, error) from error
     except BaseException:
         for sock in opened:
             sock.close()
@@ -215,12 +215,12 @@ def _open_sockets(
 
 
 def _group_address(settings: Settings, interface_index: int) -> SocketAddress:
-    how = settings.transport
-    if how.broadcast:
-        return (BROADCAST_ADDRESS, how.port)
-    if ":" in how.multicast_address:
-        return (how.multicast_address, how.port, 0, interface_index)
-    return (how.multicast_address, how.port)
+    config = settings.transport
+    if config.broadcast:
+        return (BROADCAST_ADDRESS, config.port)
+    if ":" in config.multicast_address:
+        return (config.multicast_address, config.port, 0, interface_index)
+    return (config.multicast_address, config.port)
 
 
 def _with_port(address: SocketAddress, port: int) -> SocketAddress:

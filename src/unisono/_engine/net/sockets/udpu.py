@@ -47,19 +47,19 @@ class UdpuTransport:
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Bind the socket and start reading, or raise `ConfigError`."""
-        how = settings.transport
+        config = settings.transport
         self.counters = TransportCounters()
         self._on_log = on_log
         self._me = settings.node_id
-        self._port = how.port
+        self._port = config.port
         self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
         self._targets: dict[NodeId, SocketAddress] = {}
         self._others: list[SocketAddress] = []
-        self._aim()
-        sock = bind_ring_socket(own_address(how.bind_address, how.port), on_log=on_log)
+        self._update_targets()
+        sock = bind_ring_socket(own_address(config.bind_address, config.port), on_log=on_log)
         self._sources = Sources(
             {address: node for node, address in self._addresses.items()},
-            block_unlisted=how.block_unlisted_ips,
+            block_unlisted=config.block_unlisted_ips,
         )
         self._reader = DatagramReader(
             sock, receive, sources=self._sources, counters=self.counters, on_log=on_log, loop=loop
@@ -77,7 +77,7 @@ class UdpuTransport:
     def send_all(self, datagrams: Sequence[bytes]) -> None:
         self._sender.send_each(datagrams, self._others)
 
-    def _aim(self) -> None:
+    def _update_targets(self) -> None:
         self._targets = {
             node: socket_address(address, self._port) for node, address in self._addresses.items()
         }
@@ -98,9 +98,9 @@ class UdpuTransport:
 
     def _learn(self) -> None:
         self._sources.learn({address: node for node, address in self._addresses.items()})
-        self._aim()
+        self._update_targets()
 
-    def farewell(self) -> None:
+    def announce_shutdown(self) -> None:
         """Do nothing; the ring's leave message is the only shutdown notification."""
 
     def status(self) -> "TransportStatus":

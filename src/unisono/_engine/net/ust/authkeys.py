@@ -23,7 +23,7 @@ class Authkey:
     keys: ClusterKeys
 
     @classmethod
-    def of(cls, raw: bytes, cluster: str) -> Self:
+    def from_bytes(cls, raw: bytes, cluster: str) -> Self:
         """Derive an authkey from a key file's contents; raise `UsageError` if the size is invalid."""
         return cls(raw, derive(raw, cluster))
 
@@ -43,18 +43,18 @@ class Authkeys:
     retired: tuple[bytes, ...] = ()
     """The fingerprints of removed keys, oldest first."""
 
-    def settled(self) -> Self:
+    def normalized(self) -> Self:
         """Return a copy in which each key has one role; a crash between file writes can break that."""
         active = self.active.kid
         retired = tuple(kid for kid in self.retired if kid != active)
-        following, previous = self.next, self.previous
-        if following is not None and following.kid in (active, *retired):
-            following = None
+        next_key, previous = self.next, self.previous
+        if next_key is not None and next_key.kid in (active, *retired):
+            next_key = None
         if previous is not None and previous.kid in (active, *retired):
             previous = None
-        if following is not None and previous is not None and following.kid == previous.kid:
-            following = None
-        return replace(self, next=following, previous=previous, retired=retired)
+        if next_key is not None and previous is not None and next_key.kid == previous.kid:
+            next_key = None
+        return replace(self, next=next_key, previous=previous, retired=retired)
 
     def find(self, kid: bytes) -> Authkey | None:
         """Return the key with fingerprint `kid`, or None."""
@@ -63,23 +63,23 @@ class Authkeys:
                 return key
         return None
 
-    def holding(self, key: Authkey) -> Self:
+    def with_next(self, key: Authkey) -> Self:
         """Return a copy with `key` as the next key, unless it is already present."""
         return self if self.find(key.kid) else replace(self, next=key)
 
-    def using(self, key: Authkey) -> Self:
+    def with_active(self, key: Authkey) -> Self:
         """Return a copy with `key` active and the currently active key as the previous one."""
         if key.kid == self.active.kid:
             return self
-        return replace(self, active=key, previous=self.active).settled()
+        return replace(self, active=key, previous=self.active).normalized()
 
-    def without(self, kids: Iterable[bytes]) -> Self:
+    def with_retired(self, kids: Iterable[bytes]) -> Self:
         """Return a copy with `kids` retired. The active key is never retired."""
         new = [kid for kid in kids if kid != self.active.kid and kid not in self.retired]
         retired = (*self.retired, *new)[-KEYS_RETIRED_MAX:]
-        return replace(self, retired=retired).settled()
+        return replace(self, retired=retired).normalized()
 
-    def learning(self, kids: Iterable[bytes]) -> Self:
+    def with_peers_retired(self, kids: Iterable[bytes]) -> Self:
         """Return a copy that also retires the keys that other nodes have retired.
 
         Keys that we hold are always retired, and others only while the list has space. Otherwise
@@ -88,8 +88,8 @@ class Authkeys:
         unknown = [kid for kid in dict.fromkeys(kids) if kid not in self.retired]
         held = [kid for kid in unknown if self.find(kid) is not None]
         rest = [kid for kid in unknown if self.find(kid) is None]
-        max_payload = max(KEYS_RETIRED_MAX - len(self.retired) - len(held), 0)
-        return self.without([*held, *rest[:max_payload]])
+        space = max(KEYS_RETIRED_MAX - len(self.retired) - len(held), 0)
+        return self.with_retired([*held, *rest[:space]])
 
     def held(self, serial: int) -> Held:
         """Return the fingerprints to report to the other members."""
@@ -101,7 +101,7 @@ class Authkeys:
             self.retired,
         )
 
-    def put_into(self, ring: Keyring) -> None:
+    def install_into(self, ring: Keyring) -> None:
         """Install these keys in the keyring that handshakes use."""
         ring.active = self.active.keys
         ring.next = self.next.keys if self.next else None

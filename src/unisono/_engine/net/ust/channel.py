@@ -16,28 +16,28 @@ from unisono._engine.net.links.links import Links
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.events import Effect, KeyReceived, PeersReceived, SessionEstablished
 from unisono._engine.net.ust.frames import FrameOpener
-from unisono._engine.net.ust.peer import Peer, Reach
+from unisono._engine.net.ust.peer import LinkScope, Peer
 from unisono._engine.net.ust.probes import probe_records
 from unisono._engine.net.ust.reachability import Reachability
 from unisono._engine.net.ust.session import Session
 from unisono._engine.net.ust.wire.records import (
     Bye,
+    Corrupted,
     NeedKey,
     Peers,
     Ping,
     Pong,
+    ReachabilityReport,
     Record,
     Rotate,
-    Spoiled,
-    Unheard,
 )
 
 if TYPE_CHECKING:
     from unisono._base.status import PeerStatus
 
-SPOILED_NS: Final = 20 * MS
+CORRUPTION_REPORT_NS: Final = 20 * MS
 """The minimum interval between reports of corrupted frames."""
-UNANSWERED_TIMES: Final = 3
+UNANSWERED_TIMEOUTS: Final = 3
 """How many silence timeouts pings may go unanswered before the peer counts as unreachable."""
 NEED_KEY_NS: Final = 20 * MS
 """The minimum interval between requests for a sender key."""
@@ -56,23 +56,23 @@ class Channel:
         self.opener = FrameOpener(self.peer.keys)
         self.is_gone = False
         """Whether the peer's daemon is believed to have exited."""
-        self.spoiled = 0
+        self.corrupted = 0
         """The number of our frames that the peer reported as corrupted; reset by the transport."""
         self.is_stale = True
         """Whether the cached deadline must be recomputed."""
         self.has_started = False
         """Whether the peer has started or restarted since the last `take_started`."""
         self._reachability = reachability
-        self._born = now
+        self._created_at = now
         self._due: Nanos | None = None
         self._forged = 0
         self._effects: list[Effect] = []
-        self._spoiled_at = Nanos(-SPOILED_NS)
-        self._asked_at = Nanos(-NEED_KEY_NS)
+        self._corruption_reported_at = Nanos(-CORRUPTION_REPORT_NS)
+        self._key_requested_at = Nanos(-NEED_KEY_NS)
 
-    def replan(self, links: Sequence[LinkSettings], mode: str, now: Nanos) -> None:
+    def reconfigure(self, links: Sequence[LinkSettings], mode: str, now: Nanos) -> None:
         """Apply new link settings without interrupting the session."""
-        self.links.replan(links, mode)
+        self.links.reconfigure(links, mode)
         if self.peer.current is not None and not self.is_gone:
             self.links.resume(now)
         self.is_stale = True
@@ -83,22 +83,22 @@ class Channel:
         """Return True if the peer is alive and has our sender key of this generation."""
         return not self.is_gone and self.peer.has_key(generation)
 
-    def tell(self, record: Record, link: int | None = None) -> None:
+    def send_record(self, record: Record, link: int | None = None) -> None:
         """Send a record over `link`, or over the best links. Do nothing if there is no session."""
-        packet = self.peer.tell([record])
+        packet = self.peer.seal_current([record])
         if packet is not None:
             links = self.links.chosen() if link is None else (link,)
             self._transmit(links, packet)
 
-    def tell_who_is_unheard(self, now: Nanos) -> None:
+    def send_reachability(self, now: Nanos) -> None:
         """Send reachability reports to the peer now instead of with the next heartbeat."""
-        packet = self.peer.tell(self._reachability.told_to(self.node, now))
+        packet = self.peer.seal_current(self._reachability.reports_for(self.node, now))
         if packet is not None:
             self._transmit(self.links.chosen(), packet)
 
-    def farewell(self) -> None:
+    def announce_shutdown(self) -> None:
         """Notify the peer that this daemon is shutting down."""
-        self.tell(Bye())
+        self.send_record(Bye())
 
     def take_effects(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""
@@ -108,7 +108,7 @@ class Channel:
     # -- receiving ---------------------------------------------------------------------------------
 
     def on_frames(
-        self, batch: Sequence[Buffer], at: int, frames: list[Buffer], link: int, now: Nanos
+        self, batch: Sequence[Buffer], offset: int, frames: list[Buffer], link: int, now: Nanos
     ) -> int:
         """Decrypt consecutive GROUP packets starting at `offset`, appending valid frames to
         `frames`.
@@ -116,18 +116,18 @@ class Channel:
         Returns:
             The index of the first packet that was not consumed.
         """
-        end = self.opener.open_run(batch, at, frames, now)
+        end = self.opener.open_consecutive(batch, offset, frames, now)
         if frames:
-            self._heard(link, now)
+            self._on_authenticated(link, now)
         unknown = self.opener.take_unknown()
-        if unknown is not None and now - self._asked_at >= NEED_KEY_NS:
-            self._asked_at = now
-            self.tell(NeedKey(unknown))
+        if unknown is not None and now - self._key_requested_at >= NEED_KEY_NS:
+            self._key_requested_at = now
+            self.send_record(NeedKey(unknown))
         return end
 
     def on_plain(self, packet: bytes, link: int, now: Nanos) -> bytes | None:
         """Decrypt an unfragmented GROUP packet, or return None without side effects."""
-        if self.is_gone or self._effects or self.opener.has_spoiled:
+        if self.is_gone or self._effects or self.opener.has_corrupted:
             return None
         frame = self.opener.open_plain(packet)
         if frame is not None:
@@ -135,11 +135,11 @@ class Channel:
             self.links.heard(link, now)
         return frame
 
-    def on_whole(self, run: DatagramBatch, link: int, now: Nanos) -> bytes | None:
+    def on_whole(self, batch: DatagramBatch, link: int, now: Nanos) -> bytes | None:
         """Decrypt a batch that holds exactly one frame, or return None without side effects."""
-        frame = self.opener.open_whole(run, now)
+        frame = self.opener.open_whole(batch, now)
         if frame is not None:
-            self._heard(link, now)
+            self._on_authenticated(link, now)
         return frame
 
     def take_forged(self) -> bool:
@@ -156,33 +156,33 @@ class Channel:
         for record in others:
             self._on_record(session, record, link, now)
         if not self.is_gone or any(not isinstance(record, Bye) for record in records):
-            self._heard(link, now)
+            self._on_authenticated(link, now)
 
     def _on_record(self, session: Session, record: Record, link: int, now: Nanos) -> None:
         match record:
             case Ping():
                 answer: list[Record] = [Pong(record.link, record.time_ns)]
-                if session is self.peer.current and (ping := self.links.ask_back(link, now)):
+                if session is self.peer.current and (ping := self.links.piggyback_ping(link, now)):
                     answer += probe_records(ping)
                 self._transmit((link,), self.peer.seal(session, answer))
             case Pong():
                 self.links.on_pong(link, record.time_ns, now)
             case NeedKey():
                 self.peer.need_key(record.generation)
-            case Spoiled():
-                self.spoiled += record.frames
-            case Unheard():
-                self._reachability.learn(record, self.node, now)
+            case Corrupted():
+                self.corrupted += record.frames
+            case ReachabilityReport():
+                self._reachability.on_report(record, self.node, now)
             case Rotate() if session is self.peer.current:
                 self._effects.append(KeyReceived(self.node, record))
-            case Peers() if session is self.peer.current and self._context.welcomes_strangers:
+            case Peers() if session is self.peer.current and self._context.accepts_unlisted:
                 self._effects.append(PeersReceived(self.node, record))
             case Bye() if session is self.peer.current:
-                self._lose(now)
+                self._mark_gone(now)
             case _:
                 pass
 
-    def _heard(self, link: int, now: Nanos) -> None:
+    def _on_authenticated(self, link: int, now: Nanos) -> None:
         self.peer.heard(now)
         self.links.heard(link, now)
         if self.is_gone:
@@ -190,11 +190,11 @@ class Channel:
             self.is_stale = True
             self.links.resume(now)
 
-    def _lose(self, now: Nanos) -> None:
+    def _mark_gone(self, now: Nanos) -> None:
         """Mark the peer as gone and start a handshake, in case it restarts or the report was wrong."""
         self.is_gone = True
-        self.links.lost(now)
-        self.peer.greet(now)
+        self.links.stop(now)
+        self.peer.on_peer_exit(now)
         self._effects.append(PeerGone(self.node))
 
     def take_started(self) -> bool:
@@ -206,7 +206,7 @@ class Channel:
         """Return True if the peer is gone or has been silent for `silence_ns`, counted from
         `since`.
         """
-        heard_at = self.peer.heard_at or self._born
+        heard_at = self.peer.heard_at or self._created_at
         return self.is_gone or now - max(heard_at, since) > silence_ns
 
     @property
@@ -220,15 +220,18 @@ class Channel:
         The timeout is longer than for silence, because a lossy but usable link can look like this
         for a while.
         """
-        answered_at = max(self.links.answered_at, self._born, since)
-        return now - answered_at > UNANSWERED_TIMES * silence_ns
+        answered_at = max(self.links.answered_at, self._created_at, since)
+        return now - answered_at > UNANSWERED_TIMEOUTS * silence_ns
 
-    def needs_care(self, now: Nanos) -> bool:
+    def has_pending_work(self, now: Nanos) -> bool:
         """Return True if receiving frames has left effects or state changes to process."""
         return (
             self.is_stale
             or bool(self._effects)
-            or (self.opener.has_spoiled and now - self._spoiled_at >= SPOILED_NS)
+            or (
+                self.opener.has_corrupted
+                and now - self._corruption_reported_at >= CORRUPTION_REPORT_NS
+            )
         )
 
     # -- timers ------------------------------------------------------------------------------------
@@ -248,53 +251,55 @@ class Channel:
         self.opener.expire(now)
         self.links.expire(now)
         self.peer.expire(now)
-        self.after(None, now)
+        self.collect_effects(None, now)
 
-    def after(self, link: int | None, now: Nanos) -> None:
+    def collect_effects(self, link: int | None, now: Nanos) -> None:
         """Collect the effects of a timer, a request or a control packet that arrived on `link`."""
         self.is_stale = True
         if link is not None:
-            for new in self.peer.news:
-                if isinstance(new, SessionEstablished):
-                    self.has_started |= new.is_new_life
-                    self.links.adopted(link, now)
+            for peer_event in self.peer.events:
+                if isinstance(peer_event, SessionEstablished):
+                    self.has_started |= peer_event.is_new_incarnation
+                    self.links.on_session(link, now)
                     self.is_gone = False
-        self._effects += self.peer.news
-        self.peer.news.clear()
-        for reach, packet in self.peer.packets:
-            self._transmit(self._links_of(reach, link), packet)
+        self._effects += self.peer.events
+        self.peer.events.clear()
+        for scope, packet in self.peer.packets:
+            self._transmit(self._links_of(scope, link), packet)
         self.peer.packets.clear()
-        if now - self._spoiled_at >= SPOILED_NS and (spoiled := self.opener.take_spoiled()):
-            self._spoiled_at = now
-            self.tell(Spoiled(spoiled))
-        for asked in self.links.take_probes():
-            records = probe_records(asked)
-            if not asked.size:  # only a heartbeat may grow; MTU probes have an exact size
-                if news := self._reachability.told_to(self.node, now):
-                    records += news
-                    self.links.stay_awake(asked.link)
-            probe = self.peer.tell(records)
+        if now - self._corruption_reported_at >= CORRUPTION_REPORT_NS and (
+            corrupted := self.opener.take_corrupted()
+        ):
+            self._corruption_reported_at = now
+            self.send_record(Corrupted(corrupted))
+        for request in self.links.take_probes():
+            records = probe_records(request)
+            if not request.size:  # only a heartbeat may grow; MTU probes have an exact size
+                if reports := self._reachability.reports_for(self.node, now):
+                    records += reports
+                    self.links.stay_awake(request.link)
+            probe = self.peer.seal_current(records)
             if probe is not None:
-                self._transmit((asked.link,), probe)
+                self._transmit((request.link,), probe)
         for number, is_up in self.links.take_changes():
             event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
             self._effects.append(Log(event, self.node, number))
         if self.links.gone and not self.is_gone:
-            self._lose(now)
+            self._mark_gone(now)
             self._effects.append(Log(LogEvent.PEER_GONE, self.node))
 
-    def _links_of(self, reach: Reach, link: int | None) -> tuple[int, ...]:
-        match reach:
-            case Reach.EVERY:
+    def _links_of(self, scope: LinkScope, link: int | None) -> tuple[int, ...]:
+        match scope:
+            case LinkScope.EVERY:
                 return self.links.numbers
-            case Reach.BACK if link is not None:
+            case LinkScope.BACK if link is not None:
                 return (link,)
             case _:
                 return self.links.chosen()
 
     def _transmit(self, links: Sequence[int], packet: bytes) -> None:
-        ways = tuple((self.node, link) for link in links)
-        self._effects.append(Transmit(ways, [packet]))
+        paths = tuple((self.node, link) for link in links)
+        self._effects.append(Transmit(paths, [packet]))
 
     def status(self) -> "PeerStatus":
         """Return the session, link and frame statistics for this peer."""
@@ -310,7 +315,7 @@ class Channel:
         }
 
 
-def _earlier(one: Nanos | None, other: Nanos | None) -> Nanos | None:
-    if one is None or other is None:
-        return other if one is None else one
-    return min(one, other)
+def _earlier(first: Nanos | None, second: Nanos | None) -> Nanos | None:
+    if first is None or second is None:
+        return second if first is None else first
+    return min(first, second)

@@ -13,7 +13,7 @@ from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active
 
 
-class Refusal(UnisonoError):
+class CommandRejected(UnisonoError):
     """A keyring command was rejected; the message explains why and what to do instead."""
 
     def __init__(self, error: CsError, text: str, nodes: Sequence[NodeId] = ()) -> None:
@@ -53,7 +53,7 @@ class Checks:
         """Return the configured nodes that are not members of the ring."""
         return [node for node in self.nodes if node not in self._member_keys.members]
 
-    def by_hand(self) -> list[NodeId]:
+    def locked_out(self) -> list[NodeId]:
         """Return the absent nodes that may lack the active key and would then be locked out."""
         member_keys = self._member_keys
         active = agreed_active(member_keys.reports.values())
@@ -67,70 +67,72 @@ class Checks:
         member_keys = self._member_keys
         if not command.argument:
             if member_keys.wanted is None:
-                raise Refusal(
+                raise CommandRejected(
                     CsError.NOT_EXIST, "no key installation is in progress: specify a key file"
                 )
             return member_keys.wanted, None
         try:
-            key = Authkey.of(command.argument, self._cluster)
+            key = Authkey.from_bytes(command.argument, self._cluster)
         except UsageError as error:
-            raise Refusal(CsError.INVALID_PARAM, str(error)) from None
+            raise CommandRejected(CsError.INVALID_PARAM, str(error)) from None
         if problem := install_problem(member_keys, key.kid):
-            raise Refusal(CsError.EXIST, problem)
+            raise CommandRejected(CsError.EXIST, problem)
         if keys.previous is not None and not command.is_forced:
             text = (
                 f"the previous key {keys.previous.kid.hex()} is still accepted: run `unisono "
                 "keyring remove` first, or use --force"
             )
-            raise Refusal(CsError.BAD_OPERATION, text)
+            raise CommandRejected(CsError.BAD_OPERATION, text)
         return key.kid, key
 
     def _use(self, command: KeyringAsked) -> bytes:
         member_keys = self._member_keys
         reports = member_keys.reports.values()
-        kid = _given(command) or member_keys.wanted
+        kid = _parse_fingerprint(command) or member_keys.wanted
         if kid is None:
             text = "there is no next key: run `unisono keyring install` first"
-            raise Refusal(CsError.NOT_EXIST, text)
+            raise CommandRejected(CsError.NOT_EXIST, text)
         if kid != member_keys.wanted:
-            what = "is already active" if kid == agreed_active(reports) else "is not the next key"
-            raise Refusal(CsError.NOT_EXIST, f"key {kid.hex()} {what}")
-        lacking = member_keys.lacking(kid)
-        if len(lacking) == len(member_keys.members):
+            problem = (
+                "is already active" if kid == agreed_active(reports) else "is not the next key"
+            )
+            raise CommandRejected(CsError.NOT_EXIST, f"key {kid.hex()} {problem}")
+        missing_key = member_keys.missing_key(kid)
+        if len(missing_key) == len(member_keys.members):
             text = f"no member has key {kid.hex()} yet: run `unisono keyring install` first"
-            raise Refusal(CsError.NOT_EXIST, text)
-        if lacking and not command.is_forced:
+            raise CommandRejected(CsError.NOT_EXIST, text)
+        if missing_key and not command.is_forced:
             text = (
                 "these nodes do not have the key yet: run `unisono keyring install` without a "
                 "file to resume the transfer, or use --force to let them receive it later"
             )
-            raise Refusal(CsError.BAD_OPERATION, text, lacking)
+            raise CommandRejected(CsError.BAD_OPERATION, text, missing_key)
         return kid
 
     def _remove(self, command: KeyringAsked, keys: Authkeys) -> bytes:
         member_keys = self._member_keys
         reports = member_keys.reports
-        kid = _given(command)
+        kid = _parse_fingerprint(command)
         if kid is None:
             known = [keys.previous.kid] if keys.previous is not None else []
             known += [held.previous for held in reports.values() if held.previous is not None]
             if not known:
-                raise Refusal(CsError.NOT_EXIST, "there is no previous key to remove")
+                raise CommandRejected(CsError.NOT_EXIST, "there is no previous key to remove")
             kid = known[0]
         if member_keys.is_active(kid):
-            using = sorted(node for node, held in reports.items() if held.active == kid)
+            active_on = sorted(node for node, held in reports.items() if held.active == kid)
             text = "the key is still active on these nodes: run `unisono keyring use` first"
-            raise Refusal(CsError.BAD_OPERATION, text, using)
+            raise CommandRejected(CsError.BAD_OPERATION, text, active_on)
         if kid != member_keys.wanted and not any(kid in held.accepted for held in reports.values()):
-            raise Refusal(CsError.NOT_EXIST, f"no member has key {kid.hex()}")
+            raise CommandRejected(CsError.NOT_EXIST, f"no member has key {kid.hex()}")
         return kid
 
 
 def install_problem(member_keys: MemberKeys, kid: bytes) -> str:
     """Return why `kid` cannot become the next key, or "" if it can; all members agree on this."""
-    shown = kid.hex()
-    if role := member_keys.role_elsewhere(kid):
-        return f"key {shown} {role}: create a new one with `unisono keygen` or --generate"
+    fingerprint = kid.hex()
+    if role := member_keys.conflicting_role(kid):
+        return f"key {fingerprint} {role}: create a new one with `unisono keygen` or --generate"
     if member_keys.wanted not in (None, kid):
         return (
             f"key {member_keys.wanted.hex() if member_keys.wanted else ''} is already being "
@@ -139,26 +141,28 @@ def install_problem(member_keys: MemberKeys, kid: bytes) -> str:
     return ""
 
 
-def show(member_keys: MemberKeys, nodes: Sequence[NodeId], keys: Authkeys) -> dict[str, object]:
+def keyring_status(
+    member_keys: MemberKeys, nodes: Sequence[NodeId], keys: Authkeys
+) -> dict[str, object]:
     """Return the key fingerprints of every node as a JSON-compatible dict."""
     listed = sorted({*nodes, *member_keys.members})
     return {
-        **_row(keys.held(0)),
+        **_format_report(keys.held(0)),
         "is_settled": member_keys.is_complete
         and len({held.active for held in member_keys.reports.values()}) == 1
-        and (member_keys.wanted is None or not member_keys.lacking(member_keys.wanted)),
+        and (member_keys.wanted is None or not member_keys.missing_key(member_keys.wanted)),
         "nodes": [
             {
                 "node": node,
                 "is_present": node in member_keys.members,
-                **(_row(member_keys.known[node]) if node in member_keys.known else {}),
+                **(_format_report(member_keys.known[node]) if node in member_keys.known else {}),
             }
             for node in listed
         ],
     }
 
 
-def _row(held: Held) -> dict[str, object]:
+def _format_report(held: Held) -> dict[str, object]:
     return {
         "active": held.active.hex(),
         "next": held.next.hex() if held.next else None,
@@ -167,10 +171,10 @@ def _row(held: Held) -> dict[str, object]:
     }
 
 
-def _given(command: KeyringAsked) -> bytes | None:
+def _parse_fingerprint(command: KeyringAsked) -> bytes | None:
     """Return the fingerprint given with the command, if any, after checking its length."""
     if command.argument and len(command.argument) != KID_BYTES:
-        raise Refusal(
+        raise CommandRejected(
             CsError.INVALID_PARAM,
             f"invalid fingerprint of {2 * len(command.argument)} digits: expected 8 "
             "hexadecimal digits",

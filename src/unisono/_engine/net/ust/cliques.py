@@ -14,7 +14,7 @@ Broken: TypeAlias = Mapping[NodeId, Collection[NodeId]]
 """For each node, the nodes that it cannot communicate with. The relation is symmetric."""
 _Score: TypeAlias = tuple[int, int, tuple[int, ...]]
 """A clique's total votes, its size, and its negated node IDs, so that lower IDs win ties."""
-_NOBODY: Final[_Score] = (-1, 0, ())
+_NO_CLIQUE: Final[_Score] = (-1, 0, ())
 
 
 def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozenset[NodeId]:
@@ -24,24 +24,28 @@ def clique_of(me: NodeId, votes: Mapping[NodeId, int], broken: Broken) -> frozen
     nodes, and so on. Ties go to the larger clique, then to the lower IDs. Nodes that `me` cannot
     reach even indirectly are ignored.
     """
-    rest = within_reach(me, votes, broken)
+    remaining = reachable_from(me, votes, broken)
     search = _Search(votes, broken)
     while True:
-        clique = search.best(rest)
+        clique = search.best(remaining)
         if me in clique:
             return clique
-        rest -= clique
+        remaining -= clique
 
 
-def within_reach(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> frozenset[NodeId]:
+def reachable_from(me: NodeId, nodes: Iterable[NodeId], broken: Broken) -> frozenset[NodeId]:
     """Return `me` and all nodes that it can reach, directly or through other nodes."""
-    left = {*nodes, me}
+    unvisited = {*nodes, me}
     reached: set[NodeId] = set()
-    edge = {me}
-    while edge:
-        reached |= edge
-        left -= edge
-        edge = {node for node in left if any(node not in broken.get(one, ()) for one in edge)}
+    frontier = {me}
+    while frontier:
+        reached |= frontier
+        unvisited -= frontier
+        frontier = {
+            node
+            for node in unvisited
+            if any(node not in broken.get(neighbour, ()) for neighbour in frontier)
+        }
     return frozenset(reached)
 
 
@@ -58,30 +62,32 @@ class _Search:
         self._votes = votes
         self._broken = broken
         self._steps = 0
-        self._best: _Score = _NOBODY
+        self._best: _Score = _NO_CLIQUE
 
     def best(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
         """Return the best clique among `nodes`."""
-        self._best = _NOBODY
-        self._look(nodes, frozenset())
+        self._best = _NO_CLIQUE
+        self._search(nodes, frozenset())
         return frozenset(NodeId(-node) for node in self._best[2])
 
-    def _look(self, open_: frozenset[NodeId], taken: frozenset[NodeId]) -> None:
+    def _search(self, undecided: frozenset[NodeId], chosen: frozenset[NodeId]) -> None:
         """Extend the clique `chosen` with nodes from `undecided`, all of which can reach it."""
         self._steps += 1
-        if self._score(open_ | taken)[:2] < self._best[:2]:
+        if self._score(undecided | chosen)[:2] < self._best[:2]:
             return  # even taking every remaining node cannot beat the best clique
-        degree, last = max(((self._pairs(node, open_), -node) for node in open_), default=(0, 0))
+        degree, last = max(
+            ((self._pairs(node, undecided), -node) for node in undecided), default=(0, 0)
+        )
         if degree <= 1:
-            losers = {node for node in open_ if self._loses(node, open_)}
-            self._best = max(self._best, self._score(open_ - losers | taken))
+            losers = {node for node in undecided if self._is_outranked(node, undecided)}
+            self._best = max(self._best, self._score(undecided - losers | chosen))
             return
         node = NodeId(-last)
-        self._look(open_ - {node}, taken)
+        self._search(undecided - {node}, chosen)
         if self._steps < CLIQUE_STEPS_MAX:
-            self._look(open_.difference(self._broken.get(node, ()), {node}), taken | {node})
+            self._search(undecided.difference(self._broken.get(node, ()), {node}), chosen | {node})
 
-    def _loses(self, node: NodeId, among: frozenset[NodeId]) -> bool:
+    def _is_outranked(self, node: NodeId, among: frozenset[NodeId]) -> bool:
         """Return True if the other node in the only broken pair of `node` ranks higher."""
         others = among.intersection(self._broken.get(node, ()))
         return any(self._rank(other) > self._rank(node) for other in others)

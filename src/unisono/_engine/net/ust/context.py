@@ -60,7 +60,7 @@ class Context:
     boot: bytes
     """16 random bytes that identify this incarnation of the daemon."""
     config_version: int = 0
-    welcomes_strangers: bool = False
+    accepts_unlisted: bool = False
     """Whether to report unlisted nodes that have the authkey, and addresses shared by peers."""
     wall_ms: Callable[[], int] = no_wall_clock
     """Returns milliseconds since the Unix epoch; used only to report clock skew."""

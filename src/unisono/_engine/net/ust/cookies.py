@@ -51,10 +51,10 @@ def open_cookie(keys: ClusterKeys, reply: Cookie, answered_mac: bytes) -> bytes:
 class CookieJar:
     """Issues and verifies cookies, which are derived from the source address and never stored."""
 
-    __slots__ = ("_former", "_renew_at", "_secret")
+    __slots__ = ("_previous", "_renew_at", "_secret")
 
     def __init__(self) -> None:
-        self._secret = self._former = b""
+        self._secret = self._previous = b""
         self._renew_at = Nanos(0)
 
     def is_due(self, now: Nanos) -> bool:
@@ -63,24 +63,24 @@ class CookieJar:
 
     def renew(self, secret: bytes, now: Nanos) -> None:
         """Switch to a new 32-byte secret, while still accepting cookies from the previous one."""
-        is_long_ago = now >= self._renew_at + COOKIE_LIFETIME_NS
-        self._former = b"" if is_long_ago else self._secret
+        is_expired = now >= self._renew_at + COOKIE_LIFETIME_NS
+        self._previous = b"" if is_expired else self._secret
         self._secret = secret
         self._renew_at = Nanos(now + COOKIE_LIFETIME_NS)
 
     def issue(self, keys: ClusterKeys, address: bytes, nonce: bytes, answered_mac: bytes) -> Cookie:
         """Return an encrypted cookie for `address`. `nonce` must be 12 random bytes."""
-        cookie = _bake(self._secret, address)
+        cookie = _derive_cookie(self._secret, address)
         return Cookie(nonce, AESGCM(keys.cookie).encrypt(nonce, cookie, answered_mac))
 
     def accepts(self, address: bytes, body_with_first: Buffer, mac: bytes) -> bool:
         """Return True if `mac` was made with a cookie recently issued to `address`."""
         return any(
-            is_equal(secret, second_mac(_bake(secret, address), body_with_first), mac)
-            for secret in (self._secret, self._former)
+            is_equal(secret, second_mac(_derive_cookie(secret, address), body_with_first), mac)
+            for secret in (self._secret, self._previous)
             if secret
         )
 
 
-def _bake(secret: bytes, address: bytes) -> bytes:
+def _derive_cookie(secret: bytes, address: bytes) -> bytes:
     return hmac_sha256(secret, address)[:MAC_BYTES]

@@ -11,7 +11,7 @@ from unisono._engine.net.ust.wire.records import Peers, Record, Rotate
 
 
 @event
-class Tell:
+class SendRecord:
     """Request to send a record to a peer. It is dropped if there is no session."""
 
     node: NodeId
@@ -23,13 +23,13 @@ class KeysChanged:
     """Notification that the context's keyring has changed and new handshakes use its active key."""
 
 
-Request: TypeAlias = CommonRequest | Tell | KeysChanged
+Request: TypeAlias = CommonRequest | SendRecord | KeysChanged
 
 # -- effects ------------------------------------------------------------------------------------
 
 
 @event
-class LeftOut:
+class PeerExcluded:
     """A peer's frames are now dropped, because it cannot communicate with our whole clique."""
 
     node: NodeId
@@ -41,7 +41,7 @@ class SessionEstablished:
 
     node: NodeId
     kid: bytes
-    is_new_life: bool
+    is_new_incarnation: bool
     """Whether the peer's daemon has started or restarted since the previous session."""
 
 
@@ -62,7 +62,7 @@ class PeersReceived:
 
 
 @event
-class StrangerGreeted:
+class UnlistedHello:
     """A node that has the authkey but is not in the configuration has sent a HELLO."""
 
     node: NodeId
@@ -71,5 +71,5 @@ class StrangerGreeted:
 
 
 Effect: TypeAlias = (
-    CommonEffect | LeftOut | SessionEstablished | KeyReceived | PeersReceived | StrangerGreeted
+    CommonEffect | PeerExcluded | SessionEstablished | KeyReceived | PeersReceived | UnlistedHello
 )

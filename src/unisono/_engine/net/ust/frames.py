@@ -16,6 +16,14 @@ from unisono._base.ring_interface import Buffer
 from unisono._engine.net.links.assembly import Assembly, Sizes
 from unisono._engine.net.ust.context import Entropy
 from unisono._engine.net.ust.sender_keys import OwnKey, PeerKeys
+from unisono._engine.net.ust.wire.fragments import (
+    FRAGMENT_HEADER_BYTES,
+    Fragment,
+    count_consecutive,
+    decode_fragment,
+    encode_fragments,
+    join_fragments,
+)
 from unisono._engine.net.ust.wire.header import (
     HEADER_BYTES,
     TAG_BYTES,
@@ -24,39 +32,31 @@ from unisono._engine.net.ust.wire.header import (
     decode_header,
     is_group,
 )
-from unisono._engine.net.ust.wire.pieces import (
-    PIECE_HEADER_BYTES,
-    Piece,
-    count_run,
-    decode_piece,
-    encode_pieces,
-    join_pieces,
-)
 
-EACH_NS: Final = 60 * SECOND
+PER_FRAGMENT_NS: Final = 60 * SECOND
 """How long fragments are encrypted separately after the last report of a corrupted frame."""
-PATIENCE_NS: Final = 100 * MS
+LOSS_AGE_NS: Final = 100 * MS
 """The age after which an evicted partial frame is attributed to packet loss, not to an attack."""
 Key: TypeAlias = tuple[bytes, int, int, int, int]
 """Identifies a frame's fragments: header or generation, frame ID, count, total size and step."""
 SEAL_BYTES: Final = HEADER_BYTES + TAG_BYTES
 """The bytes that a packet adds to its frame."""
-_LEAD_BYTES: Final = HEADER_BYTES + PIECE_HEADER_BYTES
+_PREFIX_BYTES: Final = HEADER_BYTES + FRAGMENT_HEADER_BYTES
 _SALT_BYTES: Final = 4
 _FRAME_BYTES: Final = 8
 # Plain integers, because IntFlag operations cost more than building the rest of the header.
-_PIECE: Final = int(Flag.PIECE)
-_SEALED_PIECE: Final = int(Flag.SEALED_PIECE)
+_FRAGMENT: Final = int(Flag.FRAGMENT)
+_SEALED_FRAGMENT: Final = int(Flag.SEALED_FRAGMENT)
 
 
 class FrameSealer:
     """Encrypts and fragments this node's frames."""
 
-    __slots__ = ("_entropy", "each_until")
+    __slots__ = ("_entropy", "per_fragment_until")
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy
-        self.each_until = Nanos(0)
+        self.per_fragment_until = Nanos(0)
         """The time until which each fragment is encrypted separately."""
 
     def seal(
@@ -70,34 +70,34 @@ class FrameSealer:
             UsageError: If the frame is too large to fragment.
         """
         # Never pre-generate these: a VM restored from a snapshot would reuse them.
-        drawn = self._entropy(_SALT_BYTES + _FRAME_BYTES)
-        salt = int.from_bytes(drawn[:_SALT_BYTES], "big")
+        random_bytes = self._entropy(_SALT_BYTES + _FRAME_BYTES)
+        salt = int.from_bytes(random_bytes[:_SALT_BYTES], "big")
         if len(frame) + SEAL_BYTES <= max_payload:
             return [own.seal(frame, salt, 0, to)]
-        number = int.from_bytes(drawn[_SALT_BYTES:], "big")
-        if now < self.each_until:
-            bodies = encode_pieces(number, bytes(frame), max_payload - SEAL_BYTES)
-            return [own.seal(body, salt, _SEALED_PIECE, to) for body in bodies]
-        header, sealed = own.seal_parts(frame, salt, _PIECE, to)
-        return encode_pieces(number, sealed, max_payload, header)
+        number = int.from_bytes(random_bytes[_SALT_BYTES:], "big")
+        if now < self.per_fragment_until:
+            bodies = encode_fragments(number, bytes(frame), max_payload - SEAL_BYTES)
+            return [own.seal(body, salt, _SEALED_FRAGMENT, to) for body in bodies]
+        header, sealed = own.seal_parts(frame, salt, _FRAGMENT, to)
+        return encode_fragments(number, sealed, max_payload, header)
 
-    def on_spoiled(self, now: Nanos) -> bool:
+    def on_corrupted(self, now: Nanos) -> bool:
         """Switch to per-fragment encryption, and return True if it was not already in use."""
-        was_whole = now >= self.each_until
-        self.each_until = Nanos(now + EACH_NS)
+        was_whole = now >= self.per_fragment_until
+        self.per_fragment_until = Nanos(now + PER_FRAGMENT_NS)
         return was_whole
 
 
 class FrameOpener:
     """Reassembles and decrypts one peer's frames."""
 
-    __slots__ = ("_claimed", "_foreign", "_frames", "_keys", "_lost", "_malformed",
-                 "_pieces", "_replayed", "_sealed", "_spoiled", "_spoiled_untold", "_unknown",
-                 "_unknown_untold")  # fmt: skip
+    __slots__ = ("_unverified", "_foreign", "_frames", "_keys", "_lost", "_malformed",
+                 "_fragments", "_replayed", "_sealed", "_corrupted", "_corrupted_unreported", "_unknown",
+                 "_unknown_generation")  # fmt: skip
 
     def __init__(self, keys: PeerKeys) -> None:
         self._keys = keys
-        self._claimed: Assembly[Header] = Assembly()
+        self._unverified: Assembly[Header] = Assembly()
         """Fragments that cannot be authenticated until their frame is complete."""
         self._sealed: Assembly[Header] = Assembly()
         """Individually authenticated fragments, kept apart so that forgeries cannot evict them."""
@@ -106,11 +106,11 @@ class FrameOpener:
         self._foreign = 0
         self._unknown = 0
         self._replayed = 0
-        self._spoiled = 0
+        self._corrupted = 0
         self._lost = 0
-        self._pieces = 0
-        self._spoiled_untold = 0
-        self._unknown_untold: int | None = None
+        self._fragments = 0
+        self._corrupted_unreported = 0
+        self._unknown_generation: int | None = None
 
     # -- status and timers -------------------------------------------------------------------------
 
@@ -118,51 +118,51 @@ class FrameOpener:
     def counters(self) -> dict[str, int]:
         """Frame and packet counters, by name.
 
-        `delivered`, `spoiled` (by forged fragments) and `lost` count frames. The others count
-        dropped packets: `pieces` (of spoiled or lost frames), `malformed`, `foreign` (wrong
+        `delivered`, `corrupted` (by forged fragments) and `lost` count frames. The others count
+        dropped packets: `fragments` (of spoiled or lost frames), `malformed`, `foreign` (wrong
         sender), `unknown` (key generation), `forged` and `replayed` (duplicate or too old).
         """
-        kept = self._claimed, self._sealed
+        tables = self._unverified, self._sealed
         return {
             "delivered": self._frames,
-            "spoiled": self._spoiled,
+            "spoiled": self._corrupted,
             "lost": self._lost,
-            "pieces": self._pieces + sum(table.dropped for table in kept),
-            "malformed": self._malformed + sum(table.misfit for table in kept),
+            "pieces": self._fragments + sum(table.dropped for table in tables),
+            "malformed": self._malformed + sum(table.wrong_size for table in tables),
             "foreign": self._foreign,
             "unknown": self._unknown,
-            "forged": self._keys.forged + sum(table.contradicted for table in kept),
+            "forged": self._keys.forged + sum(table.conflicting for table in tables),
             "replayed": self._keys.replayed
             + self._replayed
-            + sum(table.repeated for table in kept),
+            + sum(table.repeated for table in tables),
         }
 
     def take_unknown(self) -> int | None:
         """Return and clear the most recent unknown key generation seen in a packet."""
-        unknown, self._unknown_untold = self._unknown_untold, None
+        unknown, self._unknown_generation = self._unknown_generation, None
         return unknown
 
-    def take_spoiled(self) -> int:
+    def take_corrupted(self) -> int:
         """Return the number of frames corrupted by forged fragments since the last call."""
-        spoiled, self._spoiled_untold = self._spoiled_untold, 0
-        return spoiled
+        corrupted, self._corrupted_unreported = self._corrupted_unreported, 0
+        return corrupted
 
     @property
-    def has_spoiled(self) -> bool:
+    def has_corrupted(self) -> bool:
         """Whether there are corrupted frames that have not been reported."""
-        return bool(self._spoiled_untold)
+        return bool(self._corrupted_unreported)
 
     @property
     def deadline(self) -> Nanos | None:
         """When the oldest partial frame expires, or None."""
-        if not self._claimed and not self._sealed:
+        if not self._unverified and not self._sealed:
             return None
-        dues = self._claimed.deadline, self._sealed.deadline
+        dues = self._unverified.deadline, self._sealed.deadline
         return min((due for due in dues if due is not None), default=None)
 
     def expire(self, now: Nanos) -> None:
         """Discard the partial frames that have timed out."""
-        self._lost += self._claimed.expire(now) + self._sealed.expire(now)
+        self._lost += self._unverified.expire(now) + self._sealed.expire(now)
 
     # -- packets -----------------------------------------------------------------------------------
 
@@ -174,12 +174,12 @@ class FrameOpener:
                 return [whole]
             batch = batch.cut()
         frames: list[Buffer] = []
-        at = 0
-        while at < len(batch):
-            at = self.open_run(batch, at, frames, now)
-            if at < len(batch):
+        offset = 0
+        while offset < len(batch):
+            offset = self.open_consecutive(batch, offset, frames, now)
+            if offset < len(batch):
                 self._malformed += 1
-                at += 1
+                offset += 1
         return frames
 
     def open_whole(self, run: DatagramBatch, now: Nanos) -> bytes | None:
@@ -193,20 +193,20 @@ class FrameOpener:
             header = decode_header(run.data)
         except WireError:
             return None
-        if not header.flags & _PIECE or header.sender != keys.sender:
+        if not header.flags & _FRAGMENT or header.sender != keys.sender:
             return None
         if not keys.knows(header.key) or keys.has_seen(header):
             return None
-        sealed = join_pieces(run, HEADER_BYTES)
+        sealed = join_fragments(run, HEADER_BYTES)
         if sealed is None:
             return None
-        lead = run.data[:HEADER_BYTES]
-        opened = keys.unseal(header, lead, sealed)
+        prefix = run.data[:HEADER_BYTES]
+        opened = keys.unseal(header, prefix, sealed)
         if opened is None or not keys.accept(header, now):
             return None
-        if self._claimed:
-            _, _, pieces, total, step, _ = piece = decode_piece(run[0][HEADER_BYTES:])
-            self._claimed.remove((lead, piece.frame, pieces, total, step))
+        if self._unverified:
+            _, _, fragments, total, step, _ = fragment = decode_fragment(run[0][HEADER_BYTES:])
+            self._unverified.remove((prefix, fragment.frame, fragments, total, step))
         self._frames += 1
         return opened
 
@@ -217,21 +217,25 @@ class FrameOpener:
             self._frames += 1
         return frame
 
-    def open_run(self, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos) -> int:
+    def open_consecutive(
+        self, batch: Sequence[Buffer], offset: int, frames: list[Buffer], now: Nanos
+    ) -> int:
         """Append the frames of consecutive GROUP packets to `frames`, and return the next index."""
         before = len(frames)
-        while at < len(batch) and is_group(batch[at]):
+        while offset < len(batch) and is_group(batch[offset]):
             try:
-                at += self._take(batch, at, frames, now)
+                offset += self._process_packet(batch, offset, frames, now)
             except WireError:
                 self._malformed += 1
-                at += 1
+                offset += 1
         self._frames += len(frames) - before
-        return at
+        return offset
 
-    def _take(self, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos) -> int:
+    def _process_packet(
+        self, batch: Sequence[Buffer], offset: int, frames: list[Buffer], now: Nanos
+    ) -> int:
         """Process one packet or a run of fragments, and return the number of packets consumed."""
-        packet = batch[at]
+        packet = batch[offset]
         header = decode_header(packet)
         keys = self._keys
         if header.sender != keys.sender:
@@ -239,76 +243,78 @@ class FrameOpener:
             return 1
         if not keys.knows(header.key):
             self._unknown += 1
-            self._unknown_untold = header.key
+            self._unknown_generation = header.key
             return 1
-        if header.flags & _PIECE:
-            return self._take_pieces(header, batch, at, frames, now)
+        if header.flags & _FRAGMENT:
+            return self._process_fragments(header, batch, offset, frames, now)
         opened = keys.open(header, packet, now)
-        if opened is not None and header.flags & _SEALED_PIECE:
-            opened = self._add_sealed(header, decode_piece(opened), now)
+        if opened is not None and header.flags & _SEALED_FRAGMENT:
+            opened = self._add_sealed(header, decode_fragment(opened), now)
         if opened is not None:
             frames.append(opened)
         return 1
 
-    def _add_sealed(self, header: Header, piece: Piece, now: Nanos) -> bytes | None:
+    def _add_sealed(self, header: Header, fragment: Fragment, now: Nanos) -> bytes | None:
         """Add an individually authenticated fragment, and return the frame if it is complete."""
-        frame, _, pieces, total, step, data = piece
-        key = header.key.to_bytes(4, "big"), frame, pieces, total, step
-        whole = self._sealed.add(key, header, _sizes(piece), piece.number, (data,), now)
-        self._lost += len(self._sealed.shed())
+        frame, _, fragments, total, step, data = fragment
+        key = header.key.to_bytes(4, "big"), frame, fragments, total, step
+        whole = self._sealed.add(key, header, _sizes(fragment), fragment.number, (data,), now)
+        self._lost += len(self._sealed.evict())
         return whole
 
-    def _take_pieces(
-        self, header: Header, batch: Sequence[Buffer], at: int, frames: list[Buffer], now: Nanos
+    def _process_fragments(
+        self, header: Header, batch: Sequence[Buffer], offset: int, frames: list[Buffer], now: Nanos
     ) -> int:
         """Process consecutive fragments of a frame that was encrypted whole, and return their
         count.
         """
-        lead = bytes(batch[at][:HEADER_BYTES])
-        piece = decode_piece(memoryview(batch[at])[HEADER_BYTES:])
-        frame, _, pieces, total, step, _ = piece
+        prefix = bytes(batch[offset][:HEADER_BYTES])
+        fragment = decode_fragment(memoryview(batch[offset])[HEADER_BYTES:])
+        frame, _, fragments, total, step, _ = fragment
         # This counter has been used, so it does not matter whether the fragments are genuine.
         if self._keys.has_seen(header):
-            count = count_run(batch, at, piece, HEADER_BYTES)
+            count = count_consecutive(batch, offset, fragment, HEADER_BYTES)
             self._replayed += count
             return count
-        count = count_run(batch, at, piece, HEADER_BYTES)
-        bodies = [packet[_LEAD_BYTES:] for packet in batch[at : at + count]]
+        count = count_consecutive(batch, offset, fragment, HEADER_BYTES)
+        bodies = [packet[_PREFIX_BYTES:] for packet in batch[offset : offset + count]]
         opened = None
-        if count == pieces:
-            opened = self._keys.unseal(header, lead, b"".join(bodies))
-        key = lead, frame, pieces, total, step
+        if count == fragments:
+            opened = self._keys.unseal(header, prefix, b"".join(bodies))
+        key = prefix, frame, fragments, total, step
         if opened is not None:
-            self._claimed.remove(key)
+            self._unverified.remove(key)
         else:
-            opened = self._add_claimed(key, header, piece, bodies, now)
+            opened = self._add_unverified(key, header, fragment, bodies, now)
         if opened is not None and self._keys.accept(header, now):
             frames.append(opened)
         return count
 
-    def _add_claimed(
-        self, key: Key, header: Header, piece: Piece, bodies: list[Buffer], now: Nanos
+    def _add_unverified(
+        self, key: Key, header: Header, fragment: Fragment, bodies: list[Buffer], now: Nanos
     ) -> bytes | None:
         """Add unauthenticated fragments, and return the frame if it is complete and authentic."""
-        whole = self._claimed.add(key, header, _sizes(piece), piece.number, bodies, now)
-        for partial in self._claimed.shed():
+        whole = self._unverified.add(key, header, _sizes(fragment), fragment.number, bodies, now)
+        for partial in self._unverified.evict():
             # A frame that was since completed from duplicate fragments is not lost.
-            if now - partial.born >= PATIENCE_NS:
+            if now - partial.created_at >= LOSS_AGE_NS:
                 self._lost += 1
             elif not (self._keys.knows(partial.tag.key) and self._keys.has_seen(partial.tag)):
-                self._spoil()
+                self._count_corrupted()
         if whole is None:
             return None
         opened = self._keys.unseal(header, key[0], whole)
         if opened is None:
-            self._pieces += piece.pieces
-            self._spoil()
+            self._fragments += fragment.fragments
+            self._count_corrupted()
         return opened
 
-    def _spoil(self) -> None:
-        self._spoiled += 1
-        self._spoiled_untold += 1
+    def _count_corrupted(self) -> None:
+        self._corrupted += 1
+        self._corrupted_unreported += 1
 
 
-def _sizes(piece: Piece) -> Sizes:
-    return Sizes(piece.pieces, piece.step, piece.total - (piece.pieces - 1) * piece.step)
+def _sizes(fragment: Fragment) -> Sizes:
+    return Sizes(
+        fragment.fragments, fragment.step, fragment.total - (fragment.fragments - 1) * fragment.step
+    )

@@ -16,15 +16,15 @@ from unisono._engine.net.ust.cookies import NONCE_BYTES, SECRET_BYTES, CookieJar
 from unisono._engine.net.ust.wire.handshake import MAC_BYTES, Hello, encode_cookie
 from unisono._engine.net.ust.wire.header import Header, PacketType
 
-HELLOS_PER_WAY: Final = 8
+HELLOS_PER_PATH: Final = 8
 """HELLOs per second, per configured peer and link, above which cookies are required."""
-COOKIES_PER_WAY: Final = 64
+COOKIES_PER_PATH: Final = 64
 """Cookies sent per second, per peer and link; limited because source addresses can be spoofed."""
 REPEATED_MAX: Final = 1_024
 """HELLOs remembered per second, so that a replay is dropped without computing a MAC."""
 
 
-class Refused(WireError):
+class HandshakeRejected(WireError):
     """A handshake packet was made with a different authkey, or with none."""
 
     def __init__(self, reason: Reason, theirs: str) -> None:
@@ -36,46 +36,48 @@ class Refused(WireError):
 class HandshakeLimiter:
     """Checks the MACs of handshake packets and limits the rate of HELLOs from all sources."""
 
-    __slots__ = ("_answered", "_context", "_cookies", "_count", "_jar", "_second", "_ways")
+    __slots__ = ("_answered", "_context", "_cookies", "_count", "_jar", "_second", "_path_count")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._jar = CookieJar()
-        self._ways = 1
+        self._path_count = 1
         self._second = Nanos(0)
         self._count = 0
         self._cookies = 0
         self._answered: set[bytes] = set()
         """The MAC1 of each HELLO in this second that was answered with at most a cookie."""
 
-    def set_ways(self, ways: int) -> None:
+    def set_path_count(self, path_count: int) -> None:
         """Scale the limits to the number of (peer, link) pairs."""
-        self._ways = max(ways, 1)
+        self._path_count = max(path_count, 1)
 
-    def keys_of(self, header: Header, packet: Buffer) -> ClusterKeys:
+    def authenticate(self, header: Header, packet: Buffer) -> ClusterKeys:
         """Return the authkey that the packet was made with, or raise `HandshakeRejected`."""
         kid = header.key.to_bytes(4, "big")
         keys = self._context.keyring.find(kid)
         if keys is None:
-            raise Refused(self._why_unknown(kid, header), kid.hex())
+            raise HandshakeRejected(self._unknown_key_reason(kid, header), kid.hex())
         if header.type is not PacketType.COOKIE:
             body, mac = packet[: -2 * MAC_BYTES], bytes(packet[-2 * MAC_BYTES : -MAC_BYTES])
             if not is_first_mac(keys, body, mac):
-                raise Refused(Reason.CORRUPT_OR_FORGED, "")
+                raise HandshakeRejected(Reason.CORRUPT_OR_FORGED, "")
         return keys
 
-    def _why_unknown(self, kid: bytes, header: Header) -> Reason:
-        ring = self._context.keyring
-        if kid in ring.retired:
+    def _unknown_key_reason(self, kid: bytes, header: Header) -> Reason:
+        keyring = self._context.keyring
+        if kid in keyring.retired:
             return Reason.RETIRED_KEY
         authkey = header.salt.to_bytes(4, "big")
-        is_ours = header.salt and authkey in [one.authkey_id for one in (ring.active, *ring.others)]
+        is_ours = header.salt and authkey in [
+            keys.authkey_id for keys in (keyring.active, *keyring.others)
+        ]
         return Reason.CLUSTER_DIFFERS if is_ours else Reason.KEY_DIFFERS
 
     def is_busy(self) -> bool:
         """Count a HELLO with a valid MAC1, and return True if the rate limit is exceeded."""
         self._count += 1
-        return self._count > HELLOS_PER_WAY * self._ways
+        return self._count > HELLOS_PER_PATH * self._path_count
 
     def is_repeated(self, hello: Hello, now: Nanos) -> bool:
         """Return True if this HELLO was already seen in this second; real peers never reuse one."""
@@ -90,9 +92,9 @@ class HandshakeLimiter:
         if len(self._answered) < REPEATED_MAX:
             self._answered.add(hello.mac1)
         self._cookies += 1
-        return self._cookies <= COOKIES_PER_WAY * self._ways
+        return self._cookies <= COOKIES_PER_PATH * self._path_count
 
-    def shows_cookie(self, source: str, packet: Buffer, now: Nanos) -> bool:
+    def has_valid_cookie(self, source: str, packet: Buffer, now: Nanos) -> bool:
         """Return True if the packet's MAC2 proves that its sender can receive at `source`."""
         self._renew(now)
         mac2 = bytes(packet[-MAC_BYTES:])

@@ -37,14 +37,14 @@ _EPHEMERAL_BYTES: Final = 32
 
 
 @dataclass(slots=True)
-class Greeting:
+class OutstandingHello:
     """A HELLO that we have sent, with the handshake state needed to read its ANSWER."""
 
     handshake: Handshake
     keys: ClusterKeys
     index: int
     mac1: bytes
-    begun: Nanos
+    sent_at: Nanos
 
 
 @dataclass(slots=True)
@@ -60,22 +60,22 @@ class Pending:
 class Handshakes:
     """The handshakes in progress with one peer."""
 
-    __slots__ = ("_context", "_cookie", "_greeting", "_node", "_pending")
+    __slots__ = ("_context", "_cookie", "_outstanding", "_node", "_pending")
 
     def __init__(self, context: Context, node: NodeId) -> None:
         self._context = context
         self._node = node
         self._pending: dict[int, Pending] = {}
         """Answered handshakes by local session index; a replayed HELLO reuses its entry."""
-        self._greeting: Greeting | None = None
+        self._outstanding: OutstandingHello | None = None
         self._cookie: tuple[bytes, Nanos] | None = None
 
     # -- initiator ---------------------------------------------------------------------------------
 
     @property
-    def begun(self) -> Nanos:
+    def sent_at(self) -> Nanos:
         """When the outstanding HELLO was sent, or 0 if there is none."""
-        return self._greeting.begun if self._greeting is not None else Nanos(0)
+        return self._outstanding.sent_at if self._outstanding is not None else Nanos(0)
 
     def begin(self, now: Nanos) -> bytes:
         """Return a new HELLO, superseding any earlier one."""
@@ -86,8 +86,8 @@ class Handshakes:
         payload = encode_payload(self._payload(index))
         noise = handshake.write(context.entropy(_EPHEMERAL_BYTES), payload)
         packet = encode_hello(self._header(PacketType.HELLO, keys), self._node, noise)
-        packet, mac1 = self._finished(packet, keys, now)
-        self._greeting = Greeting(handshake, keys, index, mac1, now)
+        packet, mac1 = self._append_macs(packet, keys, now)
+        self._outstanding = OutstandingHello(handshake, keys, index, mac1, now)
         return packet
 
     def read(self, answer: Answer, now: Nanos) -> tuple[Session, KeyGrant]:
@@ -96,27 +96,27 @@ class Handshakes:
         Raises:
             WireError: If it is not an authentic reply to our outstanding HELLO.
         """
-        greeting = self._greeting
-        if greeting is None or answer.session != greeting.index:
+        outstanding = self._outstanding
+        if outstanding is None or answer.session != outstanding.index:
             raise WireError(f"ANSWER for session {answer.session} matches no outstanding HELLO")
         # Work on a copy, so that a forged ANSWER cannot corrupt the handshake state.
-        handshake = greeting.handshake.copy()
+        handshake = outstanding.handshake.copy()
         peer, grant = decode_payload(handshake.read(answer.noise))
         if grant is None:
             raise WireError("ANSWER does not contain a sender key")
-        return self._session(greeting.index, peer, handshake, greeting.keys, now), grant
+        return self._session(outstanding.index, peer, handshake, outstanding.keys, now), grant
 
     def accept(self, session: Session) -> None:
         """Complete our handshake and register its session for incoming packets."""
-        self._greeting = None
+        self._outstanding = None
         self._context.sessions[session.index] = self._node, session
 
     def on_cookie(self, cookie: Cookie, now: Nanos) -> None:
         """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
-        greeting = self._greeting
-        if greeting is None:
+        outstanding = self._outstanding
+        if outstanding is None:
             raise WireError("received a COOKIE, but no HELLO is outstanding")
-        opened = open_cookie(greeting.keys, cookie, greeting.mac1)
+        opened = open_cookie(outstanding.keys, cookie, outstanding.mac1)
         self._cookie = opened, Nanos(now + COOKIE_LIFETIME_NS)
 
     # -- responder ---------------------------------------------------------------------------------
@@ -130,17 +130,17 @@ class Handshakes:
         Raises:
             WireError: If the HELLO is invalid.
         """
-        greeting = self._greeting
+        outstanding = self._outstanding
         # A peer that was down during a key rotation may not have the key that our HELLO used.
         is_common = keys.kid == self._context.keyring.active.kid
-        if greeting is not None and is_common and self._context.me < self._node:
-            if now - greeting.begun < OWN_HELLO_NS:
+        if outstanding is not None and is_common and self._context.me < self._node:
+            if now - outstanding.sent_at < OWN_HELLO_NS:
                 return None
         for pending in self._pending.values():
             if pending.noise == hello.noise:
                 return pending.answer
         answer = self._answer(hello, keys, own, now)
-        self._greeting = None
+        self._outstanding = None
         return answer
 
     def _answer(self, hello: Hello, keys: ClusterKeys, own: OwnKey, now: Nanos) -> bytes:
@@ -159,7 +159,7 @@ class Handshakes:
             self._drop(next(iter(self._pending)))
         header = self._header(PacketType.ANSWER, keys)
         packet = encode_answer(header, self._node, peer.session, noise)
-        answer, _ = self._finished(packet, keys, now)
+        answer, _ = self._append_macs(packet, keys, now)
         self._pending[index] = Pending(hello.noise, answer, session)
         context.sessions[index] = self._node, session
         return answer
@@ -195,10 +195,10 @@ class Handshakes:
         )
 
     def _session(
-        self, index: int, peer: Payload, done: Handshake, keys: ClusterKeys, now: Nanos
+        self, index: int, peer: Payload, handshake: Handshake, keys: ClusterKeys, now: Nanos
     ) -> Session:
         context = self._context
-        session = Session(context.me, context.cipher, index, peer, done.split(), keys.kid, now)
+        session = Session(context.me, context.cipher, index, peer, handshake.split(), keys.kid, now)
         if peer.wall_ms and (own_ms := context.wall_ms()):
             session.clock_ahead_ms = peer.wall_ms - own_ms
         return session
@@ -207,11 +207,11 @@ class Handshakes:
         context = self._context
         return Payload(context.boot, index, 0, context.config_version, context.wall_ms())
 
-    def _header(self, kind: PacketType, keys: ClusterKeys) -> Header:
-        kid, authkey = (int.from_bytes(one, "big") for one in (keys.kid, keys.authkey_id))
-        return Header(kind, 0, kid, self._context.me, authkey, 0)
+    def _header(self, packet_type: PacketType, keys: ClusterKeys) -> Header:
+        kid, authkey = (int.from_bytes(value, "big") for value in (keys.kid, keys.authkey_id))
+        return Header(packet_type, 0, kid, self._context.me, authkey, 0)
 
-    def _finished(self, packet: bytes, keys: ClusterKeys, now: Nanos) -> tuple[bytes, bytes]:
+    def _append_macs(self, packet: bytes, keys: ClusterKeys, now: Nanos) -> tuple[bytes, bytes]:
         """Append both MACs to a handshake packet, and return it together with MAC1."""
         cookie = self._cookie
         if cookie is not None and cookie[1] <= now:

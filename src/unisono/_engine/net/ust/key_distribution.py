@@ -14,55 +14,59 @@ KEY_LIFETIME_MS: Final = 3_600_000
 class KeyDistribution:
     """Tracks which of our sender keys one peer has acknowledged."""
 
-    __slots__ = ("_has", "_keys", "again_at")
+    __slots__ = ("_acknowledged", "_keys", "retry_at")
 
     def __init__(self) -> None:
         self._keys: Sequence[OwnKey] = ()
-        self._has: set[int] = set()
-        self.again_at: Nanos | None = None
+        self._acknowledged: set[int] = set()
+        self.retry_at: Nanos | None = None
         """When to resend the unacknowledged keys, or None."""
 
     def share(self, keys: Sequence[OwnKey]) -> None:
         """Set the keys that the peer needs, and forget acknowledgements of any others."""
         self._keys = keys
-        self._has &= {key.generation for key in keys}
+        self._acknowledged &= {key.generation for key in keys}
 
     def has(self, generation: int) -> bool:
         """Return True if the peer has acknowledged the key of this generation."""
-        return generation in self._has
+        return generation in self._acknowledged
 
     def on_ack(self, generation: int) -> None:
         """Record the peer's acknowledgement of a key."""
         if any(key.generation == generation for key in self._keys):
-            self._has.add(generation)
-        if not self._lacking():
-            self.again_at = None
+            self._acknowledged.add(generation)
+        if not self._unacknowledged():
+            self.retry_at = None
 
-    def again(self, generation: int) -> list[Key]:
+    def requested(self, generation: int) -> list[Key]:
         """Return a requested key without changing state, since a forged frame can provoke a
         request.
         """
-        asked = [key for key in self._keys if key.generation == generation and key.is_told]
-        return [_key(key) for key in asked]
+        keys = [key for key in self._keys if key.generation == generation and key.is_shareable]
+        return [_key(key) for key in keys]
 
     def forget(self) -> None:
         """Forget all acknowledgements, because the peer has exited or restarted."""
-        self._has.clear()
+        self._acknowledged.clear()
 
     def resume(self, now: Nanos) -> None:
         """Schedule the unacknowledged keys for immediate resending once the peer is reachable
         again.
         """
-        self.again_at = now if self._lacking() else None
+        self.retry_at = now if self._unacknowledged() else None
 
-    def tell(self, now: Nanos) -> list[Key]:
+    def take_unacknowledged(self, now: Nanos) -> list[Key]:
         """Return the unacknowledged keys as records, and schedule the next retry."""
-        lacking = self._lacking()
-        self.again_at = Nanos(now + KEY_RETRY_NS) if lacking else None
-        return [_key(key) for key in lacking]
+        unacknowledged = self._unacknowledged()
+        self.retry_at = Nanos(now + KEY_RETRY_NS) if unacknowledged else None
+        return [_key(key) for key in unacknowledged]
 
-    def _lacking(self) -> list[OwnKey]:
-        return [key for key in self._keys if key.is_told and key.generation not in self._has]
+    def _unacknowledged(self) -> list[OwnKey]:
+        return [
+            key
+            for key in self._keys
+            if key.is_shareable and key.generation not in self._acknowledged
+        ]
 
 
 def _key(key: OwnKey) -> Key:

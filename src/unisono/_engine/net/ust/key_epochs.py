@@ -22,9 +22,9 @@ class KeyEpochs:
 
     __slots__ = (
         "_cipher",
-        "_coming",
+        "_next_key",
         "_entropy",
-        "_made",
+        "_last_generation",
         "_me",
         "_renew_at",
         "_switch_at",
@@ -38,8 +38,8 @@ class KeyEpochs:
         self._me = me
         self._entropy = entropy
         self.current = OwnKey(cipher, me, 1, entropy(KEY_BYTES))
-        self._coming: OwnKey | None = None
-        self._made = 1
+        self._next_key: OwnKey | None = None
+        self._last_generation = 1
         """The highest generation created so far; generations are never reused."""
         self._renew_at = Nanos(now + LIFETIME_NS)
         self._switch_at = Nanos(0)
@@ -47,49 +47,53 @@ class KeyEpochs:
     @property
     def shared(self) -> list[OwnKey]:
         """The keys that peers need."""
-        return [self.current] if self._coming is None else [self.current, self._coming]
+        return [self.current] if self._next_key is None else [self.current, self._next_key]
 
     @property
     def granted(self) -> OwnKey:
         """The key to send to a peer in a handshake."""
-        return self.current if self.current.is_told or self._coming is None else self._coming
+        return (
+            self.current if self.current.is_shareable or self._next_key is None else self._next_key
+        )
 
-    def distrust(self, now: Nanos) -> None:
+    def invalidate(self, now: Nanos) -> None:
         """Start replacing the key and stop sharing it, because this VM may have been rolled back.
 
         A pending successor is discarded too, since it may have been used before the rollback.
         """
-        self._coming = None
+        self._next_key = None
         self.renew(now)
-        self.current.is_told = False
+        self.current.is_shareable = False
 
     @property
     def deadline(self) -> Nanos:
         """When `renew` or `try_switch` is due; 0 if the current key has reached its usage limit."""
-        if self._coming is not None:
+        if self._next_key is not None:
             return self._switch_at
-        return Nanos(0) if self.current.is_worn else self._renew_at
+        return Nanos(0) if self.current.is_exhausted else self._renew_at
 
     def is_due(self, now: Nanos) -> bool:
         """Return True if `renew` should be called."""
-        return self._coming is None and self.deadline <= now
+        return self._next_key is None and self.deadline <= now
 
     def renew(self, now: Nanos) -> bool:
         """Create the next key, or return False if one is already pending."""
-        if self._coming is not None:
+        if self._next_key is not None:
             return False
-        self._made += 1
-        self._coming = OwnKey(self._cipher, self._me, self._made, self._entropy(KEY_BYTES))
+        self._last_generation += 1
+        self._next_key = OwnKey(
+            self._cipher, self._me, self._last_generation, self._entropy(KEY_BYTES)
+        )
         self._switch_at = Nanos(now + SWITCH_NS)
         return True
 
-    def settle(self, now: Nanos, has_all: Callable[[int], bool]) -> bool:
+    def try_switch(self, now: Nanos, has_all: Callable[[int], bool]) -> bool:
         """Switch to the pending key and return True if all peers have it or the wait has timed out."""
-        coming = self._coming
-        if coming is None or not (has_all(coming.generation) or now >= self._switch_at):
+        next_key = self._next_key
+        if next_key is None or not (has_all(next_key.generation) or now >= self._switch_at):
             return False
         self.current.erase()
-        self.current = coming
-        self._coming = None
+        self.current = next_key
+        self._next_key = None
         self._renew_at = Nanos(now + LIFETIME_NS)
         return True

@@ -12,7 +12,7 @@ from unisono._base.errors import WireError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._engine.net.ust.wire.records import Rotate
 
-TRANSFER_AGAIN_NS: Final = 200 * MS
+TRANSFER_RETRY_NS: Final = 200 * MS
 
 
 @dataclass(slots=True)
@@ -22,58 +22,61 @@ class KeyTransfer:
     kid: bytes
     is_active: bool
     due: Nanos
-    left: int
+    attempts_left: int
     """The number of attempts remaining."""
 
 
 class KeyTransfers:
     """The outgoing authkey transfers, at most one per node."""
 
-    __slots__ = ("_of",)
+    __slots__ = ("_by_node",)
 
     def __init__(self) -> None:
-        self._of: dict[NodeId, KeyTransfer] = {}
+        self._by_node: dict[NodeId, KeyTransfer] = {}
 
-    def want(self, node: NodeId, transfer: KeyTransfer) -> None:
+    def start(self, node: NodeId, transfer: KeyTransfer) -> None:
         """Start `transfer`, unless the same one is already in progress for `node`."""
-        present = self._of.get(node)
-        if present is None or (present.kid, present.is_active) != (
+        existing = self._by_node.get(node)
+        if existing is None or (existing.kid, existing.is_active) != (
             transfer.kid,
             transfer.is_active,
         ):
-            self._of[node] = transfer
+            self._by_node[node] = transfer
 
     def drop(self, node: NodeId) -> None:
         """Cancel the transfer to `node`, if any."""
-        self._of.pop(node, None)
+        self._by_node.pop(node, None)
 
     @property
     def deadline(self) -> Nanos | None:
         """When the next attempt is due, or None."""
-        return min((transfer.due for transfer in self._of.values() if transfer.left), default=None)
+        return min(
+            (transfer.due for transfer in self._by_node.values() if transfer.attempts_left),
+            default=None,
+        )
 
     def take(self, now: Nanos) -> list[tuple[NodeId, KeyTransfer]]:
         """Return the transfers that are due, and schedule their next attempt.
 
         An exhausted transfer is kept, so that `start` does not begin it again.
         """
-        taken = []
-        for node, transfer in self._of.items():
-            if transfer.left and transfer.due <= now:
-                transfer.due = Nanos(now + TRANSFER_AGAIN_NS)
-                transfer.left -= 1
-                taken.append((node, transfer))
-        return taken
+        due_transfers = []
+        for node, transfer in self._by_node.items():
+            if transfer.attempts_left and transfer.due <= now:
+                transfer.due = Nanos(now + TRANSFER_RETRY_NS)
+                transfer.attempts_left -= 1
+                due_transfers.append((node, transfer))
+        return due_transfers
 
 
 class KeyAssembly:
     """Reassembles an authkey from the chunks that one peer sends."""
 
-    __slots__ = ("_pieces", "_what")
+    __slots__ = ("_chunks", "_identity")
 
     def __init__(self) -> None:
-        self._what: tuple[bytes, bool, int] | None = None
-        self._pieces: dict[int, bytes] = {}
+        self._identity: tuple[bytes, bool, int] | None = None
+        self._chunks: dict[int, bytes] = {}
 
     def add(self, record: Rotate) -> bytes | None:
         """Add a chunk and return the key if it is complete; raise `WireError` for an invalid size."""
@@ -82,14 +85,14 @@ class KeyAssembly:
                 f"invalid authkey size {record.size}: expected {AUTHKEY_BYTES_MIN} to "
                 f"{AUTHKEY_BYTES_MAX} bytes"
             )
-        what = record.kid, record.is_active, record.size
-        if what != self._what:
-            self._what = what
-            self._pieces.clear()
-        self._pieces[record.start] = record.piece
-        whole = b"".join(piece for _, piece in sorted(self._pieces.items()))
-        if len(whole) < record.size:
+        identity = record.kid, record.is_active, record.size
+        if identity != self._identity:
+            self._identity = identity
+            self._chunks.clear()
+        self._chunks[record.start] = record.chunk
+        key = b"".join(chunk for _, chunk in sorted(self._chunks.items()))
+        if len(key) < record.size:
             return None
-        self._what = None
-        self._pieces.clear()
-        return whole
+        self._identity = None
+        self._chunks.clear()
+        return key

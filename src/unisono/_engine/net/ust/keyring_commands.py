@@ -19,11 +19,11 @@ from unisono._base.wire.service.keyring import Order, Ordered, encode_ordered
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.limits import KEYRING_COMMANDS_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.checks import Checks, Refusal, show
-from unisono._engine.net.ust.keyring_messages import Answered, Effect, Progress
+from unisono._engine.net.ust.checks import Checks, CommandRejected, keyring_status
+from unisono._engine.net.ust.keyring_messages import CommandResult, Effect, Progress
 from unisono._engine.net.ust.member_keys import MemberKeys
 
-_ORDERS: Final[dict[int, Order]] = {
+_ORDER_BY_VERB: Final[dict[int, Order]] = {
     Verb.INSTALL: Order.INSTALL,
     Verb.USE: Order.USE,
     Verb.REMOVE: Order.REMOVE,
@@ -69,11 +69,13 @@ class KeyringCommands:
 
     def submit(self, command: KeyringAsked, keys: Authkeys, now: Nanos) -> None:
         """Accept a command. Its response is emitted as an effect, now or later."""
-        order = _ORDERS.get(command.verb)
+        order = _ORDER_BY_VERB.get(command.verb)
         if command.verb == Verb.SHOW:
-            self._answer(command, CsError.OK, show(self._member_keys, self._checks.nodes, keys))
+            self._respond(
+                command, CsError.OK, keyring_status(self._member_keys, self._checks.nodes, keys)
+            )
         elif order is None:
-            self._answer(
+            self._respond(
                 command,
                 CsError.NOT_SUPPORTED,
                 {"text": f"keyring operation {command.verb} is not supported by this daemon"},
@@ -83,12 +85,12 @@ class KeyringCommands:
                 f"too many pending keyring commands (maximum {KEYRING_COMMANDS_MAX}): try "
                 "again later"
             )
-            self._answer(command, CsError.TRY_AGAIN, {"text": text})
+            self._respond(command, CsError.TRY_AGAIN, {"text": text})
         else:
             self._pending.append(_Pending(command, order, now))
             self.step(keys)
 
-    def ordered(self, message: Ordered, refusal: str | None) -> Authkey | None:
+    def ordered(self, message: Ordered, rejection: str | None) -> Authkey | None:
         """Handle the delivery of one of our commands, and return the key if it installs one.
 
         `rejection` is the reason why the command has no effect, or "" if it has one. None means
@@ -99,10 +101,10 @@ class KeyringCommands:
                 continue
             if (pending.order, pending.kid) != (message.order, message.kid):
                 continue
-            if refusal is None:
+            if rejection is None:
                 pending.phase = _Phase.READY
-            elif refusal:
-                self._end(pending, CsError.BUSY, {"text": refusal})
+            elif rejection:
+                self._finish(pending, CsError.BUSY, {"text": rejection})
             else:
                 pending.phase = _Phase.RUNNING
                 return pending.key
@@ -115,7 +117,7 @@ class KeyringCommands:
             return
         for pending in list(self._pending):
             if pending.phase is _Phase.RUNNING:
-                self._follow(pending)
+                self._track_progress(pending)
             if pending.phase is _Phase.READY:
                 self._send(pending, keys)
 
@@ -128,30 +130,30 @@ class KeyringCommands:
         """Fail the commands that have timed out."""
         for pending in list(self._pending):
             if pending.deadline <= now:
-                self._end(pending, CsError.TIMEOUT, self._overdue(pending))
+                self._finish(pending, CsError.TIMEOUT, self._timeout_response(pending))
 
     # -- helpers -----------------------------------------------------------------------------------
 
     def _send(self, pending: _Pending, keys: Authkeys) -> None:
         try:
             pending.kid, pending.key = self._checks.check(pending.order, pending.command, keys)
-        except Refusal as refusal:
-            body: dict[str, object] = {"text": str(refusal), "missing": refusal.nodes}
-            self._end(pending, refusal.error, body)
+        except CommandRejected as rejection:
+            body: dict[str, object] = {"text": str(rejection), "missing": rejection.nodes}
+            self._finish(pending, rejection.error, body)
             return
         pending.phase = _Phase.SENT
         body_bytes = encode_ordered(Ordered(pending.order, pending.kid))
         self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
 
-    def _follow(self, pending: _Pending) -> None:
+    def _track_progress(self, pending: _Pending) -> None:
         member_keys = self._member_keys
-        if pending.order is Order.INSTALL and self._is_forgotten(pending.kid):
+        if pending.order is Order.INSTALL and self._was_interrupted(pending.kid):
             pending.phase = _Phase.READY
             return
         missing = self._missing(pending)
         done = [node for node in member_keys.members if node not in missing]
         if not missing:
-            self._end(pending, CsError.OK, self._finished(pending))
+            self._finish(pending, CsError.OK, self._success_response(pending))
         elif done != pending.done:
             pending.done = done
             body: dict[str, object] = {
@@ -162,7 +164,7 @@ class KeyringCommands:
             command = pending.command
             self.effects.append(Progress(command.client, command.request, body))
 
-    def _is_forgotten(self, kid: bytes) -> bool:
+    def _was_interrupted(self, kid: bytes) -> bool:
         """Return True if a membership change interrupted the installation before any node had the
         key.
         """
@@ -175,13 +177,13 @@ class KeyringCommands:
         member_keys, kid = self._member_keys, pending.kid
         match pending.order:
             case Order.INSTALL:
-                return member_keys.lacking(kid)
+                return member_keys.missing_key(kid)
             case Order.USE:
                 return member_keys.not_using(kid)
             case Order.REMOVE:
-                return member_keys.keeping(kid)
+                return member_keys.not_retired(kid)
 
-    def _finished(self, pending: _Pending) -> dict[str, object]:
+    def _success_response(self, pending: _Pending) -> dict[str, object]:
         body: dict[str, object] = {
             "kid": pending.kid.hex(),
             "done": list(self._member_keys.members),
@@ -189,10 +191,10 @@ class KeyringCommands:
             "absent": self._checks.absent(),
         }
         if pending.order is Order.REMOVE:
-            body["by_hand"] = self._checks.by_hand()
+            body["by_hand"] = self._checks.locked_out()
         return body
 
-    def _overdue(self, pending: _Pending) -> dict[str, object]:
+    def _timeout_response(self, pending: _Pending) -> dict[str, object]:
         member_keys = self._member_keys
         body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._checks.absent()}
         silent = [node for node in member_keys.members if node not in member_keys.reports]
@@ -208,9 +210,9 @@ class KeyringCommands:
             body["done"] = [node for node in member_keys.members if node not in missing]
         return body
 
-    def _end(self, pending: _Pending, error: CsError, body: dict[str, object]) -> None:
+    def _finish(self, pending: _Pending, error: CsError, body: dict[str, object]) -> None:
         self._pending.remove(pending)
-        self._answer(pending.command, error, body)
+        self._respond(pending.command, error, body)
 
-    def _answer(self, command: KeyringAsked, error: CsError, body: dict[str, object]) -> None:
-        self.effects.append(Answered(command.client, command.request, error, body))
+    def _respond(self, command: KeyringAsked, error: CsError, body: dict[str, object]) -> None:
+        self.effects.append(CommandResult(command.client, command.request, error, body))

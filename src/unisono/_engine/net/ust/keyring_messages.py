@@ -8,7 +8,7 @@ from unisono._base.ids import ClientId
 from unisono._base.keyring_interface import KeyringAsked, KeyringDelivered, KeyringView
 from unisono._base.ring_interface import Log, Multicast
 from unisono._engine.net.ust.authkeys import Authkeys
-from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished, Tell
+from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 
 # -- requests -----------------------------------------------------------------------------------
 
@@ -44,7 +44,7 @@ class Progress:
 
 
 @event
-class Answered:
+class CommandResult:
     """The final response to a keyring command; on error, `body["text"]` explains the remedy."""
 
     client: ClientId
@@ -53,4 +53,6 @@ class Answered:
     body: dict[str, object]
 
 
-Effect: TypeAlias = Multicast | StoreKeys | KeysChanged | Tell | Progress | Answered | Log
+Effect: TypeAlias = (
+    Multicast | StoreKeys | KeysChanged | SendRecord | Progress | CommandResult | Log
+)

@@ -14,14 +14,14 @@ from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log, SendAll, SendTo
 from unisono._engine.net.links.events import (
-    EVERYBODY,
+    ALL_NODES,
     Begin,
-    Farewell,
     FramesReceived,
     Path,
     PathLimit,
     Paused,
     Reconfigure,
+    Shutdown,
     Transmit,
     Unreachable,
 )
@@ -30,7 +30,7 @@ from unisono._engine.net.links.links import Links
 from unisono._engine.net.links.rejected_packets import Reason
 from unisono._engine.net.ust.channel import Channel
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import Effect, KeysChanged, LeftOut, Request, Tell
+from unisono._engine.net.ust.events import Effect, KeysChanged, PeerExcluded, Request, SendRecord
 from unisono._engine.net.ust.frames import SEAL_BYTES, FrameSealer
 from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.packet_input import Origin, PacketInput
@@ -41,14 +41,14 @@ from unisono._engine.net.ust.wire.header import is_group
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus
 
-LOOKS_PER_SILENCE: Final = 8
+CHECKS_PER_SILENCE: Final = 8
 """The number of reachability checks per silence timeout."""
 
 
 class Recipients(NamedTuple):
     """The paths over which a frame is sent, and the largest UDP payload that all of them carry."""
 
-    ways: tuple[Path, ...]
+    paths: tuple[Path, ...]
     max_payload: int
     links: tuple[Links, ...]
 
@@ -58,32 +58,32 @@ class SecureTransport:
 
     __slots__ = (
         "_channels", "_context", "_deadline", "_effects", "_is_stale", "_keys", "_limits",
-        "_listens_since", "_looked_at", "_reachability", "_reception", "_recipients", "_sealer",
-        "_silence_ns", "_speaks", "_takes_turns", "_unheard",
+        "_listening_since", "_checked_at", "_reachability", "_packet_input", "_recipients", "_sealer",
+        "_silence_ns", "_is_started", "_is_round_robin", "_no_recipients",
     )  # fmt: skip
 
-    def __init__(self, plan: LinkConfig, context: Context, now: Nanos) -> None:
+    def __init__(self, config: LinkConfig, context: Context, now: Nanos) -> None:
         self._context = context
         self._limits: dict[int, int] = {}
         """The largest UDP payload that each link's interface accepts."""
-        self._reachability = Reachability(context.me, now, is_open=context.welcomes_strangers)
-        self._reachability.replan(plan.links.keys(), plan.votes, plan.silence_ns)
-        self._silence_ns = plan.silence_ns
-        self._looked_at = self._listens_since = now
-        self._channels = {node: self._open_channel(node, plan, now) for node in plan.links}
+        self._reachability = Reachability(context.me, now, is_open=context.accepts_unlisted)
+        self._reachability.reconfigure(config.links.keys(), config.votes, config.silence_ns)
+        self._silence_ns = config.silence_ns
+        self._checked_at = self._listening_since = now
+        self._channels = {node: self._open_channel(node, config, now) for node in config.links}
         self._keys = KeyEpochs(context.cipher, context.me, context.entropy, now)
         self._sealer = FrameSealer(context.entropy)
-        self._reception = PacketInput(context, self._channels, self._keys)
+        self._packet_input = PacketInput(context, self._channels, self._keys)
         self._effects: list[Effect] = []
-        self._speaks = False
-        self._takes_turns = plan.link_mode == "rr"
+        self._is_started = False
+        self._is_round_robin = config.link_mode == "rr"
         """Whether the link is chosen separately for each frame."""
         self._deadline: Nanos | None = None
         self._is_stale = True
         """Whether `_deadline` must be recomputed."""
         self._recipients: dict[NodeId, Recipients] = {}
         """Cached recipients by target, cleared by any event other than a frame."""
-        self._unheard = 0
+        self._no_recipients = 0
         """The number of frames dropped because no peer had our key."""
         for channel in self._channels.values():
             channel.peer.share(self._keys.shared, now)
@@ -94,36 +94,36 @@ class SecureTransport:
         """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
         match request:
             case SendAll():
-                self._send(request.datagrams, EVERYBODY, now)
+                self._send(request.datagrams, ALL_NODES, now)
                 return
             case SendTo():
                 self._send([request.datagram], request.target, now)
                 return
             case Begin():
-                self._speaks = True
-            case Farewell():
+                self._is_started = True
+            case Shutdown():
                 self._farewell()
             case Unreachable():
                 if (channel := self._channels.get(request.node)) is not None:
                     channel.links.suspect(now)
-                    self._after(channel, None, now)
+                    self._update_channel(channel, None, now)
             case PathLimit():
                 self._limits[request.link] = request.bytes
                 for channel in self._channels.values():
                     channel.links.limit(request.link, request.bytes, now)
                     channel.is_stale = True
             case Paused():
-                self._keys.distrust(now)
-                self._share(now)
+                self._keys.invalidate(now)
+                self._share_keys(now)
                 for channel in self._channels.values():
                     channel.peer.renew(now)
                     channel.is_stale = True
-            case Tell():
+            case SendRecord():
                 if (channel := self._channels.get(request.node)) is not None:
-                    channel.tell(request.record)
+                    channel.send_record(request.record)
                     self._effects += channel.take_effects()
             case Reconfigure():
-                self._replan(request.plan, now)
+                self._reconfigure(request.config, now)
             case KeysChanged():
                 pass
         self._changed()
@@ -136,26 +136,26 @@ class SecureTransport:
         `source` is the sender's address and port, and `node` the node configured for it, if any.
         Invalid packets are counted and dropped.
         """
-        if not self._speaks:
+        if not self._is_started:
             return
         origin = Origin(source, node, link)
         if isinstance(batch, DatagramBatch):
-            if self._on_whole(batch, origin, now):
+            if self._try_whole_frame(batch, origin, now):
                 return
             batch = batch.cut()
         count = len(batch)
-        at = 0
-        while at < count:
-            if is_group(batch[at]):
-                at = self._on_group(batch, at, origin, now)
+        offset = 0
+        while offset < count:
+            if is_group(batch[offset]):
+                offset = self._on_group(batch, offset, origin, now)
             else:
-                self._on_other(batch[at], origin, now)
-                at += 1
+                self._on_control(batch[offset], origin, now)
+                offset += 1
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
         self._changed()
-        if not self._speaks:
+        if not self._is_started:
             return
         if self._keys.is_due(now):
             self._renew_keys(now)
@@ -163,18 +163,18 @@ class SecureTransport:
             due = channel.deadline
             if due is not None and due <= now:
                 channel.expire(now)
-                self._after(channel, None, now)
-        self._settle(now)
-        if self._look_at <= now:
-            self._look_who_is_there(now)
+                self._update_channel(channel, None, now)
+        self._try_switch_key(now)
+        if self._check_at <= now:
+            self._update_reachability(now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
             self._deadline = None
-            if self._speaks:
-                earliest = min(self._look_at, self._keys.deadline)
+            if self._is_started:
+                earliest = min(self._check_at, self._keys.deadline)
                 for channel in self._channels.values():
                     due = channel.deadline
                     if due is not None and due < earliest:
@@ -195,81 +195,81 @@ class SecureTransport:
             "key_next": ring.next.fingerprint if ring.next is not None else "",
             "key_previous": ring.previous.fingerprint if ring.previous is not None else "",
             "generation": self._keys.current.generation,
-            "seals_each_piece": self._sealer.each_until > now,
+            "seals_each_piece": self._sealer.per_fragment_until > now,
             "left_out": [
                 node
                 for node, channel in self._channels.items()
-                if node in self._reachability.apart and not channel.is_gone
+                if node in self._reachability.excluded and not channel.is_gone
             ],
             "peers": [channel.status() for channel in self._channels.values()],
-            "dropped": {**self._reception.counters, "no_peer": self._unheard},
-            "complaints": self._reception.status(now),
+            "dropped": {**self._packet_input.counters, "no_peer": self._no_recipients},
+            "complaints": self._packet_input.status(now),
         }
 
     # -- fast paths --------------------------------------------------------------------------------
 
-    def send_alone(
-        self, datagram: bytes, now: Nanos, target: NodeId = EVERYBODY
+    def try_fast_send(
+        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
     ) -> Transmit | None:
         """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
         recipients = self._recipients.get(target)
         if recipients is None or self._effects:
             return None
-        ways, max_payload, used = recipients
+        paths, max_payload, used = recipients
         if len(datagram) + SEAL_BYTES > max_payload:
             return None
         packets = self._sealer.seal(self._keys.current, datagram, max_payload, now, target or None)
         for links in used:
             links.frames_sent += 1
-        return Transmit(ways, packets)
+        return Transmit(paths, packets)
 
-    def receive_alone(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
         """Decrypt one unfragmented packet directly, or return None if the caller must use
         `receive`.
         """
         channel = self._channels.get(node)
-        if channel is None or not self._speaks or self._effects or self._reachability.apart:
+        if channel is None or not self._is_started or self._effects or self._reachability.excluded:
             return None
         return channel.on_plain(packet, link, now)
 
     # -- peers -------------------------------------------------------------------------------------
 
-    def _open_channel(self, node: NodeId, plan: LinkConfig, now: Nanos) -> Channel:
+    def _open_channel(self, node: NodeId, config: LinkConfig, now: Nanos) -> Channel:
         links = Links(
-            plan.links_to(node),
-            plan.link_mode,
-            mtu_bytes=plan.mtu_bytes,
-            mtu_interval_ns=plan.mtu_interval_ns,
+            config.links_to(node),
+            config.link_mode,
+            mtu_bytes=config.mtu_bytes,
+            mtu_interval_ns=config.mtu_interval_ns,
             now=now,
             yields=self._context.me > node,
         )
-        self._tell_limits(links, now)
+        self._apply_limits(links, now)
         return Channel(self._context, node, links, self._reachability, now)
 
-    def _tell_limits(self, links: Links, now: Nanos) -> None:
+    def _apply_limits(self, links: Links, now: Nanos) -> None:
         for link, payload in self._limits.items():
             links.limit(link, payload, now)
 
-    def _replan(self, plan: LinkConfig, now: Nanos) -> None:
-        self._silence_ns = plan.silence_ns
-        self._takes_turns = plan.link_mode == "rr"
-        self._reachability.replan(plan.links.keys(), plan.votes, plan.silence_ns)
+    def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
+        self._silence_ns = config.silence_ns
+        self._is_round_robin = config.link_mode == "rr"
+        self._reachability.reconfigure(config.links.keys(), config.votes, config.silence_ns)
         for node, channel in list(self._channels.items()):
-            if node in plan.links:
-                channel.replan(plan.links_to(node), plan.link_mode, now)
-                self._tell_limits(channel.links, now)
-                self._after(channel, None, now)
+            if node in config.links:
+                channel.reconfigure(config.links_to(node), config.link_mode, now)
+                self._apply_limits(channel.links, now)
+                self._update_channel(channel, None, now)
             else:
                 self._close_channel(channel)
-        for node in plan.links:
+        for node in config.links:
             if node not in self._channels:
-                channel = self._channels[node] = self._open_channel(node, plan, now)
+                channel = self._channels[node] = self._open_channel(node, config, now)
                 channel.peer.share(self._keys.shared, now)
-        self._reception.replan()
+        self._packet_input.reconfigure()
 
     def _close_channel(self, channel: Channel) -> None:
         """Send BYE to a node that was removed from the configuration, and discard its sessions."""
-        channel.farewell()
+        channel.announce_shutdown()
         self._effects += channel.take_effects()
         del self._channels[channel.node]
         sessions = self._context.sessions
@@ -277,20 +277,20 @@ class SecureTransport:
             del sessions[index]
 
     @property
-    def _look_at(self) -> Nanos:
-        return Nanos(self._looked_at + self._silence_ns // LOOKS_PER_SILENCE)
+    def _check_at(self) -> Nanos:
+        return Nanos(self._checked_at + self._silence_ns // CHECKS_PER_SILENCE)
 
     def _changed(self) -> None:
         """Invalidate the cached recipients and deadline."""
         self._is_stale = True
         self._recipients.clear()
 
-    def _look_who_is_there(self, now: Nanos) -> None:
+    def _update_reachability(self, now: Nanos) -> None:
         silence = self._silence_ns
-        if now - self._looked_at > silence // 2:  # this process was paused
-            self._listens_since = now
-        self._looked_at = now
-        since = self._listens_since
+        if now - self._checked_at > silence // 2:  # this process was paused
+            self._listening_since = now
+        self._checked_at = now
+        since = self._listening_since
         silent: list[NodeId] = []
         one_way: list[NodeId] = []
         unheard: list[NodeId] = []
@@ -303,52 +303,52 @@ class SecureTransport:
                 one_way.append(node)
         reachability = self._reachability
         started = [node for node, channel in self._channels.items() if channel.take_started()]
-        left_out = reachability.look(silent, one_way, now, unheard, started)
-        self._effects += map(LeftOut, sorted(left_out))
+        newly_excluded = reachability.update(silent, one_way, now, unheard, started)
+        self._effects += map(PeerExcluded, sorted(newly_excluded))
         self._effects += reachability.log_events
         reachability.log_events.clear()
-        if reachability.has_news:
-            reachability.has_news = False
+        if reachability.has_changed_report:
+            reachability.has_changed_report = False
             for channel in self._channels.values():
-                channel.tell_who_is_unheard(now)
+                channel.send_reachability(now)
 
     # -- sending -----------------------------------------------------------------------------------
 
     def _find_recipients(self, target: NodeId) -> Recipients | None:
         """Return the reachable targets that have our current key, or None if there are none."""
         known = self._recipients.get(target)
-        if known is not None or not self._speaks:
+        if known is not None or not self._is_started:
             return known
-        channels = self._channels.values() if target == EVERYBODY else [self._channels.get(target)]
+        channels = self._channels.values() if target == ALL_NODES else [self._channels.get(target)]
         generation = self._keys.current.generation
-        ways: list[Path] = []
+        paths: list[Path] = []
         used: list[Links] = []
         max_payload = UDP_PAYLOAD_BYTES_MAX
-        may_hear = self._reachability.may_hear
+        should_send_to = self._reachability.should_send_to
         for channel in channels:
-            if channel is not None and channel.has_key(generation) and may_hear(channel.node):
+            if channel is not None and channel.has_key(generation) and should_send_to(channel.node):
                 links = channel.links.chosen()
                 max_payload = min(max_payload, channel.links.max_payload(links))
-                ways += [(channel.node, link) for link in links]
+                paths += [(channel.node, link) for link in links]
                 used.append(channel.links)
-        if not ways:
+        if not paths:
             return None
-        found = Recipients(tuple(ways), max_payload, tuple(used))
-        if not self._takes_turns:
-            self._recipients[target] = found
-        return found
+        recipients = Recipients(tuple(paths), max_payload, tuple(used))
+        if not self._is_round_robin:
+            self._recipients[target] = recipients
+        return recipients
 
     def _send(self, frames: Sequence[bytes], target: NodeId, now: Nanos) -> None:
         recipients = self._find_recipients(target)
         if recipients is None:
-            self._unheard += len(frames) if self._speaks else 0
+            self._no_recipients += len(frames) if self._is_started else 0
             return
-        own, (ways, max_payload, used) = self._keys.current, recipients
+        own, (paths, max_payload, used) = self._keys.current, recipients
         for links in used:
             links.frames_sent += len(frames)
         for packets in self._batches(own, frames, max_payload, target or None, now):
-            self._effects.append(Transmit(ways, packets))
-        if own.is_worn:
+            self._effects.append(Transmit(paths, packets))
+        if own.is_exhausted:
             self._changed()
 
     def _batches(
@@ -370,39 +370,39 @@ class SecureTransport:
 
     def _farewell(self) -> None:
         for channel in self._channels.values():
-            channel.farewell()
+            channel.announce_shutdown()
             self._effects += channel.take_effects()
-        self._speaks = False
+        self._is_started = False
 
     def _renew_keys(self, now: Nanos) -> None:
         if self._keys.renew(now):
-            self._share(now)
+            self._share_keys(now)
 
-    def _share(self, now: Nanos) -> None:
+    def _share_keys(self, now: Nanos) -> None:
         for channel in self._channels.values():
             channel.peer.share(self._keys.shared, now)
-            self._after(channel, None, now)
+            self._update_channel(channel, None, now)
 
-    def _settle(self, now: Nanos) -> None:
+    def _try_switch_key(self, now: Nanos) -> None:
         """Switch to the pending sender key once all live peers have it."""
 
         def has_all(generation: int) -> bool:
             present = [c for c in self._channels.values() if c.links.any_up and not c.is_gone]
             return all(channel.has_key(generation) for channel in present)
 
-        if self._keys.settle(now, has_all):
+        if self._keys.try_switch(now, has_all):
             self._effects.append(Log(LogEvent.SENDER_KEY_RENEWED, self._keys.current.generation))
-            self._share(now)
+            self._share_keys(now)
 
-    def _after(self, channel: Channel, link: int | None, now: Nanos) -> None:
-        channel.after(link, now)
-        self._take(channel, now)
+    def _update_channel(self, channel: Channel, link: int | None, now: Nanos) -> None:
+        channel.collect_effects(link, now)
+        self._collect_effects(channel, now)
 
-    def _take(self, channel: Channel, now: Nanos) -> None:
+    def _collect_effects(self, channel: Channel, now: Nanos) -> None:
         self._effects += channel.take_effects()
-        if channel.spoiled:
-            channel.spoiled = 0
-            if self._sealer.on_spoiled(now):
+        if channel.corrupted:
+            channel.corrupted = 0
+            if self._sealer.on_corrupted(now):
                 self._effects.append(Log(LogEvent.FRAMES_SPOILED, channel.node))
 
     # -- receiving ---------------------------------------------------------------------------------
@@ -414,37 +414,37 @@ class SecureTransport:
             node = NodeId(int.from_bytes(packet[8:12], "big"))
         return self._channels.get(node)
 
-    def _on_whole(self, run: DatagramBatch, origin: Origin, now: Nanos) -> bool:
+    def _try_whole_frame(self, batch: DatagramBatch, origin: Origin, now: Nanos) -> bool:
         """Process a batch that holds exactly one frame, or return False without side effects."""
-        if not is_group(run.data):
+        if not is_group(batch.data):
             return False
-        channel = self._channel_of(run.data, origin)
-        frame = None if channel is None else channel.on_whole(run, origin.link, now)
+        channel = self._channel_of(batch.data, origin)
+        frame = None if channel is None else channel.on_whole(batch, origin.link, now)
         if channel is None or frame is None:
             return False
-        self._arrived(channel.node, [frame])
-        self._care(channel, origin.link, now)
+        self._emit_received(channel.node, [frame])
+        self._after_frames(channel, origin.link, now)
         return True
 
-    def _on_group(self, batch: Sequence[Buffer], at: int, origin: Origin, now: Nanos) -> int:
+    def _on_group(self, batch: Sequence[Buffer], offset: int, origin: Origin, now: Nanos) -> int:
         """Process consecutive GROUP packets from `offset`, and return the next index."""
-        channel = self._channel_of(batch[at], origin)
+        channel = self._channel_of(batch[offset], origin)
         if channel is None:
-            self._reception.counters["stranger"] += 1
-            return at + 1
+            self._packet_input.counters["stranger"] += 1
+            return offset + 1
         frames: list[Buffer] = []
-        end = channel.on_frames(batch, at, frames, origin.link, now)
+        end = channel.on_frames(batch, offset, frames, origin.link, now)
         if frames:
-            self._arrived(channel.node, frames)
+            self._emit_received(channel.node, frames)
         elif channel.take_forged():
-            self._reception.complain(Reason.CORRUPT_OR_FORGED, origin, now)
-            self._take_reception()
-        self._care(channel, origin.link, now)
+            self._packet_input.log_rejection(Reason.CORRUPT_OR_FORGED, origin, now)
+            self._collect_input_effects()
+        self._after_frames(channel, origin.link, now)
         return end
 
-    def _arrived(self, node: NodeId, frames: list[Buffer]) -> None:
+    def _emit_received(self, node: NodeId, frames: list[Buffer]) -> None:
         """Emit received frames, merging consecutive ones from the same node into one effect."""
-        if node in self._reachability.apart:
+        if node in self._reachability.excluded:
             return
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
@@ -452,25 +452,25 @@ class SecureTransport:
         else:
             self._effects.append(FramesReceived(node, frames))
 
-    def _care(self, channel: Channel, link: int, now: Nanos) -> None:
+    def _after_frames(self, channel: Channel, link: int, now: Nanos) -> None:
         """Collect the effects of receiving frames, and update the deadline."""
-        if channel.needs_care(now):
+        if channel.has_pending_work(now):
             self._changed()
-            self._after(channel, link, now)
+            self._update_channel(channel, link, now)
         due = channel.opener.deadline
         if due is not None and (self._deadline is None or due < self._deadline):
             self._deadline = due  # no other timer has changed
 
-    def _on_other(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
-        channel = self._reception.receive(packet, origin, now)
-        self._take_reception()
+    def _on_control(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
+        channel = self._packet_input.receive(packet, origin, now)
+        self._collect_input_effects()
         if channel is not None:
             self._changed()
-            self._take(channel, now)
-            self._settle(now)
+            self._collect_effects(channel, now)
+            self._try_switch_key(now)
             if channel.has_started or self._reachability.is_stale:
-                self._look_who_is_there(now)
+                self._update_reachability(now)
 
-    def _take_reception(self) -> None:
-        self._effects += self._reception.effects
-        self._reception.effects.clear()
+    def _collect_input_effects(self) -> None:
+        self._effects += self._packet_input.effects
+        self._packet_input.effects.clear()

@@ -37,7 +37,7 @@ def agreed_next(reports: Iterable[Held]) -> bytes | None:
 class MemberKeys(Agreement[Held]):
     """The keys that the current members have reported, and the rotation in progress."""
 
-    __slots__ = ("begun", "known", "removed", "wanted")
+    __slots__ = ("activated", "known", "removed", "wanted")
 
     def __init__(self) -> None:
         super().__init__()
@@ -45,7 +45,7 @@ class MemberKeys(Agreement[Held]):
         """The last report from every node that has been a member since this daemon started."""
         self.wanted: bytes | None = None
         """The next key, which is the one whose INSTALL was delivered first."""
-        self.begun: bytes | None = None
+        self.activated: bytes | None = None
         """The key of the last USE on this ring, which the members' reports may not show yet."""
         self.removed: set[bytes] = set()
         """The keys of every REMOVE on this ring."""
@@ -53,7 +53,7 @@ class MemberKeys(Agreement[Held]):
     def begin(self, members: Collection[NodeId]) -> None:
         """Start collecting reports again after a membership change."""
         super().begin(members)
-        self.wanted = self.begun = None
+        self.wanted = self.activated = None
         self.removed.clear()
 
     def take(self, message: Ordered) -> None:
@@ -62,7 +62,7 @@ class MemberKeys(Agreement[Held]):
             self.wanted = message.kid
             return
         if message.order is Order.USE:
-            self.begun = message.kid
+            self.activated = message.kid
         else:
             self.removed.add(message.kid)
         if self.wanted == message.kid:
@@ -70,8 +70,8 @@ class MemberKeys(Agreement[Held]):
 
     def report(self, origin: NodeId, report: Held) -> bool:
         """Record a member's report, and return True if it is new."""
-        former, was_complete = self.reports.get(origin), self.is_complete
-        if former is not None and report.serial <= former.serial:
+        previous, was_complete = self.reports.get(origin), self.is_complete
+        if previous is not None and report.serial <= previous.serial:
             return False
         if not super().report(origin, report):
             return False
@@ -82,7 +82,7 @@ class MemberKeys(Agreement[Held]):
             self.wanted = None
         return True
 
-    def role_elsewhere(self, kid: bytes) -> str:
+    def conflicting_role(self, kid: bytes) -> str:
         """Describe the role that prevents `kid` from becoming the next key, or return ""."""
         if self.is_removed(kid):
             return "was removed"
@@ -94,13 +94,13 @@ class MemberKeys(Agreement[Held]):
 
     def is_active(self, kid: bytes) -> bool:
         """Return True if the key is active on any member, or is about to be."""
-        return kid == self.begun or any(held.active == kid for held in self.reports.values())
+        return kid == self.activated or any(held.active == kid for held in self.reports.values())
 
     def is_removed(self, kid: bytes) -> bool:
         """Return True if any member has retired the key, or is about to."""
         return kid in self.removed or any(kid in held.retired for held in self.reports.values())
 
-    def lacking(self, kid: bytes) -> list[NodeId]:
+    def missing_key(self, kid: bytes) -> list[NodeId]:
         """Return the members that do not accept the key."""
         return sorted(node for node, held in self.reports.items() if kid not in held.accepted)
 
@@ -108,7 +108,7 @@ class MemberKeys(Agreement[Held]):
         """Return the members on which a different key is active."""
         return sorted(node for node, held in self.reports.items() if held.active != kid)
 
-    def keeping(self, kid: bytes) -> list[NodeId]:
+    def not_retired(self, kid: bytes) -> list[NodeId]:
         """Return the members that have not retired the key."""
         return sorted(
             node
@@ -116,7 +116,7 @@ class MemberKeys(Agreement[Held]):
             if kid in held.accepted or kid not in held.retired
         )
 
-    def teller(self, kid: bytes) -> NodeId | None:
+    def donor(self, kid: bytes) -> NodeId | None:
         """Return the single member that sends the key to those that lack it, or None."""
         holders = [node for node, held in self.reports.items() if kid in held.accepted]
         return min(holders, default=None)

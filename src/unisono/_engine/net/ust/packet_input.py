@@ -16,8 +16,8 @@ from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
 from unisono._engine.net.ust.channel import Channel
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import StrangerGreeted
-from unisono._engine.net.ust.handshake_limiter import HandshakeLimiter, Refused
+from unisono._engine.net.ust.events import UnlistedHello
+from unisono._engine.net.ust.handshake_limiter import HandshakeLimiter, HandshakeRejected
 from unisono._engine.net.ust.key_epochs import KeyEpochs
 from unisono._engine.net.ust.session import Forged, Replayed
 from unisono._engine.net.ust.wire.handshake import decode_answer, decode_cookie, decode_hello
@@ -46,7 +46,7 @@ class PacketInput:
     """Validates handshake and session packets and passes them to the peers' channels."""
 
     __slots__ = (
-        "_channels", "_complaints", "_context", "_gate", "_keys", "_strangers", "counters",
+        "_channels", "_rejected", "_context", "_limiter", "_keys", "_logged_sources", "counters",
         "effects",
     )  # fmt: skip
 
@@ -56,23 +56,25 @@ class PacketInput:
         self._context = context
         self._channels = channels
         self._keys = keys
-        self._gate = HandshakeLimiter(context)
-        self._strangers: set[str] = set()
+        self._limiter = HandshakeLimiter(context)
+        self._logged_sources: set[str] = set()
         """The addresses of unlisted nodes that have already been logged."""
-        self.replan()
-        self._complaints = RejectedPackets()
+        self.reconfigure()
+        self._rejected = RejectedPackets()
         self.counters = dict.fromkeys(REASONS, 0)
-        self.effects: list[Transmit | Log | StrangerGreeted] = []
+        self.effects: list[Transmit | Log | UnlistedHello] = []
         """Effects that do not belong to a channel; drained by the transport."""
 
-    def replan(self) -> None:
+    def reconfigure(self) -> None:
         """Adapt to a change in the set of peers or links."""
-        self._strangers.clear()
-        self._gate.set_ways(sum(len(one.links.numbers) for one in self._channels.values()))
+        self._logged_sources.clear()
+        self._limiter.set_path_count(
+            sum(len(item.links.numbers) for item in self._channels.values())
+        )
 
     def status(self, now: Nanos) -> "list[RejectionStatus]":
         """Return a summary of the packets rejected in the last minute."""
-        return self._complaints.status(now)
+        return self._rejected.status(now)
 
     def receive(self, packet: Buffer, origin: Origin, now: Nanos) -> Channel | None:
         """Process one packet, and return the channel that now has effects, if any. Never raises."""
@@ -80,40 +82,40 @@ class PacketInput:
             self.counters["not_ust"] += 1
             reason = classify(packet)
             is_version = reason is Reason.PROTOCOL_VERSION
-            self.complain(reason, origin, now, str(packet[1] >> 4) if is_version else "")
+            self.log_rejection(reason, origin, now, str(packet[1] >> 4) if is_version else "")
             return None
         try:
             header = decode_header(packet)
             channel = self._channel_of(header, origin, now)
             if channel is None:
                 if header.type is PacketType.HELLO:
-                    self._on_stranger(header, packet, origin)
+                    self._on_unlisted_hello(header, packet, origin)
                 return None
             if header.type is PacketType.PAIR:
-                counts = self._on_pair(channel, header, packet, origin, now)
+                accepted = self._on_pair(channel, header, packet, origin, now)
             else:
-                counts = self._on_handshake(channel, header, packet, origin, now)
-        except Refused as refused:
-            is_other = refused.reason is not Reason.CORRUPT_OR_FORGED
+                accepted = self._on_handshake(channel, header, packet, origin, now)
+        except HandshakeRejected as error:
+            is_other = error.reason is not Reason.CORRUPT_OR_FORGED
             self.counters["other_key" if is_other else "forged_handshake"] += 1
-            self.complain(refused.reason, origin, now, refused.theirs)
+            self.log_rejection(error.reason, origin, now, error.theirs)
             return None
         except WireError:
             self.counters["malformed"] += 1
             return None
-        if not counts:
+        if not accepted:
             return None
-        channel.after(origin.link, now)
+        channel.collect_effects(origin.link, now)
         return channel
 
-    def complain(self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "") -> None:
+    def log_rejection(self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "") -> None:
         """Record a packet with a wrong or missing key, and log it unless rate-limited."""
         ours = ""
         if theirs:
             is_version = reason is Reason.PROTOCOL_VERSION
             ours = str(VERSION) if is_version else self._context.keyring.active.fingerprint
         source, node, link = origin
-        line = self._complaints.note(source, link, node, reason, now, theirs=theirs, ours=ours)
+        line = self._rejected.note(source, link, node, reason, now, theirs=theirs, ours=ours)
         if line is not None:
             self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
 
@@ -122,25 +124,25 @@ class PacketInput:
         if header.sender == self._context.me or origin.node not in {None, header.sender}:
             self.counters["impostor"] += 1
             if origin.node is not None and header.sender in self._channels:
-                self.complain(Reason.WRONG_ADDRESS, origin._replace(node=header.sender), now)
+                self.log_rejection(Reason.WRONG_ADDRESS, origin._replace(node=header.sender), now)
             return None
         channel = self._channels.get(header.sender)
         if channel is None:
             self.counters["stranger"] += 1
         return channel
 
-    def _on_stranger(self, header: Header, packet: Buffer, origin: Origin) -> None:
+    def _on_unlisted_hello(self, header: Header, packet: Buffer, origin: Origin) -> None:
         """Report a HELLO from an unlisted node, or log its address once."""
         is_known = header.sender == self._context.me or header.sender in self._channels
         if is_known or origin.node not in {None, header.sender}:
             return  # the claimed sender does not match the address
-        if self._context.welcomes_strangers:
-            self._gate.keys_of(header, packet)
-            self.effects.append(StrangerGreeted(header.sender, origin.source))
+        if self._context.accepts_unlisted:
+            self._limiter.authenticate(header, packet)
+            self.effects.append(UnlistedHello(header.sender, origin.source))
             return
         address = host_of(origin.source)
-        if address not in self._strangers and len(self._strangers) < COMPLAINTS_MAX:
-            self._strangers.add(address)
+        if address not in self._logged_sources and len(self._logged_sources) < COMPLAINTS_MAX:
+            self._logged_sources.add(address)
             self.effects.append(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address))
 
     def _on_pair(
@@ -154,7 +156,7 @@ class PacketInput:
             records = session.open(header, packet)
         except Forged:
             self.counters["pair_forged"] += 1
-            self.complain(Reason.CORRUPT_OR_FORGED, origin, now)
+            self.log_rejection(Reason.CORRUPT_OR_FORGED, origin, now)
         except Replayed:
             self.counters["pair_replayed"] += 1
         else:
@@ -171,40 +173,42 @@ class PacketInput:
                 return self._on_hello(channel, header, packet, origin, now)
             case PacketType.ANSWER:
                 answer = decode_answer(packet)
-                self._gate.keys_of(header, packet)
-                return self._try(lambda: channel.peer.on_answer(answer, now))
+                self._limiter.authenticate(header, packet)
+                return self._try_step(lambda: channel.peer.on_answer(answer, now))
             case _:
                 cookie = decode_cookie(packet)
-                self._gate.keys_of(header, packet)
-                return self._try(lambda: channel.peer.on_cookie(cookie, now))
+                self._limiter.authenticate(header, packet)
+                return self._try_step(lambda: channel.peer.on_cookie(cookie, now))
 
     def _on_hello(
         self, channel: Channel, header: Header, packet: Buffer, origin: Origin, now: Nanos
     ) -> bool:
         hello = decode_hello(packet)
-        gate = self._gate
-        if gate.is_repeated(hello, now):
+        limiter = self._limiter
+        if limiter.is_repeated(hello, now):
             self.counters["hellos_repeated"] += 1
             return False
-        keys = gate.keys_of(header, packet)
+        keys = limiter.authenticate(header, packet)
         if hello.destination != self._context.me:
             self.counters["impostor"] += 1
-            self.complain(Reason.WRONG_ADDRESS, origin, now)
-        elif gate.is_busy() and not gate.shows_cookie(origin.source, packet, now):
-            if not gate.may_answer(hello):
+            self.log_rejection(Reason.WRONG_ADDRESS, origin, now)
+        elif limiter.is_busy() and not limiter.has_valid_cookie(origin.source, packet, now):
+            if not limiter.may_answer(hello):
                 self.counters["hellos_dropped"] += 1
                 return False
             self.counters["cookies_sent"] += 1
-            cookie = gate.cookie(keys, hello, origin.source, now)
+            cookie = limiter.cookie(keys, hello, origin.source, now)
             self.effects.append(Transmit(((channel.node, origin.link),), [cookie]))
         else:
-            return self._try(lambda: channel.peer.on_hello(hello, keys, self._keys.granted, now))
+            return self._try_step(
+                lambda: channel.peer.on_hello(hello, keys, self._keys.granted, now)
+            )
         return False
 
-    def _try(self, act: Callable[[], None]) -> bool:
+    def _try_step(self, step: Callable[[], None]) -> bool:
         """Run a handshake step and return True on success. A failure only increments a counter."""
         try:
-            act()
+            step()
         except WireError:
             self.counters["handshake_failed"] += 1
             return False

@@ -42,13 +42,13 @@ ALIVE_NS: Final = 300 * MS
 """A peer that was heard from this recently cannot have restarted in the meantime."""
 NO_ANSWER_NS: Final = 10 * SECOND
 """The time after which a peer that has never answered is logged, once."""
-TWICE_NS: Final = 60 * SECOND
+DUPLICATE_ID_LOG_NS: Final = 60 * SECOND
 """The minimum interval between warnings about a duplicate node ID."""
 KEY_LINGER_NS: Final = 10 * SECOND
 """How long an old sender key stays valid after the first frame under a newer one."""
 
 
-class Reach(Enum):
+class LinkScope(Enum):
     """Selects the links over which a packet is sent."""
 
     EVERY = "every"
@@ -63,9 +63,9 @@ class Peer:
     def __init__(self, context: Context, node: NodeId, now: Nanos) -> None:
         self.node = node
         self.keys = PeerKeys(context.cipher, context.me, node, KEY_LINGER_NS)
-        self.packets: list[tuple[Reach, bytes]] = []
+        self.packets: list[tuple[LinkScope, bytes]] = []
         """Packets to send to the peer; drained by the channel."""
-        self.news: list[SessionEstablished | Log] = []
+        self.events: list[SessionEstablished | Log] = []
         """Session events and log entries; drained by the channel."""
         self.current: Session | None = None
         self.distribution = KeyDistribution()
@@ -73,38 +73,38 @@ class Peer:
         self.boot = b""
         """The boot ID of the peer incarnation that the current session belongs to."""
         self._context = context
-        self._former: Session | None = None
+        self._previous: Session | None = None
         self._handshakes = Handshakes(context, node)
         self._retry_ns = HELLO_RETRY_NS_MIN
-        self._greet_at: Nanos | None = now
+        self._hello_at: Nanos | None = now
         self._renew_at: Nanos | None = None
-        self._alarm_at: Nanos | None = None
-        self._missed_at: Nanos | None = Nanos(now + NO_ANSWER_NS)
-        self._twice_at = Nanos(0)
+        self._age_warning_at: Nanos | None = None
+        self._no_answer_at: Nanos | None = Nanos(now + NO_ANSWER_NS)
+        self._duplicate_log_at = Nanos(0)
 
     # -- requests ----------------------------------------------------------------------------------
 
     def share(self, keys: Sequence[OwnKey], now: Nanos) -> None:
         """Send our sender keys to the peer, and repeat until it acknowledges them."""
         self.distribution.share(keys)
-        self._tell_keys(now)
+        self._send_keys(now)
 
     def has_key(self, generation: int) -> bool:
         """Return True if the peer has acknowledged our sender key of this generation."""
         return self.distribution.has(generation)
 
-    def greet(self, now: Nanos) -> None:
+    def on_peer_exit(self, now: Nanos) -> None:
         """Handle the peer's apparent exit: send one HELLO at once, then retry slowly."""
         self.heard_at = None
         self.distribution.forget()
-        self._greet_at = now
+        self._hello_at = now
         self._retry_ns = HELLO_GONE_NS
 
     def renew(self, now: Nanos) -> None:
         """Schedule a new handshake for the next `expire`."""
         self._renew_at = now
 
-    def tell(self, records: Iterable[Record]) -> bytes | None:
+    def seal_current(self, records: Iterable[Record]) -> bytes | None:
         """Encrypt `records` in the current session, or return None if there is none."""
         return None if self.current is None else self.seal(self.current, records)
 
@@ -115,15 +115,15 @@ class Peer:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        former = self._former.read_until if self._former is not None else None
+        previous = self._previous.read_until if self._previous is not None else None
         dues = (
-            self._greet_at,
+            self._hello_at,
             self._silent_at,
             self._renew_at,
-            self._alarm_at,
-            self._missed_at,
-            self.distribution.again_at,
-            former,
+            self._age_warning_at,
+            self._no_answer_at,
+            self.distribution.retry_at,
+            previous,
             self.keys.deadline,
         )
         return min((due for due in dues if due is not None), default=None)
@@ -131,7 +131,7 @@ class Peer:
     @property
     def _silent_at(self) -> Nanos | None:
         """When continued silence triggers a new handshake, or None."""
-        if self.heard_at is None or self._greet_at is not None:
+        if self.heard_at is None or self._hello_at is not None:
             return None
         return Nanos(self.heard_at + SILENCE_NS)
 
@@ -139,26 +139,26 @@ class Peer:
         """Handle all timers that are due."""
         silent_at = self._silent_at
         if silent_at is not None and silent_at <= now:
-            self._greet_at = now
-        if self._greet_at is not None and self._greet_at <= now:
-            self._greet(now)
+            self._hello_at = now
+        if self._hello_at is not None and self._hello_at <= now:
+            self._send_hello(now)
         if self._renew_at is not None and self._renew_at <= now:
-            if self._greet_at is None:
+            if self._hello_at is None:
                 self._begin(now)
             # Retry until a new session exists; nothing else starts a handshake with a live peer.
-            self._renew_at = max(Nanos(now + HELLO_RETRY_NS_MAX), self._greet_at or now)
-        if self._alarm_at is not None and self._alarm_at <= now:
-            self._alarm_at = None
-            self.news.append(Log(LogEvent.SESSION_OLD, self.node))
-        if self._missed_at is not None and self._missed_at <= now:
-            self._missed_at = None
-            self.news.append(Log(LogEvent.NO_ANSWER, self.node))
-        if self.distribution.again_at is not None and self.distribution.again_at <= now:
-            self._tell_keys(now)
-        former = self._former
-        if former is not None and former.read_until is not None and former.read_until <= now:
-            self._former = None
-            self._forget(former)
+            self._renew_at = max(Nanos(now + HELLO_RETRY_NS_MAX), self._hello_at or now)
+        if self._age_warning_at is not None and self._age_warning_at <= now:
+            self._age_warning_at = None
+            self.events.append(Log(LogEvent.SESSION_OLD, self.node))
+        if self._no_answer_at is not None and self._no_answer_at <= now:
+            self._no_answer_at = None
+            self.events.append(Log(LogEvent.NO_ANSWER, self.node))
+        if self.distribution.retry_at is not None and self.distribution.retry_at <= now:
+            self._send_keys(now)
+        previous = self._previous
+        if previous is not None and previous.read_until is not None and previous.read_until <= now:
+            self._previous = None
+            self._forget(previous)
         self.keys.expire(now)
 
     # -- handshakes --------------------------------------------------------------------------------
@@ -167,31 +167,31 @@ class Peer:
         """Answer a HELLO with verified MACs unless ours takes precedence; may raise `WireError`."""
         answer = self._handshakes.respond(hello, keys, own, now)
         if answer is not None:
-            self.packets.append((Reach.BACK, answer))
-        elif self._handshakes.begun <= now - HELLO_RETRY_NS_MIN:
-            self._greet_at = now  # our HELLO may have arrived before the peer was listening
+            self.packets.append((LinkScope.BACK, answer))
+        elif self._handshakes.sent_at <= now - HELLO_RETRY_NS_MIN:
+            self._hello_at = now  # our HELLO may have arrived before the peer was listening
 
-    def _is_second_life(self, peer: Payload, now: Nanos) -> bool:
+    def _is_duplicate_daemon(self, peer: Payload, now: Nanos) -> bool:
         """Return True if a second daemon is using the live peer's node ID. The first one is kept."""
         if not self.boot or peer.boot == self.boot or self.heard_at is None:
             return False
         if now - self.heard_at >= ALIVE_NS:
             return False
-        if now >= self._twice_at:
-            self._twice_at = Nanos(now + TWICE_NS)
-            self.news.append(Log(LogEvent.NODE_ID_TWICE, self.node))
+        if now >= self._duplicate_log_at:
+            self._duplicate_log_at = Nanos(now + DUPLICATE_ID_LOG_NS)
+            self.events.append(Log(LogEvent.NODE_ID_TWICE, self.node))
         return True
 
     def on_answer(self, answer: Answer, now: Nanos) -> None:
         """Complete our handshake with an ANSWER whose MAC1 is verified, or raise `WireError`."""
         session, grant = self._handshakes.read(answer, now)
-        if self._is_second_life(session.peer, now):
+        if self._is_duplicate_daemon(session.peer, now):
             raise WireError(f"node ID {self.node} is already in use by another running daemon")
         self._handshakes.accept(session)
-        self._adopt(session, now)
+        self._activate(session, now)
         self.keys.learn(grant.generation, grant.key, grant.next_counter)
-        self.packets.append((Reach.BEST, self.seal(session, [KeyAck(grant.generation)])))
-        self._tell_keys(now)
+        self.packets.append((LinkScope.BEST, self.seal(session, [KeyAck(grant.generation)])))
+        self._send_keys(now)
 
     def on_cookie(self, cookie: Cookie, now: Nanos) -> None:
         """Store a busy peer's cookie for the next HELLO, or raise `WireError` if it is invalid."""
@@ -200,8 +200,8 @@ class Peer:
     def heard(self, now: Nanos) -> None:
         """Record an authenticated packet from the peer, which makes a new handshake unnecessary."""
         self.heard_at = now
-        if self._greet_at is not None and self.current is not None:
-            self._greet_at = None
+        if self._hello_at is not None and self.current is not None:
+            self._hello_at = None
             self._retry_ns = HELLO_RETRY_NS_MIN
             self.distribution.resume(now)
 
@@ -211,11 +211,11 @@ class Peer:
         Return None if the packet comes from a second daemon with the same node ID.
         """
         if self._handshakes.is_pending(session):
-            if self._is_second_life(session.peer, now):
+            if self._is_duplicate_daemon(session.peer, now):
                 return None
             self._handshakes.confirm(session)
-            self._adopt(session, now)
-            self._tell_keys(now)
+            self._activate(session, now)
+            self._send_keys(now)
         self.heard(now)
         others: list[Record] = []
         for record in records:
@@ -223,7 +223,9 @@ class Peer:
                 if session is not self.current:  # an attacker may have delayed it
                     continue
                 self.keys.learn(record.generation, record.key, record.next_counter)
-                self.packets.append((Reach.BEST, self.seal(session, [KeyAck(record.generation)])))
+                self.packets.append(
+                    (LinkScope.BEST, self.seal(session, [KeyAck(record.generation)]))
+                )
             elif isinstance(record, KeyAck):
                 self.distribution.on_ack(record.generation)
             else:
@@ -232,49 +234,49 @@ class Peer:
 
     def need_key(self, generation: int) -> None:
         """Resend a sender key that the peer has requested, if it is one of ours."""
-        if self.current is not None and (keys := self.distribution.again(generation)):
-            self.packets.append((Reach.BEST, self.seal(self.current, keys)))
+        if self.current is not None and (keys := self.distribution.requested(generation)):
+            self.packets.append((LinkScope.BEST, self.seal(self.current, keys)))
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _greet(self, now: Nanos) -> None:
+    def _send_hello(self, now: Nanos) -> None:
         """Send a HELLO and schedule the next one with jittered exponential back-off."""
         self._begin(now)
-        spread = self._context.entropy(1)[0] * self._retry_ns // 1024
-        self._greet_at = Nanos(now + self._retry_ns + spread)
+        jitter = self._context.entropy(1)[0] * self._retry_ns // 1024
+        self._hello_at = Nanos(now + self._retry_ns + jitter)
         self._retry_ns = max(self._retry_ns, min(2 * self._retry_ns, HELLO_RETRY_NS_MAX))
 
     def _begin(self, now: Nanos) -> None:
-        self.packets.append((Reach.EVERY, self._handshakes.begin(now)))
-        if self._greet_at is None:
-            self._greet_at = Nanos(now + self._retry_ns)
+        self.packets.append((LinkScope.EVERY, self._handshakes.begin(now)))
+        if self._hello_at is None:
+            self._hello_at = Nanos(now + self._retry_ns)
 
-    def _adopt(self, session: Session, now: Nanos) -> None:
+    def _activate(self, session: Session, now: Nanos) -> None:
         """Make a confirmed session the current one."""
         context = self._context
-        is_new_life = session.peer.boot != self.boot
-        if is_new_life:
+        is_new_incarnation = session.peer.boot != self.boot
+        if is_new_incarnation:
             self.boot = session.peer.boot
-            self._forget_life()
-        self.keys.trust_anew()
+            self._forget_incarnation()
+        self.keys.on_new_session()
         # A late confirmation must not revive an older session.
-        self._handshakes.drop(lambda pending: pending.born <= session.born)
-        if self._former is not None:
-            self._forget(self._former)
-        self._former = self.current
-        if self._former is not None:
-            self._former.read_until = Nanos(now + SESSION_LINGER_NS)
+        self._handshakes.drop(lambda pending: pending.created_at <= session.created_at)
+        if self._previous is not None:
+            self._forget(self._previous)
+        self._previous = self.current
+        if self._previous is not None:
+            self._previous.read_until = Nanos(now + SESSION_LINGER_NS)
         self.current = session
         self.heard(now)
-        self._missed_at = None
-        self._alarm_at = Nanos(now + SESSION_OLD_NS)
+        self._no_answer_at = None
+        self._age_warning_at = Nanos(now + SESSION_OLD_NS)
         self._renew_at = None
         if context.me < self.node:
-            spread = (context.entropy(1)[0] - 128) * SESSION_RENEW_NS // 1280
-            self._renew_at = Nanos(now + SESSION_RENEW_NS + spread)
-        self.news.append(SessionEstablished(self.node, session.kid, is_new_life))
+            jitter = (context.entropy(1)[0] - 128) * SESSION_RENEW_NS // 1280
+            self._renew_at = Nanos(now + SESSION_RENEW_NS + jitter)
+        self.events.append(SessionEstablished(self.node, session.kid, is_new_incarnation))
 
-    def _forget_life(self) -> None:
+    def _forget_incarnation(self) -> None:
         """Discard all keys and sessions of the peer's previous incarnation."""
         self.keys.forget()
         self.distribution.forget()
@@ -283,12 +285,12 @@ class Peer:
             self.current = None
         self._handshakes.drop(lambda pending: pending.peer.boot != self.boot)
 
-    def _tell_keys(self, now: Nanos) -> None:
-        if self.current is None or self._greet_at is not None:  # resumed on the next contact
-            self.distribution.again_at = None
+    def _send_keys(self, now: Nanos) -> None:
+        if self.current is None or self._hello_at is not None:  # resumed on the next contact
+            self.distribution.retry_at = None
             return
-        if lacking := self.distribution.tell(now):
-            self.packets.append((Reach.BEST, self.seal(self.current, lacking)))
+        if unacknowledged := self.distribution.take_unacknowledged(now):
+            self.packets.append((LinkScope.BEST, self.seal(self.current, unacknowledged)))
 
     def _forget(self, session: Session) -> None:
         self._context.sessions.pop(session.index, None)

@@ -15,44 +15,44 @@ from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._engine.limits import HEARING_BYTES_MAX, UNHEARD_NODES_MAX
-from unisono._engine.net.ust.cliques import Broken, clique_of, within_reach
+from unisono._engine.net.ust.cliques import Broken, clique_of, reachable_from
 from unisono._engine.net.ust.wire.records import (
     UNHEARD_VERSION_MAX,
+    ReachabilityReport,
     Record,
-    Unheard,
     encode_records,
 )
 
-SETTLE_PARTS: Final = 2
+GRACE_DIVISOR: Final = 2
 """The timeout divided by this is how long a pair must be broken before a node is excluded.
 
 The delay is needed because nodes notice a crash at slightly different times.
 """
-NEWCOMER_TIMES: Final = 5
+NEWCOMER_TIMEOUTS: Final = 5
 """How many timeouts a new node waits for full connectivity before it counts like any other.
 
 Delayed or lost handshakes take a while, and the node is not yet part of any ring.
 """
-START_TIMES: Final = 2
+STARTUP_TIMEOUTS: Final = 2
 """How many timeouts after start-up a node is assumed to have found all running peers."""
-RENEW_TIMES: Final = 3
+RENEW_TIMEOUTS: Final = 3
 """How many timeouts pass before an unchanged report is reissued with a new version."""
-FORGET_TIMES: Final = 10
+EXPIRY_TIMEOUTS: Final = 10
 """How many timeouts pass before a report that was not reissued expires."""
-_TURN_NS: Final = 100 * MS
+_ROTATION_NS: Final = 100 * MS
 """How often the starting point rotates when the reports do not fit in one heartbeat."""
 
 
 @dataclass(slots=True)
-class _Row:
+class _ReportEntry:
     """The latest reachability report from another node."""
 
-    said: Unheard
+    report: ReachabilityReport
     since: Nanos
     """When this version was first received."""
     is_direct: bool
     """Whether this version came from the node itself rather than through a relay."""
-    is_doubted: bool = False
+    is_outdated: bool = False
     """Whether the node has restarted since, so that this report may be out of date."""
 
 
@@ -60,21 +60,21 @@ class Reachability:
     """One node's view of connectivity. A pair is broken if either side reports the other."""
 
     __slots__ = (
-        "_born",
+        "_created_at",
         "_changed_at",
         "_is_open",
-        "_looked_at",
+        "_checked_at",
         "_newcomers",
         "_nodes",
         "_own",
         "_reached_at",
-        "_rows",
-        "_settled",
+        "_reports",
+        "_logged",
         "_silent",
         "_timeout_ns",
-        "_unlike_since",
-        "apart",
-        "has_news",
+        "_differs_since",
+        "excluded",
+        "has_changed_report",
         "is_stale",
         "log_events",
     )  # fmt: skip
@@ -84,11 +84,11 @@ class Reachability:
 
         Set `is_open` if membership is dynamic, so that nodes may have different nodelists.
         """
-        self.apart: frozenset[NodeId] = frozenset()
+        self.excluded: frozenset[NodeId] = frozenset()
         """The peers with which this node does not form a ring."""
         self.log_events: list[Log] = []
         """Pending log entries; drained by the transport."""
-        self.has_news = False
+        self.has_changed_report = False
         """Whether our own report has changed and must be sent to all peers immediately.
 
         The next heartbeat could be too late to prevent an exclusion based on the old report.
@@ -96,102 +96,104 @@ class Reachability:
         self.is_stale = False
         """Whether to update immediately, because a report changed while a node is excluded."""
         self._is_open = is_open
-        self._own = Unheard(me, 1, 0, ())
-        self._changed_at = self._born = now
+        self._own = ReachabilityReport(me, 1, 0, ())
+        self._changed_at = self._created_at = now
         self._nodes: frozenset[NodeId] = frozenset()
         self._timeout_ns = 0
-        self._rows: dict[NodeId, _Row] = {}
+        self._reports: dict[NodeId, _ReportEntry] = {}
         self._newcomers: dict[NodeId, Nanos] = {}
         """Nodes that have not been admitted yet, with the time at which they appeared."""
         self._reached_at: dict[NodeId, Nanos] = {}
         """When each node was last reachable, directly or through others."""
-        self._looked_at = now
+        self._checked_at = now
         self._silent: frozenset[NodeId] = frozenset()
-        self._settled: frozenset[NodeId] = frozenset()
+        self._logged: frozenset[NodeId] = frozenset()
         """The excluded nodes as last logged."""
-        self._unlike_since: Nanos | None = None
+        self._differs_since: Nanos | None = None
         """Since when the computed exclusions have differed from the logged ones."""
 
-    def replan(self, nodes: Collection[NodeId], votes: int, timeout_ns: int) -> None:
+    def reconfigure(self, nodes: Collection[NodeId], votes: int, timeout_ns: int) -> None:
         """Set the other configured nodes, this node's votes and the token timeout."""
         for node in self._nodes.difference(nodes):
-            self._rows.pop(node, None)
+            self._reports.pop(node, None)
             self._reached_at.pop(node, None)
         self._nodes = frozenset(nodes)
         self._timeout_ns = timeout_ns
         self._own = self._own._replace(votes=votes)
 
-    def may_hear(self, node: NodeId) -> bool:
+    def should_send_to(self, node: NodeId) -> bool:
         """Return True if frames should be sent to `node`.
 
         Nodes of another clique must not see our failed list, because they would adopt and spread
         it. That includes silent nodes, which may still be able to receive.
         """
-        return not self.apart or (node not in self.apart and node not in self._silent)
+        return not self.excluded or (node not in self.excluded and node not in self._silent)
 
     # -- reports -----------------------------------------------------------------------------------
 
-    def learn(self, said: Unheard, teller: NodeId, now: Nanos) -> None:
+    def on_report(self, report: ReachabilityReport, sender: NodeId, now: Nanos) -> None:
         """Record a report received from `sender`, which may be relaying it for another node."""
-        node = NodeId(said.node)
+        node = NodeId(report.node)
         if node == self._own.node:
-            if said.version >= self._own.version and said != self._own:  # from before a restart
-                self._say(self._own.nodes, said.version, now)
+            if report.version >= self._own.version and report != self._own:  # from before a restart
+                self._update_own_report(self._own.nodes, report.version, now)
             return
-        row = self._rows.get(node)
-        if row is None:
-            if len(self._rows) >= NODES_MAX:
+        entry = self._reports.get(node)
+        if entry is None:
+            if len(self._reports) >= NODES_MAX:
                 return
-        elif said.version <= row.said.version:
-            if node == teller:
-                row.is_doubted = said != row.said
+        elif report.version <= entry.report.version:
+            if node == sender:
+                entry.is_outdated = report != entry.report
             return
-        self._rows[node] = _Row(said, now, node == teller)
-        self.is_stale |= bool(self.apart)
+        self._reports[node] = _ReportEntry(report, now, node == sender)
+        self.is_stale |= bool(self.excluded)
 
-    def _say(self, unheard: tuple[int, ...], version: int, now: Nanos) -> None:
+    def _update_own_report(self, unheard: tuple[int, ...], version: int, now: Nanos) -> None:
         version = min(version + 1, UNHEARD_VERSION_MAX)
         self._own = self._own._replace(version=version, nodes=unheard)
         self._changed_at = now
 
-    def told_to(self, peer: NodeId, now: Nanos) -> list[Record]:
+    def reports_for(self, peer: NodeId, now: Nanos) -> list[Record]:
         """Return the reports to send to `peer`: ours, and those of nodes that it cannot reach."""
-        if not self._rows and not self._own.version:
+        if not self._reports and not self._own.version:
             return []
-        is_new = self._own.version and now - self._changed_at < FORGET_TIMES * self._timeout_ns
-        records: list[Record] = [self._own] if is_new or self._is_concerned(now) else []
-        own = self._rows.get(peer)
-        broken = own.said.nodes if own is not None else ()
-        for node, row in self._rows.items():
+        is_new = self._own.version and now - self._changed_at < EXPIRY_TIMEOUTS * self._timeout_ns
+        records: list[Record] = [self._own] if is_new or self._is_in_broken_pair(now) else []
+        own = self._reports.get(peer)
+        broken = own.report.nodes if own is not None else ()
+        for node, entry in self._reports.items():
             if node == peer:
-                if row.said.nodes or row.is_doubted:
-                    records.append(row.said)
-            elif not self._is_past(row, now) and (peer in row.said.nodes or node in broken):
-                records.append(row.said)
-        return _within(records, now)
+                if entry.report.nodes or entry.is_outdated:
+                    records.append(entry.report)
+            elif not self._is_expired(entry, now) and (
+                peer in entry.report.nodes or node in broken
+            ):
+                records.append(entry.report)
+        return _fit_heartbeat(records, now)
 
-    def _is_concerned(self, now: Nanos) -> bool:
+    def _is_in_broken_pair(self, now: Nanos) -> bool:
         """Return True if this node is part of any broken pair."""
         own = self._own
         return bool(own.nodes) or any(
-            own.node in row.said.nodes and not self._is_past(row, now)
-            for row in self._rows.values()
+            own.node in entry.report.nodes and not self._is_expired(entry, now)
+            for entry in self._reports.values()
         )
 
-    def _is_past(self, row: _Row, now: Nanos) -> bool:
+    def _is_expired(self, entry: _ReportEntry, now: Nanos) -> bool:
         """Return True if the report's author has probably exited.
 
         Nodes that joined after it exited do not know it and cannot report it as unreachable, so
         several dead nodes could form the largest clique with them. With dynamic membership, a
         silent node therefore counts only if its report was relayed.
         """
-        if self._is_open and row.is_direct and row.said.node in self._silent:
+        if self._is_open and entry.is_direct and entry.report.node in self._silent:
             return True
-        return now - row.since > FORGET_TIMES * self._timeout_ns
+        return now - entry.since > EXPIRY_TIMEOUTS * self._timeout_ns
 
     # -- exclusion ---------------------------------------------------------------------------------
 
-    def look(
+    def update(
         self,
         silent: Collection[NodeId],
         one_way: Collection[NodeId],
@@ -209,120 +211,122 @@ class Reachability:
                 no clique.
             started: Peers that have started or restarted since the last call.
         """
-        was_away = now - self._looked_at > self._timeout_ns // SETTLE_PARTS
-        self._looked_at = now
+        was_paused = now - self._checked_at > self._timeout_ns // GRACE_DIVISOR
+        self._checked_at = now
         self.is_stale = False
         for node in started:
-            if (row := self._rows.get(node)) is not None:
-                row.is_doubted = True
+            if (entry := self._reports.get(node)) is not None:
+                entry.is_outdated = True
         self._silent = frozenset((*silent, *unheard))
         own = tuple(sorted((*silent, *one_way)))[:UNHEARD_NODES_MAX]
-        is_due = now - self._changed_at > RENEW_TIMES * self._timeout_ns
+        is_due = now - self._changed_at > RENEW_TIMEOUTS * self._timeout_ns
         if own != self._own.nodes:
-            self._say(own, self._own.version, now)
-            self.has_news = True
-        elif is_due and self._is_concerned(now):
-            self._say(own, self._own.version, now)
-        if not own and not self._rows:
-            self._note_newcomers(self._nodes - self._silent, {}, now)
-            return self._settle(frozenset(), {}, now, 0)
-        votes, broken = self._picture(now)
+            self._update_own_report(own, self._own.version, now)
+            self.has_changed_report = True
+        elif is_due and self._is_in_broken_pair(now):
+            self._update_own_report(own, self._own.version, now)
+        if not own and not self._reports:
+            self._update_newcomers(self._nodes - self._silent, {}, now)
+            return self._apply_exclusions(frozenset(), {}, now, 0)
+        votes, broken = self._build_graph(now)
         me = NodeId(self._own.node)
-        self._note_newcomers(within_reach(me, votes, broken) - {me}, broken, now)
+        self._update_newcomers(reachable_from(me, votes, broken) - {me}, broken, now)
         for node in self._newcomers:
             votes.pop(node, None)
         group = clique_of(me, votes, broken)
         # Keep silent nodes excluded, since they may return with the same broken pairs.
-        wanted = self._nodes.difference(self._silent, group) | self.apart & self._silent
+        wanted = self._nodes.difference(self._silent, group) | self.excluded & self._silent
         # Excluding a newcomer disturbs no ring, so do it immediately.
-        self.apart |= wanted.intersection(self._newcomers)
+        self.excluded |= wanted.intersection(self._newcomers)
         # The minority goes silent first, so that its failed list cannot spread to the majority.
         is_majority = 2 * sum(votes[node] for node in group) > sum(votes.values())
-        wait_ns = self._timeout_ns // SETTLE_PARTS + is_majority * self._timeout_ns // 4
-        return self._settle(wanted, broken, now, 0 if was_away else wait_ns)
+        wait_ns = self._timeout_ns // GRACE_DIVISOR + is_majority * self._timeout_ns // 4
+        return self._apply_exclusions(wanted, broken, now, 0 if was_paused else wait_ns)
 
-    def _note_newcomers(self, reached: Collection[NodeId], broken: Broken, now: Nanos) -> None:
+    def _update_newcomers(self, reached: Collection[NodeId], broken: Broken, now: Nanos) -> None:
         """Track new nodes until they can reach all nodes that were there before them.
 
         Nodes found soon after our own start are not newcomers. A node that no other can reach has
         probably exited, and its reports are disregarded.
         """
-        here = {NodeId(self._own.node), *reached}
+        present = {NodeId(self._own.node), *reached}
         new, last, timeout_ns = self._newcomers, self._reached_at, self._timeout_ns
-        is_old = now - self._born > START_TIMES * timeout_ns
+        is_old = now - self._created_at > STARTUP_TIMEOUTS * timeout_ns
         for node in reached:
-            if is_old and now - last.get(node, self._born) > timeout_ns:
+            if is_old and now - last.get(node, self._created_at) > timeout_ns:
                 new[node] = now
             last[node] = now
         self._newcomers = {
             node: since
             for node, since in new.items()
-            if now - since < NEWCOMER_TIMES * timeout_ns
-            and not new.keys() >= here.intersection(broken.get(node, ()))
+            if now - since < NEWCOMER_TIMEOUTS * timeout_ns
+            and not new.keys() >= present.intersection(broken.get(node, ()))
         }
 
-    def _picture(self, now: Nanos) -> tuple[dict[NodeId, int], dict[NodeId, set[NodeId]]]:
+    def _build_graph(self, now: Nanos) -> tuple[dict[NodeId, int], dict[NodeId, set[NodeId]]]:
         """Return the votes of all live nodes and the symmetric map of broken pairs.
 
         A node that we cannot reach is live if other nodes relay its report.
         """
         me = NodeId(self._own.node)
-        rows = [row for row in self._rows.values() if not self._is_past(row, now)]
+        entries = [entry for entry in self._reports.values() if not self._is_expired(entry, now)]
         votes = {**dict.fromkeys(self._nodes - self._silent, 1), me: self._own.votes}
-        votes |= {NodeId(row.said.node): row.said.votes for row in rows}
+        votes |= {NodeId(entry.report.node): entry.report.votes for entry in entries}
         broken: dict[NodeId, set[NodeId]] = {node: set() for node in votes}
-        words = [self._own, *(row.said for row in rows if not row.is_doubted)]
-        pairs = [(said.node, other) for said in words for other in said.nodes]
+        reports = [self._own, *(entry.report for entry in entries if not entry.is_outdated)]
+        pairs = [(report.node, second) for report in reports for second in report.nodes]
         pairs += [(me, node) for node in votes if node != me and node not in self._nodes]
-        for one, other in pairs:
-            if one in broken and other in broken:
-                broken[NodeId(one)].add(NodeId(other))
-                broken[NodeId(other)].add(NodeId(one))
+        for first, second in pairs:
+            if first in broken and second in broken:
+                broken[NodeId(first)].add(NodeId(second))
+                broken[NodeId(second)].add(NodeId(first))
         return votes, broken
 
-    def _settle(
+    def _apply_exclusions(
         self, wanted: frozenset[NodeId], broken: Broken, now: Nanos, wait_ns: int
     ) -> frozenset[NodeId]:
         """Readmit nodes immediately, but exclude them only after `wait_ns` without change.
 
         A `wait_ns` of 0 restarts the wait, for use after this process was paused.
         """
-        if wanted < self.apart:
-            self.apart = wanted
-        if wanted == self._settled:
-            self._unlike_since = None
+        if wanted < self.excluded:
+            self.excluded = wanted
+        if wanted == self._logged:
+            self._differs_since = None
             return frozenset()
-        if not wanted < self._settled:
-            if self._unlike_since is None or not wait_ns:
-                self._unlike_since = now
+        if not wanted < self._logged:
+            if self._differs_since is None or not wait_ns:
+                self._differs_since = now
                 return frozenset()
-            if now - self._unlike_since < wait_ns:
+            if now - self._differs_since < wait_ns:
                 return frozenset()
-        new, self.apart, self._settled = wanted - self.apart, wanted, wanted
-        self._unlike_since = None
-        self.log_events.append(Log(LogEvent.NODES_LEFT_OUT, len(wanted), text=self._why(broken)))
+        new, self.excluded, self._logged = wanted - self.excluded, wanted, wanted
+        self._differs_since = None
+        self.log_events.append(
+            Log(LogEvent.NODES_LEFT_OUT, len(wanted), text=self._describe_exclusion(broken))
+        )
         return new
 
-    def _why(self, broken: Broken) -> str:
+    def _describe_exclusion(self, broken: Broken) -> str:
         """Return a log message that names the excluded nodes and one broken pair."""
-        if not self.apart:
+        if not self.excluded:
             return "All live nodes can reach each other again"
         me = NodeId(self._own.node)
-        near = self.apart | within_reach(me, broken, broken)
-        pairs = ((one, other) for one in near for other in near.intersection(broken.get(one, ())))
-        one, other = min(pairs, default=(me, min(self.apart)))
-        left = " ".join(map(str, sorted(self.apart)))
-        return (
-            f"Nodes {one} and {other} cannot reach each other: excluding node {left} from the ring"
+        near = self.excluded | reachable_from(me, broken, broken)
+        pairs = (
+            (first, second) for first in near for second in near.intersection(broken.get(first, ()))
         )
+        first, second = min(pairs, default=(me, min(self.excluded)))
+        left = " ".join(map(str, sorted(self.excluded)))
+        return f"Nodes {first} and {second} cannot reach each other: excluding node {left} from the ring"
 
 
-def _within(records: list[Record], now: Nanos) -> list[Record]:
+def _fit_heartbeat(records: list[Record], now: Nanos) -> list[Record]:
     """Return as many records as fit in a heartbeat, rotating so that all are eventually sent."""
-    start = now // _TURN_NS % len(records) if records else 0
-    max_payload, chosen = HEARING_BYTES_MAX, []
+    start = now // _ROTATION_NS % len(records) if records else 0
+    space, chosen = HEARING_BYTES_MAX, []
     for record in records[start:] + records[:start]:
-        max_payload -= len(encode_records([record]))
-        if max_payload >= 0:
+        space -= len(encode_records([record]))
+        if space >= 0:
             chosen.append(record)
     return chosen

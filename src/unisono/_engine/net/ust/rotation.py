@@ -21,9 +21,9 @@ from unisono._engine.limits import KEY_TRANSFERS_MAX, KEY_TRANSFERS_OUTSIDE_MAX
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys
 from unisono._engine.net.ust.checks import Checks, install_problem
 from unisono._engine.net.ust.context import Context
-from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished, Tell
+from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono._engine.net.ust.key_transfer import (
-    TRANSFER_AGAIN_NS,
+    TRANSFER_RETRY_NS,
     KeyAssembly,
     KeyTransfer,
     KeyTransfers,
@@ -33,15 +33,15 @@ from unisono._engine.net.ust.keyring_messages import Effect, Event, Request, Sto
 from unisono._engine.net.ust.member_keys import MemberKeys, agreed_active, retired_of
 from unisono._engine.net.ust.wire.records import rotate_records
 
-STORE_AGAIN_NS: Final = 5 * SECOND
+STORE_RETRY_NS: Final = 5 * SECOND
 
 
 class Rotation:
     """The state machine that rotates one node's authkeys."""
 
     __slots__ = (
-        "_assemblies", "_checks", "_context", "_early", "_effects", "_installs", "_keys",
-        "_operators", "_member_keys", "_serial", "_store_at", "_stored", "_transfers",
+        "_assemblies", "_checks", "_context", "_early_key", "_effects", "_installing_kid", "_keys",
+        "_commands", "_member_keys", "_serial", "_store_at", "_stored", "_transfers",
     )  # fmt: skip
 
     def __init__(self, context: Context, keys: Authkeys, nodes: Sequence[NodeId]) -> None:
@@ -50,17 +50,17 @@ class Rotation:
         self._keys = self._stored = keys
         self._member_keys = MemberKeys()
         self._checks = Checks(self._member_keys, context.cluster, nodes)
-        self._operators = KeyringCommands(self._member_keys, self._checks)
+        self._commands = KeyringCommands(self._member_keys, self._checks)
         self._transfers = KeyTransfers()
         self._assemblies = {node: KeyAssembly() for node in nodes if node != context.me}
         self._effects: list[Effect] = []
         self._serial = 0
-        self._installs = b""
+        self._installing_kid = b""
         """The fingerprint of the key that a local operator is installing."""
-        self._early: Authkey | None = None
+        self._early_key: Authkey | None = None
         """A key that arrived before its INSTALL command was delivered here."""
         self._store_at: Nanos | None = None
-        keys.put_into(context.keyring)
+        keys.install_into(context.keyring)
 
     def reconfigure(self, nodes: Sequence[NodeId]) -> None:
         """Apply a change in the set of configured nodes."""
@@ -75,38 +75,38 @@ class Rotation:
         """Process a keyring message or membership change delivered by the ring."""
         if isinstance(event, KeyringView):
             self._transfers = KeyTransfers()
-            self._installs = b""
-            self._early = None
+            self._installing_kid = b""
+            self._early_key = None
             self._member_keys.begin(event.members)
-            self._say_held()
+            self._report_keys()
             return
         try:
             message = decode_keyring(event.body)
         except WireError as error:
-            self._on_log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, str(error))
+            self._log(LogEvent.SERVICE_MESSAGE_MALFORMED, event.origin, str(error))
             return
         if isinstance(message, Held):
             if self._member_keys.report(event.origin, message):
-                self._settle(now)
+                self._reconcile(now)
         else:
-            self._on_order(event.origin, message, now)
-        self._follow(now)
+            self._on_command(event.origin, message, now)
+        self._advance(now)
 
     def submit(self, request: Request, now: Nanos) -> None:
         """Process an operator's command, the result of a disk write, or a session event."""
         match request:
             case KeyringAsked():
-                self._operators.submit(request, self._keys, now)
+                self._commands.submit(request, self._keys, now)
             case Stored():
                 self._on_stored(request, now)
             case SessionEstablished():
-                self._on_adopted(request, now)
+                self._on_session_established(request, now)
             case KeyReceived():
                 try:
-                    self._on_told(request)
+                    self._on_key_chunk(request)
                 except (WireError, UsageError) as error:
-                    self._on_log(LogEvent.KEY_REFUSED, request.node, str(error))
-        self._follow(now)
+                    self._log(LogEvent.KEY_REFUSED, request.node, str(error))
+        self._advance(now)
 
     def expire(self, now: Nanos) -> None:
         """Retry key transfers and disk writes, and fail the commands that have timed out."""
@@ -114,18 +114,18 @@ class Rotation:
             self._store_at = None
             self._effects.append(StoreKeys(self._keys))
         for node, transfer in self._transfers.take(now):
-            self._tell(node, transfer)
-        self._operators.expire(now)
+            self._send_key(node, transfer)
+        self._commands.expire(now)
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
-        dues = self._store_at, self._transfers.deadline, self._operators.deadline
+        dues = self._store_at, self._transfers.deadline, self._commands.deadline
         return min((due for due in dues if due is not None), default=None)
 
     def drain(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""
-        effects = self._effects + self._operators.effects
-        self._effects, self._operators.effects = [], []
+        effects = self._effects + self._commands.effects
+        self._effects, self._commands.effects = [], []
         return effects
 
     @property
@@ -135,16 +135,16 @@ class Rotation:
 
     # -- commands ----------------------------------------------------------------------------------
 
-    def _on_order(self, origin: NodeId, message: Ordered, now: Nanos) -> None:
+    def _on_command(self, origin: NodeId, message: Ordered, now: Nanos) -> None:
         """Apply a delivered command. All members ignore it if their reports are incomplete."""
-        refusal = self._refusal(message) if self._member_keys.is_complete else None
+        rejection = self._rejection_reason(message) if self._member_keys.is_complete else None
         is_own = origin == self._context.me
-        key = self._operators.ordered(message, refusal) if is_own else None
-        if refusal == "":
-            self._carry_out(message, key)
-            self._settle(now)
+        key = self._commands.ordered(message, rejection) if is_own else None
+        if rejection == "":
+            self._apply_command(message, key)
+            self._reconcile(now)
 
-    def _refusal(self, message: Ordered) -> str:
+    def _rejection_reason(self, message: Ordered) -> str:
         """Return why the command is invalid, or "" if it is valid; all members agree on this."""
         member_keys, kid = self._member_keys, message.kid
         match message.order:
@@ -163,152 +163,148 @@ class Rotation:
                     else ""
                 )
 
-    def _carry_out(self, message: Ordered, key: Authkey | None) -> None:
+    def _apply_command(self, message: Ordered, key: Authkey | None) -> None:
         keys = self._keys
         self._member_keys.take(message)
         self._transfers = KeyTransfers()
         match message.order:
             case Order.INSTALL:
                 if key is not None:
-                    self._installs = key.kid
-                elif self._early is not None and self._early.kid == message.kid:
-                    key = self._early
-                self._early = None
+                    self._installing_kid = key.kid
+                elif self._early_key is not None and self._early_key.kid == message.kid:
+                    key = self._early_key
+                self._early_key = None
                 if key is not None:
-                    self._change(keys.holding(key))
+                    self._set_keys(keys.with_next(key))
             case Order.USE:
                 found = keys.find(message.kid)
                 if found is not None:
-                    self._change(keys.using(found))
+                    self._set_keys(keys.with_active(found))
             case Order.REMOVE:
-                self._change(keys.without([message.kid]))
+                self._set_keys(keys.with_retired([message.kid]))
 
     # -- local keys --------------------------------------------------------------------------------
 
-    def _change(self, keys: Authkeys) -> None:
-        former = self._keys
-        if keys == former:
+    def _set_keys(self, keys: Authkeys) -> None:
+        previous = self._keys
+        if keys == previous:
             return
         self._keys = keys
-        keys.put_into(self._context.keyring)
+        keys.install_into(self._context.keyring)
         self._effects.append(StoreKeys(keys))
-        if keys.active != former.active:
-            self._on_log(LogEvent.KEY_USED, 0, keys.active.kid.hex())
+        if keys.active != previous.active:
+            self._log(LogEvent.KEY_USED, 0, keys.active.kid.hex())
             self._effects.append(KeysChanged())
-        if keys.next is not None and keys.next != former.next:
-            self._on_log(LogEvent.KEY_INSTALLED, 0, keys.next.kid.hex())
+        if keys.next is not None and keys.next != previous.next:
+            self._log(LogEvent.KEY_INSTALLED, 0, keys.next.kid.hex())
         for kid in keys.retired:
-            if former.find(kid) is not None:
-                self._on_log(LogEvent.KEY_REMOVED, 0, kid.hex())
+            if previous.find(kid) is not None:
+                self._log(LogEvent.KEY_REMOVED, 0, kid.hex())
 
     def _on_stored(self, stored: Stored, now: Nanos) -> None:
         if stored.problem:
-            self._on_log(LogEvent.KEYS_NOT_STORED, 0, stored.problem)
-            self._store_at = Nanos(now + STORE_AGAIN_NS)
+            self._log(LogEvent.KEYS_NOT_STORED, 0, stored.problem)
+            self._store_at = Nanos(now + STORE_RETRY_NS)
         else:
             self._stored = stored.keys
-            self._say_held()
+            self._report_keys()
 
-    def _say_held(self) -> None:
+    def _report_keys(self) -> None:
         self._serial += 1
         body = encode_held(self._stored.held(self._serial))
         self._effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body)))
 
-    def _rows(self) -> list[Held]:
+    def _reports(self) -> list[Held]:
         """Return all members' reports, with our current keys in place of our last report."""
-        rows = dict(self._member_keys.reports)
-        rows[self._context.me] = self._keys.held(0)
-        return list(rows.values())
+        reports = dict(self._member_keys.reports)
+        reports[self._context.me] = self._keys.held(0)
+        return list(reports.values())
 
-    def _settle(self, now: Nanos) -> None:
+    def _reconcile(self, now: Nanos) -> None:
         """Catch up on commands that this node missed, and send keys to members that missed them."""
         if not self._member_keys.is_complete:
             return
-        rows = self._rows()
-        self._change(self._keys.learning(retired_of(rows)))
-        active = agreed_active(rows)
+        reports = self._reports()
+        self._set_keys(self._keys.with_peers_retired(retired_of(reports)))
+        active = agreed_active(reports)
         key = self._keys.find(active)
         if key is not None:
-            self._change(self._keys.using(key))
-        self._plan(active, now)
+            self._set_keys(self._keys.with_active(key))
+        self._plan_transfers(active, now)
 
-    def _plan(self, active: bytes, now: Nanos) -> None:
+    def _plan_transfers(self, active: bytes, now: Nanos) -> None:
         """Start or cancel the key transfers that this node is responsible for."""
         member_keys, me = self._member_keys, self._context.me
         for node, held in member_keys.reports.items():
             kid, is_active = (
                 (active, True) if held.active != active else (member_keys.wanted, False)
             )
-            if node == me or kid is None or member_keys.teller(kid) != me:
+            if node == me or kid is None or member_keys.donor(kid) != me:
                 self._transfers.drop(node)
             elif is_active or kid not in held.accepted:
                 # Only the installing node knows that the recipient lacks the key; others wait
                 # first.
-                due = now if kid == self._installs else Nanos(now + TRANSFER_AGAIN_NS)
-                self._transfers.want(node, KeyTransfer(kid, is_active, due, KEY_TRANSFERS_MAX))
+                due = now if kid == self._installing_kid else Nanos(now + TRANSFER_RETRY_NS)
+                self._transfers.start(node, KeyTransfer(kid, is_active, due, KEY_TRANSFERS_MAX))
             else:
                 self._transfers.drop(node)
 
     # -- key transfer ------------------------------------------------------------------------------
 
-    def _tell(self, node: NodeId, transfer: KeyTransfer) -> None:
+    def _send_key(self, node: NodeId, transfer: KeyTransfer) -> None:
         key = self._keys.find(transfer.kid)
         if key is None:
             return
         records = rotate_records(key.kid, key.raw, is_active=transfer.is_active)
-        self._effects += [Tell(node, record) for record in records]
-        if not transfer.left and node in self._member_keys.members:
-            self._on_log(LogEvent.KEY_NOT_TAKEN, node, key.kid.hex())
+        self._effects += [SendRecord(node, record) for record in records]
+        if not transfer.attempts_left and node in self._member_keys.members:
+            self._log(LogEvent.KEY_NOT_TAKEN, node, key.kid.hex())
 
-    def _on_adopted(self, adopted: SessionEstablished, now: Nanos) -> None:
+    def _on_session_established(self, event: SessionEstablished, now: Nanos) -> None:
         """Send the active key to a non-member that is still using the previous one."""
         previous = self._keys.previous
-        if (
-            previous is None
-            or adopted.kid != previous.kid
-            or adopted.node in self._member_keys.members
-        ):
+        if previous is None or event.kid != previous.kid or event.node in self._member_keys.members:
             return
         kid = self._keys.active.kid
-        self._transfers.drop(adopted.node)
-        self._transfers.want(adopted.node, KeyTransfer(kid, True, now, KEY_TRANSFERS_OUTSIDE_MAX))
+        self._transfers.drop(event.node)
+        self._transfers.start(event.node, KeyTransfer(kid, True, now, KEY_TRANSFERS_OUTSIDE_MAX))
 
-    def _on_told(self, told: KeyReceived) -> None:
+    def _on_key_chunk(self, event: KeyReceived) -> None:
         """Process a chunk of an authkey; raise `WireError` or `UsageError` if the key is invalid."""
-        assembly = self._assemblies.get(told.node)
-        raw = assembly.add(told.record) if assembly is not None else None
+        assembly = self._assemblies.get(event.node)
+        raw = assembly.add(event.record) if assembly is not None else None
         if raw is None:
             return
-        key = Authkey.of(raw, self._context.cluster)
-        if key.kid != told.record.kid:
+        key = Authkey.from_bytes(raw, self._context.cluster)
+        if key.kid != event.record.kid:
             raise WireError(
                 f"received authkey has fingerprint {key.kid.hex()}, expected "
-                f"{told.record.kid.hex()}"
+                f"{event.record.kid.hex()}"
             )
-        if told.record.is_active:
-            if self._may_use(told.node, key.kid):
-                self._change(self._keys.using(key))
+        if event.record.is_active:
+            if self._should_activate(event.node, key.kid):
+                self._set_keys(self._keys.with_active(key))
         elif self._member_keys.is_complete and key.kid == self._member_keys.wanted:
-            self._change(self._keys.holding(key))
+            self._set_keys(self._keys.with_next(key))
         else:
-            self._early = key
+            self._early_key = key
 
-    def _may_use(self, teller: NodeId, kid: bytes) -> bool:
+    def _should_activate(self, donor: NodeId, kid: bytes) -> bool:
         """Return True if a key that `sender` calls active should replace ours."""
         keys, member_keys = self._keys, self._member_keys
         if kid in keys.retired:
             return False
-        if teller in member_keys.members:
-            return member_keys.is_complete and kid == agreed_active(self._rows())
+        if donor in member_keys.members:
+            return member_keys.is_complete and kid == agreed_active(self._reports())
         return keys.previous is None or kid != keys.previous.kid
 
     # -- helpers -----------------------------------------------------------------------------------
 
-    def _follow(self, now: Nanos) -> None:
+    def _advance(self, now: Nanos) -> None:
         """Advance the pending commands and send the key transfers that are due."""
-        self._operators.step(self._keys)
+        self._commands.step(self._keys)
         for node, transfer in self._transfers.take(now):
-            self._tell(node, transfer)
+            self._send_key(node, transfer)
 
-    def _on_log(self, event: LogEvent, a: int, text: str) -> None:
+    def _log(self, event: LogEvent, a: int, text: str) -> None:
         self._effects.append(Log(event, a, 0, text))

@@ -59,14 +59,14 @@ class OwnKey:
     """One generation of the key with which this node encrypts its frames."""
 
     __slots__ = ("_aead", "_counter", "_sealed_bytes", "_secret", "_sender", "generation",
-                 "is_told")  # fmt: skip
+                 "is_shareable")  # fmt: skip
 
     def __init__(self, cipher: Cipher, sender: NodeId, generation: int, secret: bytes) -> None:
         """Create a key from `secret`, which must be 32 fresh random bytes."""
         if len(secret) != KEY_BYTES:
             raise UsageError(f"invalid sender key size {len(secret)}: expected {KEY_BYTES} bytes")
         self.generation = generation
-        self.is_told = True
+        self.is_shareable = True
         """Whether the key may be sent to further peers; False after a possible VM rollback."""
         self._secret = bytearray(secret)
         self._aead = cipher(group_key(secret, sender, generation))
@@ -85,7 +85,7 @@ class OwnKey:
         return self._counter
 
     @property
-    def is_worn(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the key has reached its usage limit and should be replaced."""
         return self._counter >= FRAMES_PER_KEY_MAX or self._sealed_bytes >= BYTES_PER_KEY_MAX
 
@@ -206,23 +206,23 @@ class PeerKeys:
         known = self._generations.get(generation)
         if known is None or sender != self._sender or known.window.has_seen(counter):
             return None
-        lead = packet[:HEADER_BYTES]
+        prefix = packet[:HEADER_BYTES]
         try:
-            frame = known.aead.decrypt(lead[-NONCE_BYTES:], packet[HEADER_BYTES:], lead)
+            frame = known.aead.decrypt(prefix[-NONCE_BYTES:], packet[HEADER_BYTES:], prefix)
         except InvalidTag:
             return None
         known.window.accept(counter)
         return frame
 
-    def unseal(self, header: Header, lead: bytes, sealed: Buffer) -> bytes | None:
+    def unseal(self, header: Header, prefix: bytes, sealed: Buffer) -> bytes | None:
         """Decrypt `sealed` with a known generation, or return None if it fails authentication.
 
         `prefix` is the encoded header. The caller must still check for a replay with `accept`.
         """
         aead = self._generations[header.key].aead
-        bound = lead + self._me if header.flags & _ADDRESSED else lead
+        bound = prefix + self._me if header.flags & _ADDRESSED else prefix
         try:
-            return aead.decrypt(lead[-NONCE_BYTES:], sealed, bound)
+            return aead.decrypt(prefix[-NONCE_BYTES:], sealed, bound)
         except InvalidTag:
             return None
 
@@ -266,7 +266,7 @@ class PeerKeys:
             self._drop(number)
         self._dropped = 0
 
-    def trust_anew(self) -> None:
+    def on_new_session(self) -> None:
         """Accept discarded generations again, since keys from a new session cannot be replays."""
         self._dropped = 0
 

@@ -39,7 +39,7 @@ class Session:
     """The local end of an encrypted session with one peer."""
 
     __slots__ = (
-        "_counter", "_me", "_receive", "_send", "_window", "born", "clock_ahead_ms", "index", "kid",
+        "_counter", "_me", "_receive", "_send", "_window", "created_at", "clock_ahead_ms", "index", "kid",
         "name", "peer", "read_until",
     )  # fmt: skip
 
@@ -67,7 +67,7 @@ class Session:
         self.peer = peer
         self.name = secrets.hash[:8].hex()
         """A non-secret identifier for logs, identical at both ends."""
-        self.born = now
+        self.created_at = now
         self.kid = kid
         self.read_until: Nanos | None = None
         """When the session expires; set once it has been replaced."""
@@ -75,7 +75,7 @@ class Session:
         """How far the peer's wall clock is ahead of ours, ignoring network delay."""
 
     @property
-    def is_worn(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the session has reached its packet limit."""
         return self._counter >= SESSION_PACKETS_MAX
 

@@ -107,7 +107,7 @@ class Stream(Service):
     # -- out ---------------------------------------------------------------------------------------
 
     def relay(
-        self, connection: StreamClient, message: memoryview, send_alone: SendAlone, now: Nanos
+        self, connection: StreamClient, message: memoryview, try_fast_send: SendAlone, now: Nanos
     ) -> list[Any] | None:
         """A SEND while none of the client's is on its way: ordered, and delivered here, at once."""
         batch = stream.split_send(message)
@@ -126,7 +126,7 @@ class Stream(Service):
         ):
             return None
         payload = ring.encode_batch(group.name, connection.pid, batch)
-        effects = send_alone(GROUP_EXTENSION, payload, now)
+        effects = try_fast_send(GROUP_EXTENSION, payload, now)
         if effects is None:
             return None
         self.delivered += 1

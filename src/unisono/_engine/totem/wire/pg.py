@@ -33,9 +33,11 @@ def decode_packet(body: memoryview) -> tuple[int, int, list[memoryview]]:
     size = len(body)
     if size < PACKET_HEADER_BYTES:
         raise WireError(f"packet too short: {size} bytes, expected at least {PACKET_HEADER_BYTES}")
-    version, kind, fragmented, continuation, count = PACKET_LAYOUT.unpack_from(body)
-    if version != 0 or kind != 0:
-        raise WireError(f"unsupported packet version {version} or type {kind}: expected 0 for both")
+    version, message_type, fragmented, continuation, count = PACKET_LAYOUT.unpack_from(body)
+    if version != 0 or message_type != 0:
+        raise WireError(
+            f"unsupported packet version {version} or type {message_type}: expected 0 for both"
+        )
     start = PACKET_HEADER_BYTES + LENGTH_BYTES * count
     if start > size:
         raise WireError(
@@ -80,12 +82,12 @@ def decode_prefix(message: Buffer) -> tuple[list[bytes], int]:
             f"message too short for {count} group names: {size} bytes, expected at least {start}"
         )
     groups = []
-    table_at = LENGTH_BYTES
+    table_offset = LENGTH_BYTES
     for _ in range(count):
-        end = start + _U16.unpack_from(message, table_at)[0]
+        end = start + _U16.unpack_from(message, table_offset)[0]
         if end > size:
             raise WireError(f"group name ends at byte {end}, beyond the {size}-byte message")
         groups.append(bytes(message[start:end]))
         start = end
-        table_at += LENGTH_BYTES
+        table_offset += LENGTH_BYTES
     return groups, start

@@ -26,10 +26,10 @@ TYPE_MERGE_DETECT: Final = 2
 TYPE_JOIN: Final = 3
 TYPE_COMMIT: Final = 4
 TYPE_HOLD_CANCEL: Final = 5
-TYPE_RECEIPT: Final = 6
+TYPE_ACK: Final = 6
 """The acknowledgement's message type, which is never used on rings with Corosync members."""
 
-ASKS_RECEIPTS: Final = 2
+SAFE_WITH_ACKS: Final = 2
 """The guarantee value of a safe message whose sender requests acknowledgements."""
 
 ENCAPSULATED: Final = 1
@@ -54,8 +54,8 @@ MERGE_DETECT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQ")
 assert MERGE_DETECT_LAYOUT.size == 29
 HOLD_CANCEL_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQ")
 assert HOLD_CANCEL_LAYOUT.size == 25
-RECEIPT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQI")
-assert RECEIPT_LAYOUT.size == 29
+ACK_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQI")
+assert ACK_LAYOUT.size == 29
 COMMIT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQIII")
 assert COMMIT_LAYOUT.size == 41
 COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
@@ -164,7 +164,7 @@ class HoldCancel:
 
 
 @event
-class Receipt:
+class Ack:
     """A member's acknowledgement of all messages up to `seq`."""
 
     ring: RingId
@@ -173,7 +173,7 @@ class Receipt:
     target: int = 0
 
 
-RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Receipt
+RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack
 
 
 def target_of(datagram: Buffer) -> int:
@@ -197,26 +197,28 @@ def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
         raise WireError(
             f"datagram too short: {len(datagram)} bytes, expected at least {HEADER_LAYOUT.size}"
         )
-    magic, version, kind, encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(datagram)
+    magic, version, message_type, encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(datagram)
     if magic != MAGIC:
-        what = "big-endian byte order" if magic == MAGIC_SWAPPED else f"magic number {magic:#06x}"
-        raise WireError(f"unsupported {what}: expected little-endian magic {MAGIC:#06x}")
+        description = (
+            "big-endian byte order" if magic == MAGIC_SWAPPED else f"magic number {magic:#06x}"
+        )
+        raise WireError(f"unsupported {description}: expected little-endian magic {MAGIC:#06x}")
     if version != VERSION:
         raise WireError(f"unsupported protocol version {version}: expected {VERSION}")
-    if kind == TYPE_MCAST:
+    if message_type == TYPE_MCAST:
         return _decode_mcast(datagram, encapsulated, ring)
-    if kind == TYPE_TOKEN:
+    if message_type == TYPE_TOKEN:
         return _decode_token(datagram)
     try:
-        decoder = _DECODERS[kind]
+        decoder = _DECODERS[message_type]
     except KeyError:
-        raise WireError(f"unknown message type {kind}: expected 0 to {TYPE_RECEIPT}") from None
+        raise WireError(f"unknown message type {message_type}: expected 0 to {TYPE_ACK}") from None
     return decoder(datagram)
 
 
-def _need(datagram: Buffer, size: int, what: str) -> None:
+def _check_length(datagram: Buffer, size: int, description: str) -> None:
     if len(datagram) < size:
-        raise WireError(f"truncated {what}: {len(datagram)} bytes, expected at least {size}")
+        raise WireError(f"truncated {description}: {len(datagram)} bytes, expected at least {size}")
 
 
 def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
@@ -231,7 +233,7 @@ def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
     (
         _magic,
         _version,
-        _kind,
+        _type,
         _encapsulated,
         origin,
         target,
@@ -261,7 +263,7 @@ def _decode_mcast(datagram: Buffer, encapsulated: int, ring: RingId) -> Mcast:
 
 
 def _decode_token(datagram: Buffer) -> Token:
-    _need(datagram, TOKEN_LAYOUT.size, "token")
+    _check_length(datagram, TOKEN_LAYOUT.size, "token")
     if len(datagram) > TOKEN_BYTES_MAX:
         raise WireError(f"token too large: {len(datagram)} bytes (maximum {TOKEN_BYTES_MAX})")
     (
@@ -285,7 +287,7 @@ def _decode_token(datagram: Buffer) -> Token:
             f"{RTR_ENTRIES_MAX}"
         )
     end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
-    _need(datagram, end, "token with retransmit requests")
+    _check_length(datagram, end, "token with retransmit requests")
     rtr = [
         Rtr(RingId(r, s), q)
         for r, s, q in RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
@@ -306,42 +308,49 @@ def _decode_token(datagram: Buffer) -> Token:
 
 
 def _decode_merge_detect(datagram: Buffer) -> MergeDetect:
-    _need(datagram, MERGE_DETECT_LAYOUT.size, "merge detect")
+    _check_length(datagram, MERGE_DETECT_LAYOUT.size, "merge detect")
     *_head, sender, target, system_from, rep, seq = MERGE_DETECT_LAYOUT.unpack_from(datagram)
     return MergeDetect(system_from, RingId(rep, seq), sender, target)
 
 
 def _decode_hold_cancel(datagram: Buffer) -> HoldCancel:
-    _need(datagram, HOLD_CANCEL_LAYOUT.size, "hold cancel")
+    _check_length(datagram, HOLD_CANCEL_LAYOUT.size, "hold cancel")
     *_head, sender, target, rep, seq = HOLD_CANCEL_LAYOUT.unpack_from(datagram)
     return HoldCancel(RingId(rep, seq), sender, target)
 
 
-def _decode_receipt(datagram: Buffer) -> Receipt:
-    _need(datagram, RECEIPT_LAYOUT.size, "receipt")
-    *_head, sender, target, rep, ring_seq, seq = RECEIPT_LAYOUT.unpack_from(datagram)
-    return Receipt(RingId(rep, ring_seq), sender, seq, target)
+def _decode_ack(datagram: Buffer) -> Ack:
+    _check_length(datagram, ACK_LAYOUT.size, "receipt")
+    *_head, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
+    return Ack(RingId(rep, ring_seq), sender, seq, target)
 
 
 def _decode_join(datagram: Buffer) -> Join:
-    _need(datagram, JOIN_LAYOUT.size, "join")
-    *_head, sender, target, system_from, procs, faileds, ring_seq = JOIN_LAYOUT.unpack_from(
-        datagram
+    _check_length(datagram, JOIN_LAYOUT.size, "join")
+    *_head, sender, target, system_from, proc_count, failed_count, ring_seq = (
+        JOIN_LAYOUT.unpack_from(datagram)
     )
-    if procs > NODES_MAX or faileds > NODES_MAX:
+    if proc_count > NODES_MAX or failed_count > NODES_MAX:
         raise WireError(
-            f"too many nodes in join: {procs} proposed and {faileds} failed (maximum "
+            f"too many nodes in join: {proc_count} proposed and {failed_count} failed (maximum "
             f"{NODES_MAX} each)"
         )
-    _need(datagram, JOIN_LAYOUT.size + 4 * (procs + faileds), "join with its lists")
-    nodes = Struct(f"<{procs + faileds}I").unpack_from(datagram, JOIN_LAYOUT.size)
+    _check_length(
+        datagram, JOIN_LAYOUT.size + 4 * (proc_count + failed_count), "join with its lists"
+    )
+    nodes = Struct(f"<{proc_count + failed_count}I").unpack_from(datagram, JOIN_LAYOUT.size)
     return Join(
-        system_from, list(nodes[:procs]), list(nodes[procs:]), ring_seq, sender == 0, target
+        system_from,
+        list(nodes[:proc_count]),
+        list(nodes[proc_count:]),
+        ring_seq,
+        sender == 0,
+        target,
     )
 
 
 def _decode_commit(datagram: Buffer) -> CommitToken:
-    _need(datagram, COMMIT_LAYOUT.size, "commit token")
+    _check_length(datagram, COMMIT_LAYOUT.size, "commit token")
     *_head, sender, target, token_seq, rep, ring_seq, retrans, index, count = (
         COMMIT_LAYOUT.unpack_from(datagram)
     )
@@ -352,7 +361,7 @@ def _decode_commit(datagram: Buffer) -> CommitToken:
         )
     start = COMMIT_LAYOUT.size + 4 * count
     end = start + COMMIT_ENTRY_LAYOUT.size * count
-    _need(datagram, end, "commit token with its lists")
+    _check_length(datagram, end, "commit token with its lists")
     addr = list(Struct(f"<{count}I").unpack_from(datagram, COMMIT_LAYOUT.size))
     entries = [
         CommitEntry(RingId(r, s), aru, high, flag)
@@ -370,7 +379,7 @@ _DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
     TYPE_JOIN: _decode_join,
     TYPE_COMMIT: _decode_commit,
     TYPE_HOLD_CANCEL: _decode_hold_cancel,
-    TYPE_RECEIPT: _decode_receipt,
+    TYPE_ACK: _decode_ack,
 }
 
 
@@ -439,12 +448,12 @@ def encode_hold_cancel(message: HoldCancel) -> bytes:
     )
 
 
-def encode_receipt(message: Receipt) -> bytes:
+def encode_ack(message: Ack) -> bytes:
     """Encode an acknowledgement as 29 bytes."""
-    return RECEIPT_LAYOUT.pack(
+    return ACK_LAYOUT.pack(
         MAGIC,
         VERSION,
-        TYPE_RECEIPT,
+        TYPE_ACK,
         0,
         message.sender,
         message.target,

@@ -16,7 +16,7 @@ from unisono._base.ring_interface import Buffer
 VERSION: Final = 1
 HOST_MAX: Final = 0xFFFF
 SEQ_MAX: Final = 0xFFFF
-PIECES_MAX: Final = 254
+FRAGMENTS_MAX: Final = 254
 COMPRESSIONS: Final = 8
 """The number of compression models: none, zlib, lz4, lz4hc, lzo2, lzma, bzip2 and zstd."""
 
@@ -59,11 +59,11 @@ class Data(NamedTuple):
     """The sender's message counter, shared by all destinations."""
     compression: int
     is_broadcast: bool
-    pieces: int
-    piece: int
+    fragments: int
+    fragment: int
     """The one-based fragment index, or 0 for an unfragmented message."""
     data: Buffer
-    newest: int = 0
+    max_version: int = 0
 
 
 class Ping(NamedTuple):
@@ -78,7 +78,7 @@ class Ping(NamedTuple):
     is_timed: bool = True
     """False for an extra ping that announces a large advance of the sequence number."""
     is_answer: bool = False
-    newest: int = 0
+    max_version: int = 0
 
 
 class MtuProbe(NamedTuple):
@@ -88,7 +88,7 @@ class MtuProbe(NamedTuple):
     link: int
     size: int
     fill: int = 0
-    newest: int = 0
+    max_version: int = 0
 
 
 class MtuReply(NamedTuple):
@@ -97,7 +97,7 @@ class MtuReply(NamedTuple):
     host: NodeId
     link: int
     size: int
-    newest: int = 0
+    max_version: int = 0
 
 
 Packet: TypeAlias = Data | Ping | MtuProbe | MtuReply
@@ -112,10 +112,10 @@ def is_clear(packet: Buffer) -> bool:
     """Return True if the data looks like an unencrypted knet packet of any type."""
     if len(packet) <= _HEAD.size:
         return False
-    version, kind, _host, newest = _HEAD.unpack_from(packet)
+    version, packet_type, _host, max_version = _HEAD.unpack_from(packet)
     # Ciphertext is random; checking the version and padding bytes makes false positives rare.
-    is_known = version == VERSION and (kind in _TYPES or kind == _HOST_INFORMATION)
-    return is_known and newest <= VERSION and not packet[_HEAD.size - 1]
+    is_known = version == VERSION and (packet_type in _TYPES or packet_type == _HOST_INFORMATION)
+    return is_known and max_version <= VERSION and not packet[_HEAD.size - 1]
 
 
 def encode_clock(time_ns: int) -> bytes:
@@ -130,68 +130,81 @@ def decode_clock(clock: bytes) -> int:
 
 
 def encode_data_head(
-    host: NodeId, seq: int, compression: int, is_broadcast: bool, pieces: int, piece: int
+    host: NodeId, seq: int, compression: int, is_broadcast: bool, fragments: int, fragment: int
 ) -> bytes:
     """Encode the 14-byte header of a data packet on channel 0, which the ring uses."""
-    return _DATA.pack(VERSION, 0, host, 0, seq, compression, is_broadcast, pieces, piece, 0)
+    return _DATA.pack(VERSION, 0, host, 0, seq, compression, is_broadcast, fragments, fragment, 0)
 
 
 def encode_packet(packet: Packet) -> bytes:
     """Encode a packet, or raise `UsageError` if a field is out of range."""
     _check(packet)
     match packet:
-        case Data(host, seq, compression, is_broadcast, pieces, piece, data, newest):
-            kind = PacketType.DATA
-            head = VERSION, kind, host, newest, seq, compression, is_broadcast, pieces, piece, 0
+        case Data(host, seq, compression, is_broadcast, fragments, fragment, data, max_version):
+            packet_type = PacketType.DATA
+            head = (
+                VERSION,
+                packet_type,
+                host,
+                max_version,
+                seq,
+                compression,
+                is_broadcast,
+                fragments,
+                fragment,
+                0,
+            )
             return _DATA.pack(*head) + data
-        case Ping(host, link, clock, seq, is_timed, is_answer, newest):
-            kind = PacketType.PONG if is_answer else PacketType.PING
-            return _PING.pack(VERSION, kind, host, newest, link, clock, seq, is_timed)
-        case MtuProbe(host, link, size, fill, newest):
+        case Ping(host, link, clock, seq, is_timed, is_answer, max_version):
+            packet_type = PacketType.PONG if is_answer else PacketType.PING
+            return _PING.pack(VERSION, packet_type, host, max_version, link, clock, seq, is_timed)
+        case MtuProbe(host, link, size, fill, max_version):
             name = host.to_bytes(2, "big")
-            return _MTU.pack(VERSION, PacketType.MTU_PROBE, name, newest, link, size) + bytes(fill)
-        case MtuReply(host, link, size, newest):
+            return _MTU.pack(VERSION, PacketType.MTU_PROBE, name, max_version, link, size) + bytes(
+                fill
+            )
+        case MtuReply(host, link, size, max_version):
             name = host.to_bytes(2, "big")
-            return _MTU.pack(VERSION, PacketType.MTU_REPLY, name, newest, link, size)
+            return _MTU.pack(VERSION, PacketType.MTU_REPLY, name, max_version, link, size)
 
 
 def _check(packet: Packet) -> None:
     """Check the same ranges that `decode_packet` enforces."""
-    is_right = 0 <= packet.host <= HOST_MAX and 0 <= packet.newest <= 0xFF
+    is_valid = 0 <= packet.host <= HOST_MAX and 0 <= packet.max_version <= 0xFF
     if isinstance(packet, Data):
-        is_right &= 0 <= packet.seq <= SEQ_MAX and 0 <= packet.compression < COMPRESSIONS
-        is_right &= _is_piece(packet.pieces, packet.piece) and len(packet.data) > 0
+        is_valid &= 0 <= packet.seq <= SEQ_MAX and 0 <= packet.compression < COMPRESSIONS
+        is_valid &= _is_valid_fragment(packet.fragments, packet.fragment) and len(packet.data) > 0
     else:
-        is_right &= 0 <= packet.link < LINKS_MAX
+        is_valid &= 0 <= packet.link < LINKS_MAX
         if isinstance(packet, Ping):
-            is_right &= 0 <= packet.seq <= SEQ_MAX and len(packet.clock) == _CLOCK.size
+            is_valid &= 0 <= packet.seq <= SEQ_MAX and len(packet.clock) == _CLOCK.size
         else:
-            is_right &= 0 <= packet.size <= 0xFFFF
-    if not is_right:
-        shown = packet._replace(data=b"") if isinstance(packet, Data) else packet
-        raise UsageError(f"knet packet has a field out of range: {shown}")
+            is_valid &= 0 <= packet.size <= 0xFFFF
+    if not is_valid:
+        summary = packet._replace(data=b"") if isinstance(packet, Data) else packet
+        raise UsageError(f"knet packet has a field out of range: {summary}")
 
 
-def _is_piece(pieces: int, piece: int) -> bool:
-    return piece == 0 if pieces == 1 else 1 <= piece <= pieces <= PIECES_MAX
+def _is_valid_fragment(fragments: int, fragment: int) -> bool:
+    return fragment == 0 if fragments == 1 else 1 <= fragment <= fragments <= FRAGMENTS_MAX
 
 
 def decode_packet(packet: Buffer) -> Packet:
     """Decode a plaintext packet, or raise `WireError` if it is malformed."""
     if len(packet) <= _HEAD.size:
         raise WireError(f"packet too short: {len(packet)} bytes, expected more than {_HEAD.size}")
-    version, kind, host, newest = _HEAD.unpack_from(packet)
+    version, packet_type, host, max_version = _HEAD.unpack_from(packet)
     if version != VERSION:
         raise WireError(f"unsupported knet version {version}: expected {VERSION}")
-    match kind:
+    match packet_type:
         case PacketType.DATA:
             return _decode_data(packet)
         case PacketType.PING | PacketType.PONG:
             return _decode_ping(packet)
         case PacketType.MTU_PROBE | PacketType.MTU_REPLY:
-            return _decode_mtu(packet, NodeId(host), newest)
+            return _decode_mtu(packet, NodeId(host), max_version)
         case _:
-            raise WireError(f"unknown knet packet type {kind:#x}")
+            raise WireError(f"unknown knet packet type {packet_type:#x}")
 
 
 def _decode_data(packet: Buffer) -> Data:
@@ -200,32 +213,45 @@ def _decode_data(packet: Buffer) -> Data:
             f"data packet too short: {len(packet)} bytes, expected more than {DATA_HEAD_BYTES}"
         )
     head = _DATA.unpack_from(packet)
-    _version, _kind, host, newest, seq, compression, broadcast, pieces, piece, channel = head
+    (
+        _version,
+        _kind,
+        host,
+        max_version,
+        seq,
+        compression,
+        broadcast,
+        fragments,
+        fragment,
+        channel,
+    ) = head
     if channel:
         raise WireError(f"unsupported knet channel {channel}: expected 0")
-    if compression >= COMPRESSIONS or broadcast > 1 or not _is_piece(pieces, piece):
+    if compression >= COMPRESSIONS or broadcast > 1 or not _is_valid_fragment(fragments, fragment):
         raise WireError(
-            f"invalid data header: fragment {piece} of {pieces}, compression model "
+            f"invalid data header: fragment {fragment} of {fragments}, compression model "
             f"{compression}, broadcast flag {broadcast}"
         )
     data = packet[DATA_HEAD_BYTES:]
-    return Data(NodeId(host), seq, compression, bool(broadcast), pieces, piece, data, newest)
+    return Data(
+        NodeId(host), seq, compression, bool(broadcast), fragments, fragment, data, max_version
+    )
 
 
 def _decode_ping(packet: Buffer) -> Ping:
     if len(packet) != PING_BYTES:
         raise WireError(f"invalid ping size {len(packet)}: expected {PING_BYTES} bytes")
-    _version, kind, host, newest, link, clock, seq, timed = _PING.unpack(packet)
+    _version, packet_type, host, max_version, link, clock, seq, timed = _PING.unpack(packet)
     if link >= LINKS_MAX or timed > 1:
         raise WireError(
             f"invalid ping: link {link} (maximum {LINKS_MAX - 1}), timed flag {timed} "
             "(expected 0 or 1)"
         )
-    is_answer = kind == PacketType.PONG
-    return Ping(NodeId(host), link, clock, seq, bool(timed), is_answer, newest)
+    is_answer = packet_type == PacketType.PONG
+    return Ping(NodeId(host), link, clock, seq, bool(timed), is_answer, max_version)
 
 
-def _decode_mtu(packet: Buffer, host: NodeId, newest: int) -> MtuProbe | MtuReply:
+def _decode_mtu(packet: Buffer, host: NodeId, max_version: int) -> MtuProbe | MtuReply:
     fill = len(packet) - MTU_BYTES
     is_reply = packet[1] == PacketType.MTU_REPLY
     if fill < 0 or (is_reply and fill):
@@ -237,7 +263,7 @@ def _decode_mtu(packet: Buffer, host: NodeId, newest: int) -> MtuProbe | MtuRepl
     if link >= LINKS_MAX:
         raise WireError(f"invalid link {link} in MTU packet (maximum {LINKS_MAX - 1})")
     if is_reply:
-        return MtuReply(host, link, size, newest)
+        return MtuReply(host, link, size, max_version)
     if any(packet[MTU_BYTES:]):
         raise WireError("MTU probe has non-zero padding")
-    return MtuProbe(host, link, size, fill, newest)
+    return MtuProbe(host, link, size, fill, max_version)

@@ -32,20 +32,20 @@ class PacketType(IntEnum):
 class Flag(IntFlag):
     """The flags of a GROUP packet."""
 
-    PIECE = 1
+    FRAGMENT = 1
     """The body is an unauthenticated fragment of a frame that was encrypted as a whole."""
-    SEALED_PIECE = 2
+    SEALED_FRAGMENT = 2
     """The body is a fragment that was encrypted separately."""
     ADDRESSED = 4
     """The packet is for one node, whose ID is part of the associated data."""
 
 
 _GROUP: Final = VERSION << 4 | PacketType.GROUP
-_KNOWN_FLAGS: Final = {PacketType.GROUP: int(Flag.PIECE | Flag.SEALED_PIECE | Flag.ADDRESSED)}
+_KNOWN_FLAGS: Final = {PacketType.GROUP: int(Flag.FRAGMENT | Flag.SEALED_FRAGMENT | Flag.ADDRESSED)}
 """Plain integers, because the complement of an IntFlag covers only the defined flags."""
-_PIECES: Final = int(Flag.PIECE | Flag.SEALED_PIECE)
+_FRAGMENT_FLAGS: Final = int(Flag.FRAGMENT | Flag.SEALED_FRAGMENT)
 """The two fragment flags, which are mutually exclusive."""
-_TYPES: Final = {int(kind): kind for kind in PacketType}
+_TYPES: Final = {int(packet_type): packet_type for packet_type in PacketType}
 
 
 class Header(NamedTuple):
@@ -101,9 +101,9 @@ def decode_header(packet: Buffer) -> Header:
             f"invalid magic {magic:#04x} or version {first >> 4}: expected {MAGIC:#04x} and "
             f"{VERSION}"
         )
-    kind = _TYPES.get(first & 0x0F)
-    if kind is None:
+    packet_type = _TYPES.get(first & 0x0F)
+    if packet_type is None:
         raise WireError(f"unknown packet type {first & 0x0F}")
-    if flags & ~_KNOWN_FLAGS.get(kind, 0) or flags & _PIECES == _PIECES:
-        raise WireError(f"invalid flags {flags:#x} for a {kind.name} packet")
-    return Header(kind, flags, key, NodeId(sender), salt, counter)
+    if flags & ~_KNOWN_FLAGS.get(packet_type, 0) or flags & _FRAGMENT_FLAGS == _FRAGMENT_FLAGS:
+        raise WireError(f"invalid flags {flags:#x} for a {packet_type.name} packet")
+    return Header(packet_type, flags, key, NodeId(sender), salt, counter)

@@ -19,7 +19,7 @@ RECORDS_MAX: Final = 64
 """The most records allowed in one packet."""
 
 
-class Kind(IntEnum):
+class RecordType(IntEnum):
     """The type of a record."""
 
     PAD = 0
@@ -74,7 +74,7 @@ class Rotate(NamedTuple):
     kid: bytes
     size: int
     start: int
-    piece: bytes
+    chunk: bytes
 
 
 class Ping(NamedTuple):
@@ -95,13 +95,13 @@ class Bye(NamedTuple):
     """A notification that the sender is shutting down."""
 
 
-class Spoiled(NamedTuple):
+class Corrupted(NamedTuple):
     """A report that this many of the recipient's frames arrived complete but failed authentication."""
 
     frames: int
 
 
-class Unheard(NamedTuple):
+class ReachabilityReport(NamedTuple):
     """A report of the nodes that `node` cannot reach; the highest version wins.
 
     Other nodes relay it to those that cannot reach `node`.
@@ -116,44 +116,54 @@ class Unheard(NamedTuple):
 class Peers(NamedTuple):
     """The packed addresses and ports of other members that the sender can reach."""
 
-    places: tuple[tuple[bytes, int], ...]
+    addresses: tuple[tuple[bytes, int], ...]
 
 
 Record: TypeAlias = (
-    Pad | Key | KeyAck | NeedKey | Rotate | Ping | Pong | Bye | Spoiled | Unheard | Peers
+    Pad
+    | Key
+    | KeyAck
+    | NeedKey
+    | Rotate
+    | Ping
+    | Pong
+    | Bye
+    | Corrupted
+    | ReachabilityReport
+    | Peers
 )
-_LAYOUTS: Final[dict[Kind, Struct]] = {
-    Kind.KEY: Struct(">I32sQI"),
-    Kind.KEY_ACK: Struct(">I"),
-    Kind.NEED_KEY: Struct(">I"),
-    Kind.PING: Struct(">BQ"),
-    Kind.PONG: Struct(">BQ"),
-    Kind.BYE: Struct(""),
-    Kind.SPOILED: Struct(">I"),
+_LAYOUTS: Final[dict[RecordType, Struct]] = {
+    RecordType.KEY: Struct(">I32sQI"),
+    RecordType.KEY_ACK: Struct(">I"),
+    RecordType.NEED_KEY: Struct(">I"),
+    RecordType.PING: Struct(">BQ"),
+    RecordType.PONG: Struct(">BQ"),
+    RecordType.BYE: Struct(""),
+    RecordType.SPOILED: Struct(">I"),
 }
-_CLASSES: Final[dict[Kind, type[Record]]] = {
-    Kind.KEY: Key,
-    Kind.KEY_ACK: KeyAck,
-    Kind.NEED_KEY: NeedKey,
-    Kind.PING: Ping,
-    Kind.PONG: Pong,
-    Kind.BYE: Bye,
-    Kind.SPOILED: Spoiled,
+_CLASSES: Final[dict[RecordType, type[Record]]] = {
+    RecordType.KEY: Key,
+    RecordType.KEY_ACK: KeyAck,
+    RecordType.NEED_KEY: NeedKey,
+    RecordType.PING: Ping,
+    RecordType.PONG: Pong,
+    RecordType.BYE: Bye,
+    RecordType.SPOILED: Corrupted,
 }
-_KINDS: Final = {record: kind for kind, record in _CLASSES.items()}
-_KNOWN: Final = {int(kind) for kind in Kind}
+_KINDS: Final = {record: record_type for record_type, record in _CLASSES.items()}
+_KNOWN: Final = {int(record_type) for record_type in RecordType}
 _ROTATE: Final = Struct(">?3x4sHH")
 assert _ROTATE.size == 12
 _UNHEARD: Final = Struct(">IIQ")
 _NODE_BYTES: Final = 4
-_PLACE: Final = Struct(">BH")
-assert _PLACE.size == 3
+_ADDRESS_HEADER: Final = Struct(">BH")
+assert _ADDRESS_HEADER.size == 3
 _ADDRESS_BYTES: Final = (4, 16)
-PLACES_MAX: Final = 48
+PEER_ADDRESSES_MAX: Final = 48
 """The most addresses per PEERS record, so that it fits in `SECURE_PAYLOAD_BYTES_MIN`."""
 UNHEARD_VERSION_MAX: Final = (1 << 63) - 1
 """The highest valid version of a reachability report."""
-ROTATE_PIECE_BYTES_MAX: Final = 1_024
+ROTATE_CHUNK_BYTES_MAX: Final = 1_024
 """The largest authkey chunk, chosen so that its packet fits in `SECURE_PAYLOAD_BYTES_MIN`."""
 
 
@@ -164,67 +174,69 @@ def encode_records(records: Iterable[Record]) -> bytes:
 
 def _encode(record: Record) -> bytes:
     if isinstance(record, Pad):
-        kind, body = Kind.PAD, bytes(record.size)
+        record_type, body = RecordType.PAD, bytes(record.size)
     elif isinstance(record, Rotate):
-        kind, body = Kind.ROTATE, _ROTATE.pack(*record[:-1]) + record.piece
-    elif isinstance(record, Unheard):
+        record_type, body = RecordType.ROTATE, _ROTATE.pack(*record[:-1]) + record.chunk
+    elif isinstance(record, ReachabilityReport):
         nodes = b"".join(node.to_bytes(_NODE_BYTES, "big") for node in record.nodes)
-        kind, body = Kind.UNHEARD, _UNHEARD.pack(*record[:-1]) + nodes
+        record_type, body = RecordType.UNHEARD, _UNHEARD.pack(*record[:-1]) + nodes
     elif isinstance(record, Peers):
-        places = (_PLACE.pack(len(address), port) + address for address, port in record.places)
-        kind, body = Kind.PEERS, b"".join(places)
+        addresses = (
+            _ADDRESS_HEADER.pack(len(address), port) + address for address, port in record.addresses
+        )
+        record_type, body = RecordType.PEERS, b"".join(addresses)
     else:
-        kind = _KINDS[type(record)]
-        body = _LAYOUTS[kind].pack(*record)
-    return _HEAD.pack(kind, 0, len(body)) + body
+        record_type = _KINDS[type(record)]
+        body = _LAYOUTS[record_type].pack(*record)
+    return _HEAD.pack(record_type, 0, len(body)) + body
 
 
 def decode_records(body: Buffer) -> list[Record]:
     """Decode the body of a PAIR packet, skipping unknown records; raise `WireError` if malformed."""
     records: list[Record] = []
-    at, end = 0, len(body)
+    offset, end = 0, len(body)
     for _ in range(RECORDS_MAX):
-        if at == end:
+        if offset == end:
             return records
-        if at + _HEAD.size > end:
-            raise WireError(f"truncated record header: {end - at} bytes, expected {_HEAD.size}")
-        number, zero, length = _HEAD.unpack_from(body, at)
-        at += _HEAD.size
-        if zero or at + length > end:
+        if offset + _HEAD.size > end:
+            raise WireError(f"truncated record header: {end - offset} bytes, expected {_HEAD.size}")
+        number, zero, length = _HEAD.unpack_from(body, offset)
+        offset += _HEAD.size
+        if zero or offset + length > end:
             raise WireError(
-                f"invalid record of type {number}: length {length} with {end - at} bytes "
+                f"invalid record of type {number}: length {length} with {end - offset} bytes "
                 f"remaining, reserved byte {zero} (expected 0)"
             )
         if number in _KNOWN:
-            records.append(_decode(Kind(number), bytes(body[at : at + length])))
-        at += length
-    if at != end:
+            records.append(_decode(RecordType(number), bytes(body[offset : offset + length])))
+        offset += length
+    if offset != end:
         raise WireError(f"too many records in packet (maximum {RECORDS_MAX})")
     return records
 
 
-def _decode(kind: Kind, body: bytes) -> Record:
-    if kind is Kind.PAD:
+def _decode(record_type: RecordType, body: bytes) -> Record:
+    if record_type is RecordType.PAD:
         return Pad(len(body))
-    if kind is Kind.ROTATE:
+    if record_type is RecordType.ROTATE:
         return _decode_rotate(body)
-    if kind is Kind.UNHEARD:
-        return _decode_unheard(body)
-    if kind is Kind.PEERS:
+    if record_type is RecordType.UNHEARD:
+        return _decode_reachability(body)
+    if record_type is RecordType.PEERS:
         return _decode_peers(body)
-    layout = _LAYOUTS[kind]
+    layout = _LAYOUTS[record_type]
     if len(body) != layout.size:
         raise WireError(
-            f"invalid {kind.name} record size {len(body)}: expected {layout.size} bytes"
+            f"invalid {record_type.name} record size {len(body)}: expected {layout.size} bytes"
         )
-    return _CLASSES[kind](*layout.unpack(body))
+    return _CLASSES[record_type](*layout.unpack(body))
 
 
 def _decode_rotate(body: bytes) -> Rotate:
     length = len(body) - _ROTATE.size
-    if not 0 < length <= ROTATE_PIECE_BYTES_MAX:
+    if not 0 < length <= ROTATE_CHUNK_BYTES_MAX:
         raise WireError(
-            f"invalid ROTATE chunk size {length}: expected 1 to {ROTATE_PIECE_BYTES_MAX} bytes"
+            f"invalid ROTATE chunk size {length}: expected 1 to {ROTATE_CHUNK_BYTES_MAX} bytes"
         )
     is_active, kid, size, start = _ROTATE.unpack_from(body)
     if start + length > size:
@@ -234,9 +246,9 @@ def _decode_rotate(body: bytes) -> Rotate:
     return Rotate(is_active, kid, size, start, body[_ROTATE.size :])
 
 
-def _decode_unheard(body: bytes) -> Unheard:
-    count, odd = divmod(len(body) - _UNHEARD.size, _NODE_BYTES)
-    if odd or not 0 <= count <= UNHEARD_NODES_MAX:
+def _decode_reachability(body: bytes) -> ReachabilityReport:
+    count, remainder = divmod(len(body) - _UNHEARD.size, _NODE_BYTES)
+    if remainder or not 0 <= count <= UNHEARD_NODES_MAX:
         raise WireError(
             f"invalid UNHEARD record size {len(body)}: expected {_UNHEARD.size} bytes plus at "
             f"most {UNHEARD_NODES_MAX} node IDs"
@@ -252,29 +264,35 @@ def _decode_unheard(body: bytes) -> Unheard:
             f"invalid UNHEARD record for node {node}, version {version}: version too high, "
             "node ID 0, or the node lists itself"
         )
-    return Unheard(node, votes, version, nodes)
+    return ReachabilityReport(node, votes, version, nodes)
 
 
 def _decode_peers(body: bytes) -> Peers:
-    places: list[tuple[bytes, int]] = []
-    at, end = 0, len(body)
-    while at < end and len(places) < PLACES_MAX:
-        length, port = _PLACE.unpack_from(body, at) if at + _PLACE.size <= end else (0, 0)
-        at += _PLACE.size + length
-        if length not in _ADDRESS_BYTES or at > end or not port:
+    addresses: list[tuple[bytes, int]] = []
+    offset, end = 0, len(body)
+    while offset < end and len(addresses) < PEER_ADDRESSES_MAX:
+        length, port = (
+            _ADDRESS_HEADER.unpack_from(body, offset)
+            if offset + _ADDRESS_HEADER.size <= end
+            else (0, 0)
+        )
+        offset += _ADDRESS_HEADER.size + length
+        if length not in _ADDRESS_BYTES or offset > end or not port:
             raise WireError(
                 f"invalid PEERS entry with address length {length} and port {port}: expected "
                 "4 or 16 address bytes and a non-zero port"
             )
-        places.append((body[at - length : at], port))
-    if at != end:
-        raise WireError(f"too many addresses in {end}-byte PEERS record (maximum {PLACES_MAX})")
-    return Peers(tuple(places))
+        addresses.append((body[offset - length : offset], port))
+    if offset != end:
+        raise WireError(
+            f"too many addresses in {end}-byte PEERS record (maximum {PEER_ADDRESSES_MAX})"
+        )
+    return Peers(tuple(addresses))
 
 
 def rotate_records(kid: bytes, authkey: bytes, *, is_active: bool) -> list[Rotate]:
     """Split an authkey into records, each of which is sent in its own packet."""
-    step, size = ROTATE_PIECE_BYTES_MAX, len(authkey)
+    step, size = ROTATE_CHUNK_BYTES_MAX, len(authkey)
     return [
         Rotate(is_active, kid, size, start, authkey[start : start + step])
         for start in range(0, size, step)

@@ -15,24 +15,24 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ring_interface import Buffer
 
 _LAYOUT: Final = Struct(">QHHI")
-PIECE_HEADER_BYTES: Final = 16
-assert _LAYOUT.size == PIECE_HEADER_BYTES
+FRAGMENT_HEADER_BYTES: Final = 16
+assert _LAYOUT.size == FRAGMENT_HEADER_BYTES
 _END: Final = Struct(">HHI")
-_FRAME_BYTES: Final = PIECE_HEADER_BYTES - _END.size
+_FRAME_BYTES: Final = FRAGMENT_HEADER_BYTES - _END.size
 FRAME_BYTES_MAX: Final = 65_536 + 64
 """The size of the largest frame: 64 KiB plus its header and tag."""
-PIECES_MAX: Final = 256
+FRAGMENTS_MAX: Final = 256
 """The most fragments per frame, enough for 64 KiB at the minimum IPv6 MTU."""
-_PLANS_MAX: Final = 64
+_LAYOUT_CACHE_SIZE: Final = 64
 """The number of cached layouts; full frames come in only a few sizes."""
 
 
-class Piece(NamedTuple):
+class Fragment(NamedTuple):
     """One fragment of the frame whose random ID is `frame`."""
 
     frame: int
     number: int
-    pieces: int
+    fragments: int
     total: int
     """The size of the whole frame, in bytes."""
     step: int
@@ -40,51 +40,53 @@ class Piece(NamedTuple):
     data: memoryview
 
 
-@lru_cache(maxsize=_PLANS_MAX)
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
 def _ends(count: int, total: int) -> tuple[bytes, ...]:
     """Return the second half of each fragment's header, which follows the frame ID."""
     return tuple([_END.pack(index, count, total) for index in range(count)])
 
 
-@lru_cache(maxsize=_PLANS_MAX)
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
 def _bodies(count: int, total: int, step: int, skipped: int) -> Struct:
     """Return a Struct that extracts all fragment bodies, skipping `skipped` bytes before each."""
     skip = f"{skipped}x" if skipped else ""
     return Struct(f"{skip}{step}s" * (count - 1) + f"{skip}{total - (count - 1) * step}s")
 
 
-def encode_pieces(frame: int, body: bytes, max_payload: int, lead: bytes = b"") -> DatagramBatch:
+def encode_fragments(
+    frame: int, body: bytes, max_payload: int, prefix: bytes = b""
+) -> DatagramBatch:
     """Split `body` into packets of at most `max_payload` bytes, each starting with `prefix`.
 
     Raises:
         UsageError: If `body` is empty, too large, or needs too many fragments.
     """
-    step = max_payload - len(lead) - PIECE_HEADER_BYTES
+    step = max_payload - len(prefix) - FRAGMENT_HEADER_BYTES
     total = len(body)
     count = -(-total // step) if step > 0 else 0
-    if not 0 < count <= PIECES_MAX or total > FRAME_BYTES_MAX:
+    if not 0 < count <= FRAGMENTS_MAX or total > FRAME_BYTES_MAX:
         raise UsageError(
             f"cannot split a {total}-byte frame into {max_payload}-byte packets: the limits "
-            f"are {FRAME_BYTES_MAX} bytes and {PIECES_MAX} fragments"
+            f"are {FRAME_BYTES_MAX} bytes and {FRAGMENTS_MAX} fragments"
         )
-    parts = [lead + frame.to_bytes(_FRAME_BYTES, "big")] * (3 * count)
+    parts = [prefix + frame.to_bytes(_FRAME_BYTES, "big")] * (3 * count)
     parts[1::3] = _ends(count, total)
     parts[2::3] = _bodies(count, total, min(step, total), 0).unpack(body)
     return DatagramBatch(b"".join(parts), max_payload)
 
 
-def decode_piece(body: Buffer) -> Piece:
+def decode_fragment(body: Buffer) -> Fragment:
     """Decode one fragment, or raise `WireError` if its header is inconsistent."""
-    size = len(body) - PIECE_HEADER_BYTES
+    size = len(body) - FRAGMENT_HEADER_BYTES
     if size <= 0:
         raise WireError(
-            f"fragment too short: {len(body)} bytes, expected more than {PIECE_HEADER_BYTES}"
+            f"fragment too short: {len(body)} bytes, expected more than {FRAGMENT_HEADER_BYTES}"
         )
     frame, index, count, total = _LAYOUT.unpack_from(body)
-    if not (index < count <= PIECES_MAX and total <= FRAME_BYTES_MAX):
+    if not (index < count <= FRAGMENTS_MAX and total <= FRAME_BYTES_MAX):
         raise WireError(
             f"invalid fragment {index} of {count} for a {total}-byte frame: the limits are "
-            f"{PIECES_MAX} fragments and {FRAME_BYTES_MAX} bytes"
+            f"{FRAGMENTS_MAX} fragments and {FRAME_BYTES_MAX} bytes"
         )
     # All fragments have the same size, except that the last holds the remainder.
     step = size if index < count - 1 or count == 1 else (total - size) // (count - 1)
@@ -93,44 +95,46 @@ def decode_piece(body: Buffer) -> Piece:
         raise WireError(
             f"invalid size {size} for fragment {index} of {count} of a {total}-byte frame"
         )
-    return Piece(frame, index, count, total, step, memoryview(body)[PIECE_HEADER_BYTES:])
+    return Fragment(frame, index, count, total, step, memoryview(body)[FRAGMENT_HEADER_BYTES:])
 
 
-def join_pieces(run: DatagramBatch, lead: int) -> bytes | None:
+def join_fragments(run: DatagramBatch, prefix: int) -> bytes | None:
     """Join a batch that consists of exactly one frame's fragments in order, or return None.
 
     Each fragment header is preceded by `prefix` bytes. Only the first header is checked;
     authenticating the frame validates the rest.
     """
     data = run.data
-    skipped = lead + PIECE_HEADER_BYTES
+    skipped = prefix + FRAGMENT_HEADER_BYTES
     size = run.step - skipped
     if size <= 0 or len(data) <= skipped:
         return None
-    _, index, count, total = _LAYOUT.unpack_from(data, lead)
+    _, index, count, total = _LAYOUT.unpack_from(data, prefix)
     is_plain = not index and len(data) == total + count * skipped
-    if not is_plain or count != -(-total // size) or count > PIECES_MAX:
+    if not is_plain or count != -(-total // size) or count > FRAGMENTS_MAX:
         return None
     return b"".join(_bodies(count, total, min(size, total), skipped).unpack(data))
 
 
-def count_run(packets: Sequence[Buffer], at: int, piece: Piece, lead: int) -> int:
+def count_consecutive(
+    packets: Sequence[Buffer], offset: int, fragment: Fragment, prefix: int
+) -> int:
     """Count the consecutive packets from `offset` that continue the frame of `fragment`.
 
     The result is at least 1. Each fragment header is preceded by `prefix` bytes, and sizes are not
     checked.
     """
-    run = packets[at : at + piece.pieces - piece.number]
+    run = packets[offset : offset + fragment.fragments - fragment.number]
     if len(run) == 1:
         return 1
-    start = bytes(run[0][: lead + _FRAME_BYTES])
-    ends = _ends(piece.pieces, piece.total)[piece.number : piece.number + len(run)]
-    size = lead + PIECE_HEADER_BYTES
+    start = bytes(run[0][: prefix + _FRAME_BYTES])
+    ends = _ends(fragment.fragments, fragment.total)[fragment.number : fragment.number + len(run)]
+    size = prefix + FRAGMENT_HEADER_BYTES
     if run[1][:size] != start + ends[1]:
         return 1
     heads = [packet[:size] for packet in run]
     # Compare all headers at once; this is the largest per-packet cost after decryption.
     if b"".join(heads) == start + start.join(ends):
         return len(run)
-    strangers = (n for n in range(1, len(run)) if heads[n] != start + ends[n])
-    return next(strangers, len(run))
+    mismatches = (n for n in range(1, len(run)) if heads[n] != start + ends[n])
+    return next(mismatches, len(run))

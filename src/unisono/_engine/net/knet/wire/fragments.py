@@ -12,14 +12,14 @@ from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
 from unisono._base.ring_interface import Buffer
 from unisono._engine.net.knet.wire.packets import (
     DATA_HEAD_BYTES,
-    PIECES_MAX,
+    FRAGMENTS_MAX,
     Data,
     encode_data_head,
 )
 
-_TAILS: Final = tuple([bytes((piece, 0)) for piece in range(PIECES_MAX + 1)])
+_TAILS: Final = tuple([bytes((fragment, 0)) for fragment in range(FRAGMENTS_MAX + 1)])
 """The last two bytes of the data header, for each fragment index."""
-_LEAD_BYTES: Final = DATA_HEAD_BYTES - 2
+_PREFIX_BYTES: Final = DATA_HEAD_BYTES - 2
 """The length of the header prefix that all fragments of a message share."""
 
 
@@ -33,27 +33,27 @@ def encode_message(
     if size <= data_max:
         return [encode_data_head(host, seq, compression, is_broadcast, 1, 0) + message]
     count = -(-size // data_max) if data_max > 0 else 0
-    if not 0 < count <= PIECES_MAX or size > KNET_MESSAGE_BYTES_MAX:
+    if not 0 < count <= FRAGMENTS_MAX or size > KNET_MESSAGE_BYTES_MAX:
         raise UsageError(
             f"cannot split a {size}-byte message into {data_max}-byte fragments: the limits "
-            f"are {KNET_MESSAGE_BYTES_MAX} bytes and {PIECES_MAX} fragments"
+            f"are {KNET_MESSAGE_BYTES_MAX} bytes and {FRAGMENTS_MAX} fragments"
         )
-    lead = encode_data_head(host, seq, compression, is_broadcast, count, 0)[:_LEAD_BYTES]
+    prefix = encode_data_head(host, seq, compression, is_broadcast, count, 0)[:_PREFIX_BYTES]
     return [
-        lead + tail + message[start : start + data_max]
+        prefix + tail + message[start : start + data_max]
         for tail, start in zip(_TAILS[1:], range(0, size, data_max), strict=False)
     ]
 
 
-def count_run(packets: Sequence[bytes], at: int, first: Data) -> int:
+def count_consecutive(packets: Sequence[bytes], offset: int, first: Data) -> int:
     """Count the consecutive packets from `offset` that continue the message of `first`."""
-    run = packets[at : at + first.pieces - first.piece + 1]
+    run = packets[offset : offset + first.fragments - first.fragment + 1]
     if len(run) == 1:
         return 1
-    lead = run[0][:_LEAD_BYTES]
-    tails = _TAILS[first.piece : first.piece + len(run)]
+    prefix = run[0][:_PREFIX_BYTES]
+    tails = _TAILS[first.fragment : first.fragment + len(run)]
     heads = [packet[:DATA_HEAD_BYTES] for packet in run]
     # Compare all headers at once; this is the largest per-packet cost after decryption.
-    if b"".join(heads) == lead + lead.join(tails):
+    if b"".join(heads) == prefix + prefix.join(tails):
         return len(run)
-    return next(place for place, head in enumerate(heads) if head != lead + tails[place])
+    return next(index for index, head in enumerate(heads) if head != prefix + tails[index])

@@ -1,0 +1,145 @@
+"""Exponential back-off for nodes that repeatedly fail to join the ring.
+
+Corosync reacts to every join (exec/totemsrp.c), so such a node keeps breaking the ring. We allow a
+few attempts without penalty. After that the node is ignored for a period that doubles each time,
+and is admitted only if its proposal includes all current members. Joining successfully resets the
+back-off. When the ring loses a member, the waiting periods end, because those nodes may be needed
+for quorum.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Final
+
+from unisono._base.ids import Nanos, NodeId
+from unisono._base.limits import NODES_MAX
+
+FREE_ATTEMPTS: Final = 3
+"""Failed attempts allowed before back-off starts; a ring may simply have formed too quickly."""
+DOUBLINGS_MAX: Final = 4
+"""The delay grows from one token plus consensus timeout to at most 16 times that."""
+
+
+@dataclass(slots=True)
+class _BackoffEntry:
+    attempts: int
+    until: Nanos
+    """The time until which the node is ignored."""
+    probed_at: Nanos | None = None
+    """When the node was last probed for agreement with this ring."""
+    is_logged: bool = False
+    """Whether the node's disagreement has been logged."""
+    refusals: int = 0
+    """Consecutive probes that the node answered with an unacceptable proposal."""
+    is_answered: bool = True
+
+
+class JoinBackoff:
+    """Tracks failed join attempts and decides which non-members to ignore."""
+
+    __slots__ = ("_entries", "proposers", "proposals", "rejected")
+
+    def __init__(self) -> None:
+        self._entries: dict[NodeId, _BackoffEntry] = {}
+        self.proposers: set[NodeId] = set()
+        """Nodes whose joins were processed since the last ring formed."""
+        self.proposals: dict[NodeId, set[NodeId]] = {}
+        """The nodes that each non-member has included in its proposals, for logging."""
+        self.rejected: set[NodeId] = set()
+        """Nodes that have sent an unacceptable proposal."""
+
+    def on_ring_formed(
+        self,
+        previous: Collection[NodeId],
+        members: Collection[NodeId],
+        base_delay_ns: int,
+        now: Nanos,
+    ) -> None:
+        """Update the back-off state after a ring has formed.
+
+        The initial delay, `base_delay_ns`, is the token timeout plus the consensus timeout.
+        """
+        for node in members:
+            self._entries.pop(node, None)
+            self.proposals.pop(node, None)
+        if not set(previous) <= set(members):
+            self.end_delay(self._entries.keys(), now)
+        if len(members) > 1:  # a single node has no ring to protect
+            self.rejected |= self.proposers
+        for node in self.rejected.difference(previous, members):
+            self._record_failure(node, base_delay_ns, now)
+        self.proposers.clear()
+        self.rejected.clear()
+
+    def on_rejected_proposal(self, node: NodeId) -> None:
+        """Record that `node` has sent an unacceptable proposal."""
+        self.rejected.add(node)
+        entry = self._entries.get(node)
+        if entry is not None and not entry.is_answered:
+            entry.is_answered = True
+            entry.refusals += 1
+
+    def on_proposal(self, node: NodeId, proposed: Collection[NodeId]) -> None:
+        """Record a valid proposal from `node`, even if it will be ignored."""
+        if (entry := self._entries.get(node)) is not None:
+            entry.refusals = 0
+        if node in self.proposals or len(self.proposals) < NODES_MAX:
+            proposals = self.proposals.setdefault(node, set())
+            if len(proposals) < NODES_MAX:  # bound the memory that forged node IDs can use
+                proposals.update(proposed)
+
+    def _record_failure(self, node: NodeId, base_delay_ns: int, now: Nanos) -> None:
+        if node not in self._entries and len(self._entries) >= NODES_MAX:
+            return  # without a nodelist, node IDs can be forged freely
+        entry = self._entries.setdefault(node, _BackoffEntry(0, now))
+        entry.attempts += 1
+        doublings = entry.attempts - FREE_ATTEMPTS - 1
+        if doublings >= 0:
+            entry.until = Nanos(now + (base_delay_ns << min(doublings, DOUBLINGS_MAX)))
+
+    def should_ignore(self, node: NodeId, *, agrees: bool, now: Nanos) -> bool:
+        """Return True if messages from `node` must be ignored for now."""
+        entry = self._entries.get(node)
+        if entry is None or entry.attempts <= FREE_ATTEMPTS:
+            return False
+        return not agrees or now < entry.until
+
+    def try_probe(self, node: NodeId, interval_ns: int, now: Nanos) -> bool:
+        """Return True, and record the probe, if it is time to ask `node` whether it now agrees.
+
+        Each probe breaks the node's own ring if that has Corosync members, and is futile if the
+        nodelists differ, so the interval doubles with each refusal.
+        """
+        entry = self._entries[node]
+        interval_ns <<= min(entry.refusals, DOUBLINGS_MAX)
+        if now < entry.until or (
+            entry.probed_at is not None and now < entry.probed_at + interval_ns
+        ):
+            return False
+        entry.probed_at = now
+        entry.is_answered = False
+        return True
+
+    def merge_delay_ns(self, interval_ns: int) -> int:
+        """Return how long to suppress merge detects because they provoke unacceptable proposals."""
+        refusals = max((entry.refusals for entry in self._entries.values()), default=0)
+        return interval_ns << min(refusals, DOUBLINGS_MAX) if refusals else 0
+
+    def should_log_refusal(self, node: NodeId, wait_ns: int, now: Nanos) -> bool:
+        """Return True, only once, if `node` was probed at least `wait_ns` ago."""
+        entry = self._entries[node]
+        if entry.is_logged or entry.probed_at is None or now < entry.probed_at + wait_ns:
+            return False
+        entry.is_logged = True
+        return True
+
+    def end_delay(self, nodes: Collection[NodeId], now: Nanos) -> None:
+        """End the waiting period for `nodes`."""
+        for node, entry in self._entries.items():
+            if node in nodes:
+                entry.until = min(entry.until, now)
+
+    @property
+    def until(self) -> Nanos:
+        """The time at which the last waiting period ends."""
+        return max((entry.until for entry in self._entries.values()), default=Nanos(0))
